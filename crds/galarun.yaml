@@ -544,6 +544,11 @@ spec:
                   normalizeObservations:
                     description: Normalise observations by their running mean and deviation. Unset = on for vectors.
                     type: boolean
+                  normalizeImages:
+                    description: nature-32 sees how images differ from the mean image of random play, in units of their deviation.
+                      Where most of the picture stands still, learning begins much sooner.
+                    type: boolean
+                    default: false
                   pretrained:
                     description: The model.safetensors of another run, whose parameters this one begins with; a path where
                       the learners are.

@@ -131,6 +131,11 @@ class Policy(Section):
     normalize_observations: Switch | None = Field(
         default=None, description="Normalise observations by their running mean and deviation. Unset = on for vectors."
     )
+    normalize_images: Switch = Field(
+        default=False,
+        description="nature-32 sees how images differ from the mean image of random play, in units of their deviation."
+        " Where most of the picture stands still, learning begins much sooner.",
+    )
     pretrained: Annotated[str, StringConstraints(min_length=1, max_length=4096)] | None = Field(
         default=None,
         description="The model.safetensors of another run, whose parameters this one begins with; a path where the"

@@ -62,6 +62,7 @@ def test_the_promised_defaults() -> None:
                 "kwargs": {},
                 "hiddenSizes": [64, 64],
                 "activation": "tanh",
+                "normalizeImages": False,
                 "recurrent": False,
                 "initialLogStd": 0.0,
             },

@@ -78,7 +78,7 @@ def nets(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("observed", "inputs", "actions", "options"),
     [
-        (picture(84, 45), ["observation"], spaces.Discrete(3, start=1), {}),
+        (picture(84, 45), ["observation"], spaces.Discrete(3, start=1), {"normalizeImages": True}),
         (VECTOR, ["observation"], spaces.Box(*BOUNDS, dtype=np.float64), {"activation": "relu"}),
         (
             spaces.Dict(state=VECTOR, map=picture(5, 7)),
@@ -118,6 +118,8 @@ def test_the_environment_gets_from_the_model_what_it_gets_from_the_policy(
     shown = {name: np.stack([part.sample() for _ in range(size)]) for name, part in parts.items()}
     observations = torch.as_tensor(space.pack(shown) if isinstance(space, Packed) else shown["observation"])
     policy.observe(observations)
+    if options.get("normalizeImages"):
+        policy.measure_images([observations])
     model = onnxruntime.InferenceSession(
         to_bytes(make_onnx(policy, space, simulators.environment_action_space)), providers=["CPUExecutionProvider"]
     )

@@ -259,8 +259,11 @@ def test_statistics_live_in_the_flat_vector_and_change_the_outputs() -> None:
         (VECTOR, {"network": "nature-32"}, "spec.policy.network"),
         (spaces.Box(0, 255, (3, 7, 7), np.uint8), {"network": "nature-32"}, "spec.policy.network"),
         (ATARI, {"normalize_observations": True}, "spec.policy.normalizeObservations"),
+        (VECTOR, {"normalize_images": True}, "spec.policy.normalizeImages"),
+        (ATARI, {"normalize_images": True, "network": "mlp"}, "spec.policy.normalizeImages"),
+        (spaces.Box(0.0, 1.0, (1, 40, 40)), {"normalize_images": True}, "spec.policy.normalizeImages"),
     ],
-    ids=["vector", "tiny image", "normalised image"],
+    ids=["vector", "tiny image", "normalised image", "no image", "image as a vector", "image of floats"],
 )
 def test_a_network_that_does_not_suit_is_the_specs_problem(
     space: spaces.Space, settings: dict[str, Any], path: str

@@ -5,10 +5,13 @@ Place in the flow: `worker` makes one at the start, gives `acting` to its algori
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from typing import Final
 
 import torch
+from gymnasium.vector.utils import batch_space
+from torch import Tensor
 
 from gala import names
 from gala.plan import LearnerPlan, RunPlan
@@ -21,6 +24,9 @@ from gala_worker.model import make_policy
 from gala_worker.rewards import treatment
 from gala_worker.rollout import Collector
 from gala_worker.state import Counters
+
+RANDOM_STEPS: Final = 256
+"""Of each simulator, that the statistics of images are measured in."""
 
 
 class Agent:
@@ -49,10 +55,27 @@ class Agent:
 
     def make_algorithm(self, setup: Setup) -> Algorithm:
         """This rank's part in the run's algorithm."""
-        algorithm = make_algorithm(setup, self._acting)
-        if not algorithm.acts:
-            self._simulators.close()  # they have told what they look like
-        return algorithm
+        return make_algorithm(setup, self._acting)
+
+    def calibrate(self, between_steps: Callable[[], None]) -> None:
+        """For a policy that begins with the seed's parameters: measures its image statistics, if it has any.
+
+        Args:
+            between_steps: called before every step of the simulators; what it raises leaves the policy as it was.
+        """
+        if self._spec.policy.normalize_images:
+            self._acting.policy.measure_images(self._random_play(between_steps))
+
+    def _random_play(self, between_steps: Callable[[], None]) -> Iterator[Tensor]:
+        """Observations [B, ...] of games that are the same for all ranks, and count neither as steps nor as scores."""
+        simulators = self._simulators
+        actions = batch_space(simulators.action_space, simulators.num_simulators)
+        actions.seed(self._spec.seed)
+        simulators.reset(self._spec.seed)
+        for _ in range(RANDOM_STEPS):
+            between_steps()
+            yield torch.from_numpy(simulators.step(actions.sample()).observations)
+        simulators.pop_episodes()
 
     def begin(
         self,
@@ -71,6 +94,7 @@ class Agent:
             closing: ends the simulators.
         """
         if not algorithm.acts:
+            self._simulators.close()  # they have told what they look like
             return None
         clips, normalisation = treatment(self._spec, counters.earned)
         closing.callback(self._simulators.close)

@@ -40,6 +40,9 @@ class Trainee:
         """This rank's part in the run's algorithm."""
         return OwnLearner(setup, self._trainer)
 
+    def calibrate(self, between_steps: Callable[[], None]) -> None:
+        """The trainer's own affair."""
+
     def begin(
         self,
         algorithm: Algorithm,

@@ -109,7 +109,8 @@ class Worker:
                 self._build(services)
                 self._serve(services)
                 self._listen(training)
-                self._find_start()
+                with suppress(Interrupted):
+                    self._find_start()
                 if self._stopping:  # before it has begun: there is nothing to save
                     return False
                 self._begin(training)
@@ -206,14 +207,16 @@ class Worker:
         A learner that was away has an old checkpoint, and mixing it in would pull its neighbours back. After a stop of
         the whole run the first to begin take their own; who is later finds them ahead.
 
-        Raises: UsageError when only a new one is left though there are checkpoints, or it cannot be made.
+        Raises:
+            UsageError: only a new one is left though there are checkpoints, or it cannot be made.
+            Interrupted: somebody has said stop while it was made.
         """
         own, self._own = self._own, None
         # Who has missed a plan's ring has an old state, and must not miss a newer one for being early.
         is_behind = own is not None and (count(own.counters.get("epoch")) or 0) < self._plan.epoch - 1
         states = (own, self._fetch(is_behind=is_behind))
         start = restore(states, self._config.rank, self._flat, self._algorithm.optimizer_state)
-        event = self._keeper.begin_anew() if start is None and self._keeper else "seeded"
+        event = "seeded"
         if start is not None:
             found, self._counters = start
             self._algorithm.resume(found.tensors)
@@ -223,6 +226,8 @@ class Worker:
                 event, self._generator_state = "resumed", found.tensors.get(ACTION_GENERATOR)
             else:
                 event = "joined"
+        elif self._keeper and (event := self._keeper.begin_anew()) == "seeded":
+            self._trained.calibrate(self._between_steps)
         steps, own_steps = self._counters.global_steps, self._counters.steps
         uid, device = self._plan.run_uid, str(self._device)
         self._metrics.event(event, uid=uid, globalSteps=steps, steps=own_steps, device=device)

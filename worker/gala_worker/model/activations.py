@@ -20,7 +20,7 @@ class Activations(NamedTuple):
     """
 
     pixels: Tensor
-    """[M, 21, 21, 16 C], what `network.patches` gives, as observed: float32 would make bytes four times as large."""
+    """[M, 21, 21, 16 C], what `network.patches` gives. Bytes stay bytes: float32 is four times as large."""
     hidden1: Tensor
     """[M, 20, 20, 32]"""
     hidden2: Tensor

@@ -23,7 +23,7 @@ def may_be_left_out(pixels: Tensor, dtype: torch.dtype) -> bool:
     Tiles (AMX) multiply bfloat16 so fast that finding out what to leave out takes longer than all of it.
     """
     is_known = pixels.shape[1:3] == (21, 21) and pixels.shape[-1] in (16, 32, 64)
-    is_comparable = is_known and pixels.device.type == "cpu" and pixels.dtype == torch.uint8
+    is_comparable = is_known and pixels.device.type == "cpu" and pixels.dtype.itemsize == 1
     return is_comparable and not (dtype == torch.bfloat16 and processor.has("amx_bf16"))
 
 

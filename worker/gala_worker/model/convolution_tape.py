@@ -61,6 +61,8 @@ class ConvolutionTape:
 
         `new_frames` of the C are other ones than in the last call, None = all may be: the rest is only moved.
         """
+        if self._trunk.normalisation is not None:  # each place in the stack has its own mean: no frame is only moved
+            observations, new_frames = self._trunk.normalisation(observations), None
         if not len(self._latest):
             self._allocate(observations)
         first = 1 + (self._num_images if slot is None else slot.start)

@@ -55,7 +55,7 @@ class Reading:
         return _floats(inputs, self.num_numbers) if self.images else inputs
 
     def given_images(self, inputs: Tensor) -> list[Tensor]:
-        """[B, M] -> [B, C, H, W] of each; a copy, since images are moved in words, which have their places."""
+        """[B, M] or [B, N] -> [B, C, H, W] of each; a copy, since images move in words, which have their places."""
         pixels = torch.split(self._pixels(inputs), [math.prod(shape) for shape in self.images], 1)
         return [_copy(part).view(-1, *shape) for part, shape in zip(pixels, self.images, strict=True)]
 
@@ -88,10 +88,10 @@ class Mixed(nn.Module):
     num_features = 512
     sees_images = True
 
-    def __init__(self, reading: Reading) -> None:
+    def __init__(self, reading: Reading, *, normalises: bool = False) -> None:
         super().__init__()
         self.reading = reading
-        self.eyes = nn.ModuleList(Nature32(shape, scale=1.0 / 255.0) for shape in reading.images)
+        self.eyes = nn.ModuleList(Nature32(shape, scale=1.0 / 255.0, normalises=normalises) for shape in reading.images)
         num_inputs = Nature32.num_features * len(self.eyes) + reading.num_numbers
         self.full = orthogonal(nn.Linear(num_inputs, self.num_features), RELU_GAIN)
 

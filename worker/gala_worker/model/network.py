@@ -14,6 +14,8 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from gala_worker.model.image_normalisation import ImageNormalisation
+
 SMALLEST_IMAGE = 36
 """Pixels in height and width, of which the convolutions leave one place."""
 RELU_GAIN = math.sqrt(2.0)
@@ -66,17 +68,30 @@ class Nature32(nn.Module):
     num_features = 512
     sees_images = True
 
-    def __init__(self, shape: tuple[int, ...], *, scale: float) -> None:
-        """For images [C, height, width], SMALLEST_IMAGE at least; `scale` brings them into [0, 1]: 1/255 for bytes."""
+    def __init__(self, shape: tuple[int, ...], *, scale: float, normalises: bool = False) -> None:
+        """For images [C, height, width], SMALLEST_IMAGE at least.
+
+        Args:
+            scale: brings them into [0, 1]: 1/255 for bytes.
+            normalises: they are bytes, and go through an `ImageNormalisation` instead.
+        """
         super().__init__()
         channels, *sides = shape
-        self._scale = scale
+        self._plain_scale = scale
+        self.normalisation = ImageNormalisation(shape) if normalises else None
         self.conv1 = orthogonal(nn.Conv2d(channels, 32, 8, stride=4), RELU_GAIN)
         self.conv2 = orthogonal(nn.Conv2d(32, 64, 4, stride=2), RELU_GAIN)
         self.conv3 = orthogonal(nn.Conv2d(64, 32, 3, stride=1), RELU_GAIN)
         # Reads the last picture in the order height, width, channel: as it lies in memory.
         places = math.prod(layer_places(side)[-1] for side in sides)
         self.full = orthogonal(nn.Linear(places * 32, self.num_features), RELU_GAIN)
+
+    @property
+    def _scale(self) -> Tensor | float:
+        return self._plain_scale if self.normalisation is None else self.normalisation.scale
+
+    def _centred(self, observations: Tensor) -> Tensor:
+        return observations if self.normalisation is None else self.normalisation.forward(observations)
 
     def weights(self, dtype: torch.dtype) -> NatureWeights:
         """The parameters for computing in `dtype`."""
@@ -117,7 +132,7 @@ class Nature32(nn.Module):
             return self._in_usual_steps(observations)
         dtype = compute_type(observations.device)
         weights = self.weights(dtype)
-        hidden = patches(observations).to(dtype).permute(0, 3, 1, 2)
+        hidden = patches(self._centred(observations)).to(dtype).permute(0, 3, 1, 2)
         hidden = functional.conv2d(hidden, weights.conv1, weights.bias1).relu_()
         hidden = functional.conv2d(hidden, weights.conv2, weights.bias2, stride=2).relu_()
         hidden = functional.conv2d(hidden, weights.conv3, weights.bias3).relu_()
@@ -125,7 +140,7 @@ class Nature32(nn.Module):
 
     def _in_usual_steps(self, observations: Tensor) -> Tensor:
         """The same for programs that know no bytes moved as words, and are faster without patches."""
-        hidden = observations.to(torch.float32) * self._scale
+        hidden = self._centred(observations.to(torch.float32)) * self._scale
         for convolution in (self.conv1, self.conv2, self.conv3):
             hidden = convolution(hidden).relu()
         features: Tensor = self.full(hidden.permute(0, 2, 3, 1).flatten(1)).relu()
@@ -146,10 +161,10 @@ def patches(images: Tensor) -> Tensor:
     """
     batch, channels, high, wide = (*images.shape[:2], *(side // _PATCH for side in images.shape[2:]))
     images = images[..., : high * _PATCH, : wide * _PATCH]
-    if images.dtype == torch.uint8:
+    if images.dtype.itemsize == 1:
         # Four neighbouring bytes move as one word. Flat first: an axis of length 1 may have a stride that is no word's.
         words = images.contiguous().view(-1).view(torch.int32).view(batch, channels, high, _PATCH, wide)
-        moved = words.permute(0, 2, 4, 1, 3).contiguous().view(torch.uint8)
+        moved = words.permute(0, 2, 4, 1, 3).contiguous().view(images.dtype)
     else:
         moved = images.reshape(batch, channels, high, _PATCH, wide, _PATCH).permute(0, 2, 4, 1, 3, 5)
     return moved.reshape(batch, high, wide, channels * _PATCH * _PATCH)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import gymnasium
@@ -14,6 +14,7 @@ from torch import Tensor, nn
 from gala.errors import Problem, SimulatorError, SpecError
 from gala_worker.environments.packing import Packed
 from gala_worker.model.distributions import ActionDistribution, DiagonalGaussian, make_distribution
+from gala_worker.model.image_normalisation import ImageNormalisation, measure
 from gala_worker.model.mixed import Mixed, Reading
 from gala_worker.model.network import SMALLEST_IMAGE, Mlp, Nature32, orthogonal
 from gala_worker.model.normalisation import RunningNormalisation
@@ -170,6 +171,12 @@ class ActorCritic(nn.Module):
         if self.normalisation is not None and (numbers := self.numbers(observations)) is not None:
             self.normalisation.update(numbers, valid)
 
+    def measure_images(self, shown: Iterable[Tensor]) -> None:
+        """Sets the statistics of a policy that normalises images, from batches of observations [B, ...] on the CPU."""
+        normalisations = [module for module in self.trunk.modules() if isinstance(module, ImageNormalisation)]
+        reading = self.reading
+        measure(normalisations, ([batch] if reading is None else reading.given_images(batch) for batch in shown))
+
     def gossiped_buffers(self) -> list[str]:
         """Names of the float buffers that neighbours average along with the parameters."""
         return [name for name, _ in self.named_buffers()]
@@ -212,10 +219,10 @@ def make_policy(
         trunk: Nature32 | Mlp | Mixed | Own
         match network:
             case "nature-32" if reading is not None:
-                trunk = Mixed(reading)
+                trunk = Mixed(reading, normalises=policy.normalize_images)
             case "nature-32":
                 scale = 1.0 / 255.0 if observation_space.dtype == np.uint8 else 1.0
-                trunk = Nature32(shape, scale=scale)
+                trunk = Nature32(shape, scale=scale, normalises=policy.normalize_images)
             case "mlp":
                 layers = num_numbers, policy.hidden_sizes, policy.activation
                 trunk = Mlp(*layers)
@@ -269,7 +276,16 @@ def _check(space: gymnasium.spaces.Box, policy: Policy, network: str, *, has_ima
             Problem(
                 path="spec.policy.normalizeObservations",
                 value=True,
-                message="works on vectors only; images are scaled by a constant",
+                message="works on vectors only",
+                remedy="remove it; for images there is normalizeImages",
+            )
+        )
+    if policy.normalize_images and (network != "nature-32" or space.dtype != np.uint8):
+        problems.append(
+            Problem(
+                path="spec.policy.normalizeImages",
+                value=True,
+                message=f"works on uint8 images that nature-32 sees, but here {network} sees {space}",
                 remedy="remove it",
             )
         )
