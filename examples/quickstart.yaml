@@ -1,4 +1,4 @@
-# The first thing to run: `make run`. Two actor-learners learn Atari Pong by gossip, in 11 to 17 minutes on two idle cores.
+# The first thing to run: `make run`. Two actor-learners learn Atari Pong by gossip, in about ten minutes on two cores.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -8,11 +8,16 @@ spec:
     id: ALE/Pong-v5
     simulators: 8             # per learner
   learners: 2
-  totalSteps: 1500000         # agent decisions over all learners together; x4 = game frames
+  totalSteps: 600000          # agent decisions over all learners together; x4 = game frames
   seed: 1
+  policy:
+    normalizeImages: true     # the network sees what moves, not the background: docs/results/images.md
   hyperparameters:
-    learningRate: 1.0e-3
+    learningRate: 1.4e-3
+    rolloutLength: 10
+    discount: 0.98
+    gaeLambda: 0.8
   worker:
     gpus: 0
-  checkpoint: {everySteps: 250000, keep: 2}
-  evaluation: {everySteps: 500000, episodes: 10}
+  checkpoint: {everySteps: 200000, keep: 2}
+  evaluation: {everySteps: 200000, episodes: 10}
