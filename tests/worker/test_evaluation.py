@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import closing
 from typing import Any
 
 import numpy as np
@@ -11,8 +12,9 @@ import torch
 from torch import nn
 
 from gala import scores
+from gala.spec import Environment
 from gala_worker.environments import make_simulators
-from gala_worker.evaluation import EvaluationResult, Interrupted, evaluate
+from gala_worker.evaluation import TAPE_STEPS, EvaluationResult, Interrupted, evaluate
 from scripted_games import Scripted, policy_for, spec
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -88,6 +90,22 @@ def test_greedy_takes_the_likeliest_action_and_sampled_varies_with_the_seed_only
     assert set(actions("sampled", 1)) == {0, 1}
 
 
+def test_through_several_games_of_atari_it_acts_as_the_plain_forward_pass_does(monkeypatch: pytest.MonkeyPatch) -> None:
+    environment = Environment(id="ALE/Breakout-v5", kwargs={"max_num_frames_per_episode": 150})
+    with closing(make_simulators(environment, 2, for_evaluation=True)) as simulators:
+        policy, decided = policy_for(simulators, recurrent=True), []
+        mode = policy.actions.mode
+        monkeypatch.setattr(policy.actions, "mode", lambda logits: decided.append(logits) or mode(logits))
+        evaluate(policy, simulators, environment_id=environment.id, episodes=4, mode="greedy", seed=1)
+        assert len(decided) > 3 * TAPE_STEPS
+        observations, starts, state = simulators.reset(1), np.ones(2, np.bool_), None
+        for logits in decided:
+            expected, _, state = policy(torch.as_tensor(observations), state, torch.as_tensor(starts))
+            torch.testing.assert_close(logits, expected.detach(), rtol=0, atol=1e-7)
+            step = simulators.step(mode(logits).numpy())
+            observations, starts = step.observations, step.starts
+
+
 def test_memory_starts_anew_with_every_game() -> None:
     """All games look the same, so a policy whose memory is reset acts the same in each."""
     simulators = Scripted([[7]])
@@ -96,14 +114,7 @@ def test_memory_starts_anew_with_every_game() -> None:
         for parameter in policy.parameters():
             parameter.copy_(torch.randn(parameter.shape, generator=torch.Generator().manual_seed(4)))
     states = []
-    forward = policy.forward
-
-    def spy(observations: torch.Tensor, state: Any = None, starts: Any = None) -> Any:
-        output = forward(observations, state, starts)
-        states.append(output.state.clone())
-        return output
-
-    policy.forward = spy
+    policy.memory.register_forward_hook(lambda _module, _inputs, state: states.append(state.clone()))
     evaluate(policy, simulators, environment_id="X-v0", episodes=3, mode="greedy", seed=0)
     # A game is 7 decisions; the terminal observation is looked at once more, for nothing, before the next begins.
     first, second = states[0:7], states[8:15]
@@ -114,16 +125,15 @@ def test_memory_starts_anew_with_every_game() -> None:
 def test_memory_lasts_for_a_whole_game() -> None:
     simulators = Scripted([[3]])
     policy = policy_for(simulators, recurrent=True)
-    forward, states, starting = policy.forward, [policy.initial_state(1)], []
+    remember, states, starting = policy.remember, [policy.initial_state(1)], []
 
-    def spy(observations: torch.Tensor, state: Any = None, starts: Any = None) -> Any:
+    def spy(features: torch.Tensor, state: Any, starts: Any) -> Any:
         assert torch.equal(state, states[-1])
         starting.append(bool(starts))
-        output = forward(observations, state, starts)
-        states.append(output.state.clone())
-        return output
+        states.append(remember(features, state, starts))
+        return states[-1].clone()
 
-    policy.forward = spy
+    policy.remember = spy
     evaluate(policy, simulators, environment_id="X-v0", episodes=2, mode="greedy", seed=0)
     assert starting == [True, False, False, False, True, False, False]
 

@@ -14,13 +14,12 @@ from typing import Any, Final, Literal
 
 import numpy as np
 import torch
-from torch import Tensor
 
 from gala import scores
 from gala.answers import number
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators, Transition, make_simulators
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import ActorCritic, Tape, make_policy
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +30,8 @@ MAX_SIDE_BY_SIDE: Final = 10
 """Episodes that are played side by side; ten is the usual number of an evaluation."""
 MAX_EPISODE_STEPS: Final = 27_000
 """Unless the environment has a longer limit of its own, an episode is cut and counted here: Atari's 108,000 frames."""
+TAPE_STEPS: Final = 16
+"""After so many steps the tape begins anew, and looks again at what stands still."""
 
 
 class Interrupted(Exception):
@@ -127,28 +128,31 @@ def evaluate(
         Interrupted: `stop` was set.
     """
     num = simulators.num_simulators
-    device = next(policy.parameters()).device
+    device = policy.device
     generator = torch.Generator(device=device).manual_seed(seed)
     games = _Games(num, episodes, longest=max(max_episode_steps, simulators.max_episode_steps or 0))
 
-    observations = simulators.reset(seed)
+    observations, new_frames = simulators.reset(seed), None
     simulators.pop_episodes()  # nobody else takes what they log, and it would pile up from evaluation to evaluation
-    state = _on(policy.initial_state(num), device)
+    tape = Tape(policy, TAPE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)
     if watch is not None:
         watch(0.0, 0)
     with torch.inference_mode():
-        while not games.are_done:
+        for step in itertools.count():
+            if games.are_done:
+                break
             if stop is not None and stop.is_set():
                 raise Interrupted
-            output = policy(_observations(observations, device), state, starts)
-            state = output.state
+            if step % TAPE_STEPS == 0:
+                tape.begin()
+            output = tape.act(torch.as_tensor(observations, device=device), starts, new_frames)
             if mode == "greedy":
                 actions = policy.actions.mode(output.parameters)
             else:
                 actions = policy.actions.sample(output.parameters, generator=generator)
             transition = simulators.step(policy.actions.to_environment(actions))
-            observations = transition.observations
+            observations, new_frames = transition.observations, transition.new_frames
             starts = torch.as_tensor(transition.starts, device=device)
             games.count(transition)
             if watch is not None:
@@ -200,12 +204,3 @@ class _Games:
             if len(self.returns[i]) < self._shares[i]:
                 self.returns[i].append(float(self._scored[i]))
                 self.lengths[i].append(int(self._counted[i]))
-
-
-def _observations(observations: np.ndarray, device: torch.device) -> Tensor:
-    tensor = torch.as_tensor(observations, device=device)
-    return tensor.float() if tensor.dtype == torch.float64 else tensor
-
-
-def _on(tensor: Tensor | None, device: torch.device) -> Tensor | None:
-    return None if tensor is None else tensor.to(device)

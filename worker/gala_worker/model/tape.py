@@ -5,7 +5,7 @@ remembers it, `Tape.replay` gives it back as a differentiable batch: images are 
 second time. The heads, the memory and the small trunks of vector policies are cheap and are simply computed again, all
 steps at once. `Tape.judge` gives the values that the rollout's returns take.
 
-Place in the flow: `rollout` acts with a tape; `algorithms.a2c` differentiates what it replays.
+Place in the flow: `rollout` and `evaluation` act with a tape; `algorithms.a2c` differentiates what it replays.
 """
 
 from __future__ import annotations
