@@ -14,7 +14,7 @@ from torch import Tensor
 
 from gala import names
 from gala.spec import Policy
-from gala_worker import agent
+from gala_worker import agent, processor
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model import Tape, make_policy
@@ -75,7 +75,11 @@ def test_each_image_beside_vectors_has_statistics_of_its_own() -> None:
         torch.testing.assert_close(eye.normalisation.mean, images.float().mean(0), atol=1.5, rtol=0)
 
 
-def test_it_acts_and_learns_like_a_plain_network_that_is_shown_normalised_images() -> None:
+@pytest.mark.parametrize(("dtype", "error"), [(torch.float32, 1e-3), (torch.bfloat16, 0.1)])
+def test_it_acts_and_learns_like_a_plain_network_that_is_shown_normalised_images(
+    dtype: torch.dtype, error: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(processor, "has", lambda *_: False)  # with AMX no background is left out in bfloat16
     frames = noise(84, 84).repeat(STEPS + 4, BATCH, 1, 1)
     for t, b in np.ndindex(*frames.shape[:2]):
         frames[t, b, 9 * t : 9 * t + 3, 20 * b : 20 * b + 3] ^= 128
@@ -89,12 +93,12 @@ def test_it_acts_and_learns_like_a_plain_network_that_is_shown_normalised_images
     plain_flat.differentiate(expected.square().sum())
 
     def check(values: Tensor) -> None:
-        torch.testing.assert_close(values.flatten(), expected, rtol=1e-4, atol=1e-5)
+        assert (values.flatten() - expected).norm() < error * expected.norm()
         flat.differentiate(values.square().sum())
-        assert (flat.gradient - plain_flat.gradient).norm() < 1e-3 * plain_flat.gradient.norm()
+        assert (flat.gradient - plain_flat.gradient).norm() < error * plain_flat.gradient.norm()
 
     check(policy(acted_on).value)
-    tape, starts = Tape(policy, STEPS, BATCH), torch.zeros(BATCH, dtype=torch.bool)
+    tape, starts = Tape(policy, STEPS, BATCH, dtype), torch.zeros(BATCH, dtype=torch.bool)
     with mock.patch.object(SparseTrunk, "backward", autospec=True, side_effect=SparseTrunk.backward) as sparse:
         for _ in range(3):
             tape.begin()

@@ -285,7 +285,7 @@ def _check(space: gymnasium.spaces.Box, policy: Policy, network: str, *, has_ima
             Problem(
                 path="spec.policy.normalizeImages",
                 value=True,
-                message=f"works on uint8 images that nature-32 sees, but here {network} sees {space}",
+                message=f"needs nature-32 and uint8 images, but {network} sees {space.dtype} {list(space.shape)}",
                 remedy="remove it",
             )
         )
