@@ -248,3 +248,8 @@ def test_the_score_of_a_run_that_trains_on_is_not_its_final_one(tmp_path: Path) 
     document = yaml.safe_load((made.directory / "galarun.yaml").read_text())
     made.write("galarun.yaml", yaml.safe_dump({**document, "spec": made.spec}))
     assert not any(score.get("final") for score in facts.run_facts(load(made.directory)).scores.values())
+
+
+def test_a_deviation_has_no_more_decimals_than_its_mean() -> None:
+    assert formats.deviation(0.3, mean=-20.1) == "± 0.3"
+    assert formats.deviation(0.0123, mean=0.955) == "± 0.012"

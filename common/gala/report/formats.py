@@ -39,6 +39,11 @@ def score(value: float) -> str:
     return _typeset(f"{value:z,.{scores.decimals(value)}f}")
 
 
+def deviation(value: float, mean: float) -> str:
+    """What stands behind a mean return, as exact as the larger of the two: ± 0.3 behind 20.1."""
+    return _typeset(f"± {value:,.{scores.decimals(max(value, abs(mean)))}f}")
+
+
 def interval(low: float, high: float, decimals: int | None = None) -> str:
     """Both ends of an interval: 11.2 to 13.4; of returns unless `decimals` says how exact they are."""
     if not math.isfinite(low + high):

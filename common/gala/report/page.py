@@ -135,7 +135,7 @@ def _tiles(run: Run, facts: RunFacts) -> Iterator[str]:
 
 def _about(score: Record) -> str:
     deviation, of_human = number(score, "stdReturn"), number(score, "humanNormalised")
-    parts = [f"± {formats.score(deviation)}"] if not math.isnan(deviation) else []
+    parts = [formats.deviation(deviation, number(score, "meanReturn"))] if not math.isnan(deviation) else []
     parts += [f"{episodes} episodes"] if (episodes := integer(score, "episodes")) else []
     parts += [f"{formats.percent(of_human)} of human"] if not math.isnan(of_human) else []
     parts += [f"at {formats.compact(number(score, 'globalSteps'))}"] if not score.get("final") else []

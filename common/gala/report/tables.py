@@ -237,7 +237,7 @@ def _score(score: Record | None) -> str:
     if score is None:
         return formats.DASH
     mean, deviation = number(score, "meanReturn"), number(score, "stdReturn")
-    spread = "" if math.isnan(deviation) or integer(score, "episodes") == 1 else f" ± {formats.score(deviation)}"
+    spread = "" if math.isnan(deviation) or integer(score, "episodes") == 1 else f" {formats.deviation(deviation, mean)}"
     return f"{formats.score(mean)}{spread}{'' if score.get('final') else '*'}"
 
 
