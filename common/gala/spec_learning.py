@@ -134,7 +134,7 @@ class Policy(Section):
     normalize_images: Switch = Field(
         default=False,
         description="nature-32 sees how images differ from the mean image of random play, in units of their deviation."
-        " Where most of the picture stands still, learning begins much sooner.",
+        " Learning begins sooner where little moves before a bright background, as in Pong.",
     )
     pretrained: Annotated[str, StringConstraints(min_length=1, max_length=4096)] | None = Field(
         default=None,

@@ -237,7 +237,8 @@ def _score(score: Record | None) -> str:
     if score is None:
         return formats.DASH
     mean, deviation = number(score, "meanReturn"), number(score, "stdReturn")
-    spread = "" if math.isnan(deviation) or integer(score, "episodes") == 1 else f" {formats.deviation(deviation, mean)}"
+    has_spread = not math.isnan(deviation) and integer(score, "episodes") != 1
+    spread = f" {formats.deviation(deviation, mean)}" if has_spread else ""
     return f"{formats.score(mean)}{spread}{'' if score.get('final') else '*'}"
 
 

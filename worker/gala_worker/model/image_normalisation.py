@@ -1,6 +1,6 @@
 """Images as differences from the mean image of random play, in units of their deviation.
 
-Where most of a picture stands still, a new network makes nearly the same features of all observations, and takes long
+Where little moves before a bright background, all observations are nearly the same to a new network, which takes long
 to tell them apart: docs/results/images.md. The statistics, a mean for each pixel and one deviation for all, are
 measured once, as in github.com/openai/large-scale-curiosity: a deviation for each pixel would give a ball another
 brightness at every place.

@@ -546,7 +546,7 @@ spec:
                     type: boolean
                   normalizeImages:
                     description: nature-32 sees how images differ from the mean image of random play, in units of their deviation.
-                      Where most of the picture stands still, learning begins much sooner.
+                      Learning begins sooner where little moves before a bright background, as in Pong.
                     type: boolean
                     default: false
                   pretrained:
