@@ -50,3 +50,11 @@ def test_a_product_takes_matrices_as_they_lie_or_transposed(
     result = products.product(left, right)
     assert result.is_contiguous()
     close(result, left.float() @ right.float())
+
+
+@ANYONE
+@TYPES
+def test_rows_are_rounded_up_to_few_sizes_unless_mkl_multiplies(onednn: bool, dtype: torch.dtype) -> None:
+    is_mkl = torch.backends.mkl.is_available() and dtype is torch.float32 and not onednn
+    counts = [0, 1, 64, 65]
+    assert [products.rounded_rows(count, dtype) for count in counts] == (counts if is_mkl else [0, 64, 64, 128])

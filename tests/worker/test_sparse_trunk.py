@@ -8,7 +8,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from gala_worker.model import dense_trunk, sparse_convolution
+from gala_worker.model import dense_trunk, products, sparse_convolution
 from gala_worker.model.activations import Activations, allocate
 from gala_worker.model.network import Nature32, NatureWeights, patches
 from gala_worker.model.sparse_trunk import SparseTrunk, differing
@@ -20,6 +20,12 @@ SCENES = pytest.mark.parametrize(
     "scene", ["nothing moves", "a ball", "two players", "all in one of them", "everything"]
 )
 TYPES = pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+
+
+@pytest.fixture(autouse=True, params=[True, False], ids=["oneDNN", "torch"])
+def _either_library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whichever this machine would take: rows are rounded up for one of them only."""
+    monkeypatch.setattr(products, "_is_mkl_slow", request.param)
 
 
 def film(scene: str, channels: int = 4) -> Tensor:
@@ -119,8 +125,8 @@ def test_it_multiplies_only_what_differs(monkeypatch: pytest.MonkeyPatch) -> Non
     for scene, most in (("nothing moves", 0), ("a ball", 128), ("two players", 448)):
         rows.clear()
         compute(build(torch.float32), film(scene), SparseTrunk(1 + IMAGES))
-        assert len(rows) == 3
-        assert max(rows) <= most
+        assert len(rows) == (3 if most else 0)
+        assert max(rows, default=0) <= most
     rows.clear()
     compute(build(torch.float32), film("everything"), SparseTrunk(1 + IMAGES))
     assert rows[0] >= IMAGES * 400

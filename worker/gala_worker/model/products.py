@@ -11,12 +11,15 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Callable
+from typing import Final
 
 import torch
 from torch import Tensor
 from torch.nn import functional
 
 from gala_worker import processor
+
+_GRANULE: Final = 64
 
 
 def _find() -> Callable[..., Tensor] | None:
@@ -28,6 +31,7 @@ def _find() -> Callable[..., Tensor] | None:
 
 
 _onednn = _find()
+_has_mkl: bool = torch.backends.mkl.is_available()  # type: ignore[no-untyped-call]
 _is_mkl_slow = processor.has("avx512f") and not processor.has("GenuineIntel")
 
 
@@ -43,6 +47,15 @@ def product(left: Tensor, right: Tensor) -> Tensor:
     if _onednn is not None and _is_slow(left):
         return _onednn(left, right.t(), None, "none", [], "")
     return left @ right
+
+
+def rounded_rows(count: int, dtype: torch.dtype) -> int:
+    """How many rows to multiply on a CPU for `count` of them, where that is another number each time.
+
+    oneDNN prepares itself for every new size, which takes 0.7 ms; MKL does not.
+    """
+    is_mkl = _has_mkl and not _is_mkl_slow and dtype is torch.float32
+    return count if is_mkl else -(-count // _GRANULE) * _GRANULE
 
 
 def _is_slow(tensor: Tensor) -> bool:

@@ -13,22 +13,17 @@ Shapes: pictures of M images, channels last, contiguous, on the CPU: a layer's i
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala_worker.model.products import linear_relu, product
+from gala_worker.model.products import linear_relu, product, rounded_rows
 
 Places = npt.NDArray[np.intp]
 Mask = npt.NDArray[np.bool_]
-
-_GRANULE: Final = 64
-"""Rows of a product come in multiples of it: oneDNN prepares itself for every new size, which takes 0.7 ms."""
-
-_BITS: Final = {torch.float32: torch.int32, torch.bfloat16: torch.int16}
 
 
 class Slopes(NamedTuple):
@@ -77,7 +72,7 @@ class SparseConvolution:
         return _any_in_windows(below, self._kernel, self._stride)
 
     def forward(self, weight: Tensor, bias: Tensor, pictures: Tensor, places: Places) -> Tensor:
-        """Outputs [K, O], behind the ReLU."""
+        """Outputs [K, O], behind the ReLU, at one place or more."""
         windows = _lay_out(pictures, self._kernel, self._windows[places], weight.dtype)
         return linear_relu(windows, _channels_last(weight).flatten(1), bias)[: len(places)]
 
@@ -85,7 +80,6 @@ class SparseConvolution:
         """Of weight and bias, float32."""
         places, rows = slopes
         windows = _lay_out(pictures, self._kernel, self._windows[places], rows.dtype)
-        windows[len(places) :] = 0  # whatever is there may be infinite
         of_weight = product(rows.t(), windows).to(torch.float32)
         of_weight = of_weight.view(len(of_weight), self._kernel, self._kernel, -1).permute(0, 3, 1, 2)
         return of_weight, rows.sum(0, dtype=torch.float32)
@@ -134,15 +128,14 @@ def before_relu(places: Places, rows: Tensor, outputs: Tensor) -> Slopes:
     num_places = outputs[0].numel() // rows.shape[1]
     rows[:num_places] -= _sums(places, rows, num_places)
     at_places = outputs.view(-1, rows.shape[1]).index_select(0, torch.from_numpy(places))
-    result = rows.new_zeros(_rounded(len(places)), rows.shape[1])
+    result = rows.new_zeros(rounded_rows(len(places), rows.dtype), rows.shape[1])
     torch.ops.aten.threshold_backward.grad_input(rows, at_places, 0, grad_input=result[: len(places)])
     return Slopes(places, result)
 
 
 def put(pictures: Tensor, places: Places, rows: Tensor) -> None:
-    """Writes rows [K, C] to these places of the pictures; by numpy, which takes a third of torch's time."""
-    bits = _BITS[rows.dtype]
-    pictures.view(bits).view(-1, rows.shape[1]).numpy()[places] = rows.view(bits).numpy()
+    """Writes rows [K, C] to these places of the pictures."""
+    _elements(pictures)[places] = _elements(rows)
 
 
 def _any_in_windows(mask: Mask, kernel: int, stride: int) -> Mask:
@@ -165,18 +158,22 @@ def _numbers(num_images: int, size: int, row: Places, column: Places) -> Places:
 
 
 def _lay_out(pictures: Tensor, kernel: int, first: Places, dtype: torch.dtype) -> Tensor:
-    """The windows whose first places these are, side by side: [K', kernel * kernel * C], K rounded up."""
-    _, _, size, channels = pictures.shape
-    num_windows = pictures.numel() // channels - (kernel - 1) * (size + 1)
-    shape, strides = (num_windows, kernel, kernel * channels), (channels, size * channels, 1)
-    windows, index = pictures.as_strided(shape, strides), torch.from_numpy(first)
-    rows = pictures.new_empty(_rounded(len(first)), kernel * kernel * channels, dtype=dtype)
-    used = rows[: len(first)]
-    if pictures.dtype == dtype:
-        torch.index_select(windows, 0, index, out=used.view(-1, *shape[1:]))
-    else:
-        used.copy_(windows.index_select(0, index).flatten(1))
-    return rows
+    """The windows whose first places these are, side by side: [K', kernel * kernel * C].
+
+    K is rounded up with copies of the very first window.
+    """
+    places = _elements(pictures)
+    size, step = pictures.shape[2], places.itemsize
+    shape = (len(places) - (kernel - 1) * (size + 1), kernel)
+    windows = np.ndarray(shape, f"V{kernel * step}", places, strides=(step, size * step))
+    chosen = np.zeros(rounded_rows(len(first), dtype), np.intp)
+    chosen[: len(first)] = first
+    return torch.from_numpy(windows[chosen].view(np.uint8)).view(pictures.dtype).to(dtype)
+
+
+def _elements(pictures: Tensor) -> npt.NDArray[np.void]:
+    """The memory of [..., C] with one element for each place: NumPy moves those in half of torch's time."""
+    return pictures.view(torch.uint8).numpy().view(f"V{pictures.shape[-1] * pictures.itemsize}").ravel()
 
 
 def _sums(places: Places, rows: Tensor, num_places: int) -> Tensor:
@@ -189,7 +186,3 @@ def _sums(places: Places, rows: Tensor, num_places: int) -> Tensor:
 def _channels_last(weight: Tensor) -> Tensor:
     """[O, C, kernel, kernel] -> [O, kernel, kernel, C], as it lies in memory."""
     return weight.permute(0, 2, 3, 1)
-
-
-def _rounded(count: int) -> int:
-    return -(-count // _GRANULE) * _GRANULE

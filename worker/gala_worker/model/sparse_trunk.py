@@ -45,7 +45,8 @@ class SparseTrunk:
         for depth, (convolution, weight, bias, active) in enumerate(convolutions):
             places = np.flatnonzero(active)
             outputs = images[depth + 1].copy_(background[depth + 1])
-            put(outputs, places, convolution.forward(weight, bias, images[depth], places))
+            if len(places):
+                put(outputs, places, convolution.forward(weight, bias, images[depth], places))
 
     def backward(self, weights: NatureWeights, images: Activations, slopes: Tensor) -> tuple[Tensor, ...]:
         """Gradients like the first six of `NatureWeights`, float32.
