@@ -52,7 +52,7 @@ def take_turns(game: str, precision: str, seconds: float) -> dict[str, float]:
                     network.update(emulator.step)
                     if update >= WARM_UPDATES:
                         times[name].append(1e3 * (time.perf_counter() - started))
-        pixels = patches(torch.from_numpy(emulator.step()[0]))
+        pixels = patches(torch.from_numpy(emulator.step()))
         judge.prevails(pixels)
         shares.append(float(judge.trunk.active(pixels, picture)[1].mean()))
     return {name: statistics.median(values) for name, values in (*times.items(), ("share", shares))}

@@ -14,7 +14,6 @@ import contextlib
 import itertools
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import gymnasium
 import numpy as np
@@ -26,6 +25,7 @@ from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.rmsprop import RMSprop
 from gala_worker.device import prepare
 from gala_worker.environments import make_simulators
+from gala_worker.environments.simulators import Observations
 from gala_worker.flat import FlatState
 from gala_worker.model import Tape, make_policy
 
@@ -34,9 +34,6 @@ ROLLOUT = 5
 
 FILM_BEGINS, FILM_STEPS = 300, 40
 """The steps that the bare network is shown: from when to how many."""
-
-Shown = tuple[Any, int | None]
-"""Observations [B, 4, 84, 84], and how many of the four frames are new; None: maybe all."""
 
 
 class BareEmulator:
@@ -49,10 +46,9 @@ class BareEmulator:
         assert isinstance(actions, gymnasium.spaces.Discrete)
         self._actions = itertools.cycle(np.random.default_rng(1).integers(0, actions.n, (1000, SIMULATORS)))
 
-    def step(self) -> Shown:
-        """What a step shows, and how many of its stacked frames are new."""
-        transition = self._simulators.step(next(self._actions))
-        return transition.observations, transition.new_frames
+    def step(self) -> Observations:
+        """What a step shows: [B, 4, 84, 84]."""
+        return self._simulators.step(next(self._actions)).observations
 
     def rollout(self) -> None:
         """As many steps as a learner makes between two updates."""
@@ -66,10 +62,9 @@ class Film:
     def __init__(self, emulator: BareEmulator) -> None:
         for _ in range(FILM_BEGINS):
             emulator.step()
-        (first, _), *others = [emulator.step() for _ in range(FILM_STEPS)]
-        self._shown = itertools.cycle([(first, None), *others])
+        self._shown = itertools.cycle([emulator.step() for _ in range(FILM_STEPS)])
 
-    def show(self) -> Shown:
+    def show(self) -> Observations:
         """The next step."""
         return next(self._shown)
 
@@ -88,17 +83,14 @@ class BareNetwork:
         self._tape = Tape(policy, ROLLOUT, SIMULATORS, getattr(torch, precision))
         self._starts = torch.zeros(SIMULATORS, dtype=torch.bool)
         self._last = torch.zeros(SIMULATORS, 4, 84, 84, dtype=torch.uint8)
-        self._new_frames: int | None = None
 
-    def update(self, show: Callable[[], Shown]) -> None:
+    def update(self, show: Callable[[], Observations]) -> None:
         """One rollout of what is shown, and what is learned from it."""
         self._tape.begin()
         for _ in range(ROLLOUT):
-            self._tape.act(self._last, self._starts, self._new_frames)
-            shown, self._new_frames = show()
-            self._last = torch.from_numpy(shown)
-        self._tape.judge(self._last, self._starts, self._new_frames)
-        self._new_frames = 0
+            self._tape.act(self._last, self._starts)
+            self._last = torch.from_numpy(show())
+        self._tape.judge(self._last, self._starts)
         parameters, values = self._tape.replay()
         self._flat.differentiate(parameters.square().mean() + values.square().mean())
         self._optimizer.step(self._flat.gradient, learning_rate=1e-6, max_gradient_norm=0.5)

@@ -103,7 +103,7 @@ def test_it_acts_and_learns_like_a_plain_network_that_is_shown_normalised_images
         for _ in range(3):
             tape.begin()
             for t in range(STEPS):
-                tape.act(observations[t], starts, 1 if t else None)
+                tape.act(observations[t], starts)
             check(tape.replay().values)
     assert sparse.call_count == 2, "the first rollout has whole pictures, the others leave the background out"
 

@@ -70,14 +70,18 @@ def test_nature_gradients_equal_those_of_the_textbook_network() -> None:
 
 
 @pytest.mark.parametrize("channels", [1, 3, 4])
-@pytest.mark.parametrize("dtype", [torch.uint8, torch.float32])
-def test_patches_hold_four_by_four_pixels_of_every_channel(channels: int, dtype: torch.dtype) -> None:
-    images = torch.randint(0, 256, (2, channels, 84, 84), dtype=torch.uint8).to(dtype)
-    result = patches(images)
-    assert result.shape == (2, 21, 21, 16 * channels)
-    assert result.dtype == dtype
-    expected = images[1, :, 12:16, 40:44].reshape(-1)
-    assert torch.equal(result[1, 3, 10], expected)
+@pytest.mark.parametrize("dtype", [torch.uint8, torch.int8, torch.float32])
+@pytest.mark.parametrize(("height", "width"), [(84, 84), (37, 54)])
+def test_patches_hold_four_by_four_pixels_of_every_channel(
+    channels: int, dtype: torch.dtype, height: int, width: int
+) -> None:
+    images = torch.randint(0, 256, (2, channels, height, width), dtype=torch.uint8).to(dtype)
+    expected = images.unfold(2, 4, 4).unfold(3, 4, 4).movedim(1, 3).flatten(3)
+    torch.testing.assert_close(patches(images), expected, rtol=0, atol=0)
+    memory = expected.new_zeros(3, *expected.shape[1:])
+    patches(images, out=memory[1:])
+    assert torch.equal(memory[1:], expected)
+    assert not memory[0].any()
 
 
 def test_patches_take_images_that_are_windows_into_a_larger_tensor() -> None:

@@ -234,3 +234,13 @@ def test_statistics_may_change_within_a_rollout_as_acting_saw_them() -> None:
     replay = tape.replay()
     torch.testing.assert_close(replay.values, torch.stack(values), rtol=1e-4, atol=1e-5)
     torch.testing.assert_close(replay.parameters, torch.stack(parameters), rtol=1e-4, atol=1e-5)
+
+
+def test_a_tape_that_is_not_replayed_acts_alike_with_the_memory_of_one_step() -> None:
+    policy, _ = build(ATARI)
+    tapes = Tape(policy, STEPS, BATCH), Tape(policy, STEPS, BATCH, replays=False)
+    for seed in range(2):
+        expected, found = (act(tape, *rollout(ATARI, seed)) for tape in tapes)
+        torch.testing.assert_close(found, expected, rtol=0, atol=0)
+    places = [len(tape._images._images.pixels) for tape in tapes]  # type: ignore[union-attr]
+    assert places == [1 + (STEPS + 1) * BATCH, 1 + 2 * BATCH]

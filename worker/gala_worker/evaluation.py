@@ -132,7 +132,7 @@ def evaluate(
     generator = torch.Generator(device=device).manual_seed(seed)
     games = _Games(num, episodes, longest=max(max_episode_steps, simulators.max_episode_steps or 0))
 
-    observations, new_frames = simulators.reset(seed), None
+    observations = simulators.reset(seed)
     simulators.pop_episodes()  # nobody else takes what they log, and it would pile up from evaluation to evaluation
     tape = Tape(policy, TAPE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)
@@ -146,13 +146,13 @@ def evaluate(
                 raise Interrupted
             if step % TAPE_STEPS == 0:
                 tape.begin()
-            output = tape.act(torch.as_tensor(observations, device=device), starts, new_frames)
+            output = tape.act(torch.as_tensor(observations, device=device), starts)
             if mode == "greedy":
                 actions = policy.actions.mode(output.parameters)
             else:
                 actions = policy.actions.sample(output.parameters, generator=generator)
             transition = simulators.step(policy.actions.to_environment(actions))
-            observations, new_frames = transition.observations, transition.new_frames
+            observations = transition.observations
             starts = torch.as_tensor(transition.starts, device=device)
             games.count(transition)
             if watch is not None:

@@ -115,7 +115,6 @@ class Collector:
         self._starts = torch.ones(shape[1], dtype=torch.bool, device=device)
         self._observations = self._to_device(simulators.reset(seed))
         self._reads_numbers = policy.numbers(self._observations) is not None
-        self._new_frames: int | None = None
         self._state = policy.initial_state(shape[1])
         self._seen: Tensor | None = None
         if record:
@@ -145,7 +144,7 @@ class Collector:
         for t in range(len(self._rewards)):
             self._between_steps()
             self._note(t)
-            output = self._tape.act(self._observations, self._starts, self._new_frames)
+            output = self._tape.act(self._observations, self._starts)
             self._state = output.state
             action = self._policy.actions.sample(output.parameters, self.generator)
             actions.append(action)
@@ -156,15 +155,13 @@ class Collector:
             truncated[t] = step.truncated
             valid[t] = step.valid
             self._observations = self._to_device(step.observations, copy=False)
-            self._new_frames = step.new_frames
             if output.state is not None or self._seen is not None:
                 self._starts = self._to_device(step.starts)
             if self._reads_numbers:
                 self._take_in(step)
         self._is_first = False
         self._note(len(self._rewards))
-        values = self._tape.judge(self._observations, self._starts, self._new_frames)
-        self._new_frames = 0  # the next rollout begins with the observation that this one ends with
+        values = self._tape.judge(self._observations, self._starts)
         on_device = self._to_device(self._flags)
         rewards = np.clip(self._rewards, -1.0, 1.0) if self._clip_rewards else self._rewards
         if self._normalise_rewards is not None:

@@ -56,18 +56,15 @@ class ConvolutionTape:
             dense_trunk.forward(self._weights, self._images.part(_BACKGROUND))
 
     @torch.no_grad()
-    def forward(self, observations: Tensor, slot: slice | None, new_frames: int | None = None) -> Tensor:
-        """Features [B, 512] in float32 of observations [B, C, height, width]; remembered in `slot`, not at all if None.
-
-        `new_frames` of the C are other ones than in the last call, None = all may be: the rest is only moved.
-        """
-        if self._trunk.normalisation is not None:  # each place in the stack has its own mean: no frame is only moved
-            observations, new_frames = self._trunk.normalisation(observations), None
+    def forward(self, observations: Tensor, slot: slice | None) -> Tensor:
+        """Features [B, 512] in float32 of observations [B, C, height, width]; remembered in `slot`, if any."""
+        if self._trunk.normalisation is not None:
+            observations = self._trunk.normalisation(observations)
         if not len(self._latest):
             self._allocate(observations)
         first = 1 + (self._num_images if slot is None else slot.start)
         images = self._images.part(slice(first, first + len(observations)))
-        self._show(observations, images.pixels, new_frames)
+        self._latest = patches(observations, out=images.pixels)
         if self._sparse is not None:
             self._sparse.forward(self._weights, images, self._images.part(_BACKGROUND))
         else:
@@ -82,18 +79,6 @@ class ConvolutionTape:
         pixels = self._images.pixels
         if may_be_left_out(pixels, self._dtype):
             self._background = Background(pixels[0], 1 + self._num_images)
-
-    def _show(self, observations: Tensor, pixels: Tensor, new_frames: int | None) -> None:
-        """Fills the pixels [B, 21, 21, 16 C] with the observations' `patches`."""
-        before, self._latest = self._latest, pixels
-        if new_frames is None or before.data_ptr() == pixels.data_ptr():  # nothing is moved within one place
-            pixels.copy_(patches(observations))
-            return
-        channels = pixels.shape[-1]
-        width = new_frames * channels // observations.shape[1]
-        pixels[..., : channels - width] = before[..., width:]
-        if new_frames:
-            pixels[..., channels - width :] = patches(observations[:, -new_frames:])
 
     def replay(self) -> Tensor:
         """The remembered features [N, 512] in float32, differentiable once with respect to the trunk's parameters.

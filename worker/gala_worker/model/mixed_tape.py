@@ -30,7 +30,7 @@ class MixedTape:
             eye.load_weights()
 
     @torch.no_grad()
-    def forward(self, inputs: Tensor, slot: slice | None, _new_frames: int | None = None) -> Tensor:
+    def forward(self, inputs: Tensor, slot: slice | None) -> Tensor:
         """Features [B, 512] of what the trunk is given [B, M]; remembered in `slot`, not at all if None."""
         reading = self._trunk.reading
         numbers = reading.given_numbers(inputs)

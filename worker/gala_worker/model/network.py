@@ -5,11 +5,14 @@ Shapes: B simulators; images uint8 or float32 [B, C, height, width], vectors [B,
 
 from __future__ import annotations
 
+import functools
 import itertools
 import math
 from collections.abc import Sequence
 from typing import NamedTuple, TypeVar
 
+import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
@@ -154,20 +157,34 @@ def layer_places(side: int) -> tuple[int, int, int, int]:
     return first + 1, first, second, second - 2
 
 
-def patches(images: Tensor) -> Tensor:
-    """[B, C, 84, 84] -> [B, 21, 21, 16 C], contiguous: the channel is (image, row, column within the patch).
+def patches(images: Tensor, out: Tensor | None = None) -> Tensor:
+    """[B, C, 84, 84] -> [B, 21, 21, 16 C]: the channel is (image, row, column within the patch).
 
     Of other sizes as many patches as there are; no convolution sees the up to 3 pixels at the end that make none.
+
+    Args:
+        out: contiguous memory for the result, of the images' type and on their device.
     """
     batch, channels, high, wide = (*images.shape[:2], *(side // _PATCH for side in images.shape[2:]))
     images = images[..., : high * _PATCH, : wide * _PATCH]
-    if images.dtype.itemsize == 1:
-        # Four neighbouring bytes move as one word. Flat first: an axis of length 1 may have a stride that is no word's.
-        words = images.contiguous().view(-1).view(torch.int32).view(batch, channels, high, _PATCH, wide)
-        moved = words.permute(0, 2, 4, 1, 3).contiguous().view(images.dtype)
+    if out is None:
+        out = images.new_empty(batch, high, wide, channels * _PATCH * _PATCH)
+    if images.dtype.itemsize == 1 and images.device.type == "cpu":
+        # Four neighbouring bytes move as one word, by a table: that takes NumPy a third of torch's time to permute.
+        order = _word_order(channels, high, wide)
+        words, moved = (each.numpy().ravel().view(np.uint32).reshape(batch, len(order)) for each in (images, out))
+        words.take(order, axis=1, out=moved, mode="clip")  # the default mode goes through a temporary
     else:
-        moved = images.reshape(batch, channels, high, _PATCH, wide, _PATCH).permute(0, 2, 4, 1, 3, 5)
-    return moved.reshape(batch, high, wide, channels * _PATCH * _PATCH)
+        parts = images.reshape(batch, channels, high, _PATCH, wide, _PATCH).permute(0, 2, 4, 1, 3, 5)
+        out.view(parts.shape).copy_(parts)
+    return out
+
+
+@functools.cache
+def _word_order(channels: int, high: int, wide: int) -> npt.NDArray[np.intp]:
+    """For each row of each of high x wide patches: which word of the image it is."""
+    words = np.arange(channels * high * _PATCH * wide).reshape(channels, high, _PATCH, wide)
+    return words.transpose(1, 3, 0, 2).ravel()
 
 
 class Mlp(nn.Module):

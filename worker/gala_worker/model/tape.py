@@ -70,7 +70,7 @@ class Tape:
         self._vectors: list[Tensor] = []
         self._values: list[Tensor] = []
         self._replays = replays
-        self._places = rollout_length if replays else 2  # two, since what a step shows is moved there from the last one
+        self._places = rollout_length if replays else 1
         if isinstance(policy.trunk, Nature32):
             self._images = ConvolutionTape(policy.trunk, self._places * num_simulators, compute_type)
         elif isinstance(policy.trunk, Mixed):
@@ -86,12 +86,8 @@ class Tape:
             self._images.load_weights()
 
     @torch.no_grad()
-    def act(self, observations: Tensor, starts: Tensor, new_frames: int | None = None) -> Acted:
-        """One remembered step; the arguments may change afterwards. Shapes: observations [B, ...], starts bool [B].
-
-        `new_frames` is what `environments.Transition` says of these observations and those of the last call; 0 where
-        they are the same.
-        """
+    def act(self, observations: Tensor, starts: Tensor) -> Acted:
+        """One remembered step: observations [B, ...], starts bool [B]. Both may change afterwards."""
         place = self._step % self._places
         self._starts[self._step] = starts
         self._step += 1
@@ -105,14 +101,14 @@ class Tape:
                     return Acted(policy.parameters_of(features), None)
             else:
                 slot = slice(place * self._batch, (place + 1) * self._batch)
-                features = self._images.forward(inputs, slot, new_frames)
+                features = self._images.forward(inputs, slot)
             output = policy.decide(features, None, self._state, starts)
         self._values.append(output.value)
         self._state = output.state
         return Acted(output.parameters, output.state)
 
     @torch.no_grad()
-    def judge(self, observations: Tensor, starts: Tensor, new_frames: int | None = None) -> Tensor:
+    def judge(self, observations: Tensor, starts: Tensor) -> Tensor:
         """Values [T + 1, B] of the remembered steps, and of the observations after the last, for the bootstrap.
 
         Arguments as of `act`; nothing is remembered.
@@ -121,7 +117,7 @@ class Tape:
         with self._autocast():
             inputs = policy.prepare(observations)
             if self._images is not None:
-                features = self._images.forward(inputs, None, new_frames)
+                features = self._images.forward(inputs, None)
             else:
                 if policy.critic_trunk is not None:
                     return policy.values_of(policy.critic_trunk(torch.stack([*self._vectors, inputs])))
