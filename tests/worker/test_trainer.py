@@ -145,7 +145,7 @@ def test_models_begin_alike_and_learn_from_chance_of_their_own() -> None:
     assert [trainee._trainer.task.rank for trainee in trainees] == [0, 1]
     drawn = []
     for trainee, life in ((trainees[0], 0), (trainees[1], 0), (trainees[0], 7), (trainees[0], 0)):
-        trainee.begin(None, Counters(), life=life, between_steps=lambda: None, closing=ExitStack())  # type: ignore[arg-type]
+        trainee.begin(None, Counters(), life=life, between_steps=lambda: None)  # type: ignore[arg-type]
         drawn.append(float(torch.rand(())))
     assert len(set(drawn)) == 3
     assert drawn[0] == drawn[3]

@@ -6,7 +6,6 @@ Place in the flow: `worker` makes one at the start, gives `acting` to its algori
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from typing import Final
 
 import torch
@@ -42,8 +41,12 @@ class Agent:
         self._spec, self._me, self._device = plan.spec, me, device
         self._simulators = make_simulators(plan.spec.environment, plan.spec.environment.simulators, threads=threads)
         spaces = self._simulators.observation_space, self._simulators.action_space
-        policy = make_policy(*spaces, plan.spec.policy, seed=plan.seed).to(device)
-        self.flat = FlatState(policy, policy.gossiped_buffers())
+        try:
+            policy = make_policy(*spaces, plan.spec.policy, seed=plan.seed).to(device)
+            self.flat = FlatState(policy, policy.gossiped_buffers())
+        except BaseException:
+            self.close()
+            raise
         self.needs_float32 = policy.normalisation is not None
         """Whether messages must be float32: bfloat16 has 8 significant bits, and of observations around 5,000 with
         deviation 1 the mean would be noise."""
@@ -78,26 +81,18 @@ class Agent:
         simulators.pop_episodes()
 
     def begin(
-        self,
-        algorithm: Algorithm,
-        counters: Counters,
-        *,
-        life: int,
-        between_steps: Callable[[], None],
-        closing: ExitStack,
+        self, algorithm: Algorithm, counters: Counters, *, life: int, between_steps: Callable[[], None]
     ) -> Collector | None:
         """What acts for the algorithm, from new games on; None where this rank does not act.
 
         Args:
             life: a later life starts other games than the one before, within this rank's own range of seeds.
             between_steps: called before every step of the simulators.
-            closing: ends the simulators.
         """
         if not algorithm.acts:
-            self._simulators.close()  # they have told what they look like
+            self.close()  # the simulators have told what they look like
             return None
         clips, normalisation = treatment(self._spec, counters.earned)
-        closing.callback(self._simulators.close)
         return Collector(
             self._simulators,
             self._acting.policy,
@@ -112,3 +107,7 @@ class Agent:
             max_reward=algorithm.max_reward,
             between_steps=between_steps,
         )
+
+    def close(self) -> None:
+        """Ends the simulators, which may hold processes, devices or licences. Calling it again does nothing."""
+        self._simulators.close()

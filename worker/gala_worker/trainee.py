@@ -6,7 +6,6 @@ Place in the flow: `worker` makes one at the start where the run has `spec.train
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import Final
 
 import torch
@@ -43,14 +42,9 @@ class Trainee:
     def calibrate(self, between_steps: Callable[[], None]) -> None:
         """The trainer's own affair."""
 
-    def begin(
-        self,
-        algorithm: Algorithm,
-        counters: Counters,
-        *,
-        life: int,
-        between_steps: Callable[[], None],
-        closing: ExitStack,
-    ) -> None:
+    def begin(self, algorithm: Algorithm, counters: Counters, *, life: int, between_steps: Callable[[], None]) -> None:
         """From here on this learner has chance of its own, and a later life has another one."""
         seed_chance(self._me.seed + life % SEEDS_PER_LEARNER)
+
+    def close(self) -> None:
+        """What a trainer holds ends with the process."""

@@ -106,7 +106,7 @@ class Worker:
         """
         with ExitStack() as services:
             with ExitStack() as training:
-                self._build(services)
+                self._build(services, training)
                 self._serve(services)
                 self._listen(training)
                 with suppress(Interrupted):
@@ -121,10 +121,11 @@ class Worker:
                 self._hold()
             return self._reached or self._left
 
-    def _build(self, services: ExitStack) -> None:
+    def _build(self, services: ExitStack, training: ExitStack) -> None:
         """What is trained, as one vector, and this rank's part in the algorithm."""
         train = Agent if self._spec.trainer is None else Trainee
         self._trained = train(self._plan, self._me, device=self._device, threads=self._config.threads)
+        training.callback(self._trained.close)  # after the farewell: simulators may be slow to close
         self._flat = self._trained.flat
         if self._trained.needs_float32 and self._spec.gossip.precision != "float32":
             log.info(
@@ -249,7 +250,7 @@ class Worker:
         # Who keeps no state cannot tell its first life from a later one by its counters.
         life = self._counters.updates if self._keeper else self._config.incarnation
         self._collector = self._trained.begin(
-            self._algorithm, self._counters, life=life, between_steps=self._between_steps, closing=training
+            self._algorithm, self._counters, life=life, between_steps=self._between_steps
         )
         if self._collector is not None:
             self._generator = self._collector.generator
