@@ -43,7 +43,7 @@ def assert_memory_is_bounded(fleet: Fleet) -> None:
     for learner in fleet.learners.values():
         hood = learner.peer._hood
         assert all(edge.inbox.allocated <= BUFFERS_PER_IN_EDGE for edge in hood.in_peers.edges.values())
-        assert learner.peer._pool.allocated <= 2 * max(1, len(hood.out_peers.edges)) + 3
+        assert learner.peer._pool.allocated <= 2 * max(1, len(hood.out_peers.edges)) + 2
         assert len(hood.in_peers.sessions) <= len(fleet.learners) + 1
 
 

@@ -194,6 +194,19 @@ def lending_pair(monkeypatch, **gossip) -> Fleet:
     return fleet
 
 
+@pytest.mark.parametrize(("is_read", "copies"), [(True, 2), (False, 3)])
+def test_a_lender_keeps_its_last_two_offers_and_the_one_that_is_still_to_be_read(monkeypatch, is_read, copies):
+    fleet = lending_pair(monkeypatch)
+    lender, reader = fleet.learners[0], fleet.learners[1]
+    for _ in range(6):
+        lender.offer()
+        fleet.network.advance(0.1)
+        if is_read:
+            reader.mix()
+    assert len(reader.mixings) == (6 if is_read else 0)
+    assert lender.peer._pool.allocated == copies
+
+
 def test_a_lent_message_is_not_written_to_before_it_is_read(monkeypatch):
     fleet = lending_pair(monkeypatch)
     lender, reader = fleet.learners[0], fleet.learners[1]

@@ -1,7 +1,7 @@
 """All parameters of a learner in one contiguous vector.
 
 Place in the flow: `worker.py` packs the policy once, at start. From then on the optimiser, the gossip and the
-checkpoints work on vectors, and the module's parameters are windows into them: mixing is one fused operation, a
+checkpoints work on vectors, and the module's parameters are windows into them: mixing is one pass over them, a
 snapshot is one copy, and the wire carries one buffer.
 """
 

@@ -206,7 +206,7 @@ class GossipPeer:
             own.known_progress[own.rank] = max(steps, own.known_progress.get(own.rank, 0))
             routes = self._hood.out_peers.routes
             edges = routes[round % len(routes)]
-            snapshot = self._pool.acquire() if self._rule.has_receiver(edges) else None
+            snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
             snapshot.buffer.copy_(vector)
             snapshot.version, snapshot.round, snapshot.taken_at = version, round, self._transport.now()

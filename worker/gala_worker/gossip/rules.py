@@ -157,6 +157,10 @@ class Rule(ABC):
     def has_receiver(self, edges: Sequence[OutEdge]) -> bool:
         """Whether anybody is to get what is offered now: if not, there is no need to copy it."""
 
+    def new_snapshot(self) -> Snapshot:
+        """For the caller to fill, to `hand_out` and to release."""
+        return self._own.buffers.pool.acquire()
+
     @abstractmethod
     def hand_out(self, snapshot: Snapshot, edges: Sequence[OutEdge]) -> list[OutEdge]:
         """Puts the message on those of the edges that are to carry it."""
@@ -197,14 +201,18 @@ class Average(Rule):
     def has_receiver(self, edges: Sequence[OutEdge]) -> bool:
         return self._is_new_round and bool(edges)
 
+    def new_snapshot(self) -> Snapshot:
+        if self._before is not None:  # first, so that its memory serves for the new one
+            self._own.buffers.pool.release(self._before)
+        self._before, self._newest = self._newest, None
+        return super().new_snapshot()
+
     def hand_out(self, snapshot: Snapshot, edges: Sequence[OutEdge]) -> list[OutEdge]:
         carriers = [edge for edge in edges if edge.session is not None]
         for edge in carriers:
             edge.outbox.put(snapshot)
-        if self._before is not None:
-            self._own.buffers.pool.release(self._before)
         snapshot.holders += 1
-        self._before, self._newest = self._newest, snapshot
+        self._newest = snapshot
         return carriers
 
     def may_mix(self) -> bool:

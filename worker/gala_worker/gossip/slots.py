@@ -43,7 +43,7 @@ class SnapshotPool:
         self._make = make
         self._free: list[Snapshot] = []
         self.allocated = 0
-        """Buffers in existence; at most two per out-edge, the learner's last two offers and one being filled."""
+        """Buffers in existence; at most two per out-edge, and the learner's last two offers."""
 
     def acquire(self) -> Snapshot:
         """A snapshot with one holder, to be filled."""
@@ -67,7 +67,7 @@ class SnapshotPool:
 
     def trim(self, edges: int) -> None:
         """Frees buffers beyond what so many out-edges can use."""
-        while self._free and self.allocated > 2 * edges + 3:
+        while self._free and self.allocated > 2 * edges + 2:
             self._free.pop()
             self.allocated -= 1
 
