@@ -116,17 +116,16 @@ class Contender:
         self._signal(signal.SIGCONT)
 
     def end(self) -> None:
-        """Interrupts it, as a user would."""
+        """By SIGTERM: where a script runs a benchmark in the background, its programs ignore SIGINT."""
         self.thaw()
         for process in self._processes:
-            process.send_signal(signal.SIGINT)
-        try:
+            process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
             for process in self._processes:
                 process.wait(60)
-        except subprocess.TimeoutExpired:
-            self._signal(signal.SIGKILL)
-            for process in self._processes:
-                process.wait()
+        self._signal(signal.SIGKILL)  # Stable-Baselines3's forked simulators outlive their parent
+        for process in self._processes:
+            process.wait()
 
     def _signal(self, number: signal.Signals) -> None:
         sessions = {process.pid for process in self._processes}
