@@ -18,7 +18,7 @@ import typer
 from gala.cli import app
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = ["README.md", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/*.md"))]
+DOCUMENTS = ["README.md", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md"))]
 DOCUMENTS += ["charts/gala-operator/README.md", "tests/cluster/node/README.md"]
 TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 
@@ -64,8 +64,18 @@ def test_every_make_target_is_there(document: str) -> None:
         assert next(word for word in words if "=" not in word) in TARGETS, words
 
 
+def anchors(page: Path) -> set[str]:
+    """Of its headings, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
 @pytest.mark.parametrize("document", DOCUMENTS)
-def test_every_link_leads_to_a_file(document: str) -> None:
-    for target in re.findall(r"\]\(([^)#\s]+)", (ROOT / document).read_text()):
-        if "://" not in target:
-            assert ((ROOT / document).parent / target).exists(), target
+def test_every_link_leads_to_a_file_and_to_the_heading_that_it_names(document: str) -> None:
+    page = ROOT / document
+    for link in re.findall(r"\]\(([^)\s]+)", page.read_text()):
+        if "://" not in link:
+            file, _, anchor = link.partition("#")
+            target = page.parent / file if file else page
+            assert target.exists(), link
+            assert not anchor or anchor in anchors(target), link
