@@ -14,11 +14,10 @@ from safetensors import safe_open
 from safetensors.torch import save_file
 
 from gala import names
-from gala.errors import GalaError, UsageError
+from gala.errors import UsageError
 from gala_worker import agent, checkpoint, http, keeper
 from gala_worker import worker as module
 from gala_worker.environments import Simulators, Transition, make_simulators
-from gala_worker.environments.vector import VectorSimulators
 from gala_worker.health import Heartbeat
 from gala_worker.model_file import load_model
 from gala_worker.rollout import Collector
@@ -285,40 +284,6 @@ def test_a_rollout_in_slow_simulators_gives_signs_of_life_and_a_stop_does_not_wa
     assert not bench.run(lambda algorithm, counters: algorithm.collector.collect())
     assert steps_at == [1, 2, 3]
     assert list((bench.learner() / names.CHECKPOINTS_DIRECTORY).iterdir())
-
-
-@pytest.fixture
-def closings(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """For each time that simulators are closed: whether the neighbours had had their farewell."""
-    told, close = [], VectorSimulators.close
-
-    def watched(simulators: VectorSimulators) -> None:
-        told.append(bench.algorithm is not None and bench.algorithm.closed)
-        close(simulators)
-
-    monkeypatch.setattr(VectorSimulators, "close", watched)
-    return told
-
-
-def test_the_farewell_does_not_wait_for_simulators_to_close(bench, closings):
-    bench.write_plan()
-    assert bench.run(over_after(1))
-    assert closings == [True]
-
-
-def test_a_worker_that_is_stopped_before_it_trains_closes_its_simulators(bench, closings, monkeypatch):
-    monkeypatch.setattr(Led, "fetch_state", lambda *arguments, **options: bench.worker.stop())
-    bench.write_plan()
-    assert not bench.run(over_after(0))
-    assert len(closings) == 1
-
-
-@pytest.mark.parametrize("policy", [{"pretrained": "gone.safetensors"}, {"network": "gone.module:network"}], ids=str)
-def test_a_worker_whose_policy_cannot_be_had_closes_its_simulators(bench, closings, policy):
-    bench.write_plan(policy=policy)
-    with pytest.raises(GalaError, match="gone"):
-        bench.run(over_after(0))
-    assert len(closings) == 1
 
 
 def test_an_algorithm_is_told_that_the_end_is_saved_when_it_is(bench, monkeypatch):

@@ -1,0 +1,50 @@
+"""However a worker ends, it closes its simulators, and keeps no neighbour waiting for that."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from gala.errors import GalaError
+from gala_worker.environments.vector import VectorSimulators
+from led_worker import Bench, Led, over_after
+
+
+@pytest.fixture
+def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Bench:
+    return Bench(tmp_path, monkeypatch)
+
+
+@pytest.fixture
+def closings(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """For each time that simulators are closed: whether the neighbours had had their farewell."""
+    told, close = [], VectorSimulators.close
+
+    def watched(simulators: VectorSimulators) -> None:
+        told.append(bench.algorithm is not None and bench.algorithm.closed)
+        close(simulators)
+
+    monkeypatch.setattr(VectorSimulators, "close", watched)
+    return told
+
+
+def test_the_farewell_does_not_wait_for_simulators_to_close(bench, closings):
+    bench.write_plan()
+    assert bench.run(over_after(1))
+    assert closings == [True]
+
+
+def test_a_worker_that_is_stopped_before_it_trains_closes_its_simulators(bench, closings, monkeypatch):
+    monkeypatch.setattr(Led, "fetch_state", lambda *arguments, **options: bench.worker.stop())
+    bench.write_plan()
+    assert not bench.run(over_after(0))
+    assert len(closings) == 1
+
+
+@pytest.mark.parametrize("policy", [{"pretrained": "gone.safetensors"}, {"network": "gone.module:network"}], ids=str)
+def test_a_worker_whose_policy_cannot_be_had_closes_its_simulators(bench, closings, policy):
+    bench.write_plan(policy=policy)
+    with pytest.raises(GalaError, match="gone"):
+        bench.run(over_after(0))
+    assert len(closings) == 1
