@@ -74,6 +74,9 @@ class Fork:
         self._place = np.where(dummy, 0, np.minimum(at + goes, PATH))
         return Transition(self._observe(), rewards, self._ended, np.zeros_like(dummy), ~dummy, dummy)
 
+    def dismiss(self, which: npt.NDArray[np.bool_]) -> None:
+        """They play on."""
+
     def pop_episodes(self) -> list[Episode]:
         """Since the last call."""
         episodes, self._episodes = self._episodes, []

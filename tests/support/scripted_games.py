@@ -30,6 +30,8 @@ class Scripted:
         self.num_simulators = len(lengths)
         self.max_episode_steps = limit
         self.actions: list[np.ndarray] = []
+        self.dismissals: list[tuple[int, list[bool]]] = []
+        """After how many steps, and who."""
         self._lengths = lengths
         self._truncate = truncate
         self._invalid_at = invalid_at
@@ -66,6 +68,9 @@ class Scripted:
             valid,
             starts,
         )
+
+    def dismiss(self, which: np.ndarray) -> None:
+        self.dismissals.append((len(self.actions), which.tolist()))
 
     def pop_episodes(self) -> list[Episode]:
         return []

@@ -112,7 +112,7 @@ def test_closing_interrupts_a_long_evaluation(evaluators, monkeypatch) -> None:
         return step(actions)
 
     endless.step = watched_step
-    monkeypatch.setattr(scorers, "make_evaluation_simulators", lambda spec, episodes, threads: endless)
+    monkeypatch.setattr(scorers, "make_evaluation_simulators", lambda spec, episodes: endless)
     policy = policy_for(endless)
     wanted = FlatState(policy, policy.gossiped_buffers())
     evaluator = evaluators(schema_hash=wanted.schema.hash)
@@ -135,7 +135,7 @@ def test_an_error_in_one_evaluation_costs_no_other(evaluators, monkeypatch) -> N
     made: list[Any] = []
     outcomes: queue.SimpleQueue[int | str] = queue.SimpleQueue()
 
-    def simulators(spec: RunSpec, episodes: int, threads: int) -> Any:
+    def simulators(spec: RunSpec, episodes: int) -> Any:
         made.append(make_simulators(spec.environment, episodes, for_evaluation=True))
         if len(made) == 1:
             monkeypatch.setattr(made[0], "step", lambda actions: [][1])

@@ -9,12 +9,14 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
+from ale_py.vector_env import AtariVectorEnv
 from torch import nn
 
 from gala import scores
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation import TAPE_STEPS, EvaluationResult, Interrupted, evaluate
+from gala_worker.model.convolution_tape import ConvolutionTape
 from scripted_games import Scripted, policy_for, spec
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -36,6 +38,22 @@ def test_every_simulator_plays_its_share_of_the_episodes() -> None:
     result = score(Scripted([[2, 3, 4], [5, 6, 7]]), episodes=5)
     assert result.returns == (2.0, 3.0, 4.0, 5.0, 6.0)
     assert result.episode_steps == (2, 3, 4, 5, 6)
+
+
+def test_a_simulator_is_dismissed_once_it_has_played_its_whole_share() -> None:
+    simulators = Scripted([[2, 3], [20], [4]])
+    score(simulators, episodes=4)
+    assert simulators.dismissals == [(4, [False, False, True]), (6, [True, False, True]), (20, [True, True, True])]
+
+
+def test_atari_games_that_are_over_are_neither_emulated_nor_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+    emulated, seen = [], []
+    send, forward = AtariVectorEnv.send, ConvolutionTape.forward
+    monkeypatch.setattr(AtariVectorEnv, "send", lambda env, actions: emulated.extend(actions) or send(env, actions))
+    monkeypatch.setattr(ConvolutionTape, "forward", lambda tape, x, slot: seen.append(len(x)) or forward(tape, x, slot))
+    with closing(make_simulators(Environment(id="ALE/Breakout-v5"), 3, for_evaluation=True)) as simulators:
+        steps = score(simulators, episodes=3, mode="sampled").episode_steps
+    assert len(emulated) == sum(seen) == sum(steps) < 3 * max(steps)
 
 
 def test_the_step_that_only_resets_neither_scores_nor_counts_nor_ends() -> None:
@@ -96,12 +114,13 @@ def test_through_several_games_of_atari_it_acts_as_the_plain_forward_pass_does(m
         policy, decided = policy_for(simulators, recurrent=True), []
         mode = policy.actions.mode
         monkeypatch.setattr(policy.actions, "mode", lambda logits: decided.append(logits) or mode(logits))
-        evaluate(policy, simulators, environment_id=environment.id, episodes=4, mode="greedy", seed=1)
+        result = evaluate(policy, simulators, environment_id=environment.id, episodes=4, mode="greedy", seed=1)
         assert len(decided) > 3 * TAPE_STEPS
+        ends = torch.tensor(result.episode_steps).view(2, 2).sum(1) + 1  # a step between two games only resets
         observations, starts, state = simulators.reset(1), np.ones(2, np.bool_), None
-        for logits in decided:
+        for t, logits in enumerate(decided):
             expected, _, state = policy(torch.as_tensor(observations), state, torch.as_tensor(starts))
-            torch.testing.assert_close(logits, expected.detach(), rtol=0, atol=1e-7)
+            torch.testing.assert_close(logits[t < ends], expected.detach()[t < ends], rtol=0, atol=1e-7)
             step = simulators.step(mode(logits).numpy())
             observations, starts = step.observations, step.starts
 

@@ -92,6 +92,18 @@ def test_acting_and_replay_equal_the_policy(space: spaces.Box, recurrent: bool) 
 
 
 @POLICIES
+def test_the_only_rows_that_matter_act_as_they_do_among_all(space: spaces.Box, recurrent: bool) -> None:
+    policy, _ = build(space, recurrent=recurrent)
+    observations, starts = rollout(space)
+    expected, _ = by_autograd(policy, observations, starts)
+    tape = Tape(policy, STEPS, BATCH, replays=False)
+    for t, rows in enumerate(([0, 1, 2], [0, 2], [2], [2])):
+        tape.begin()
+        acted = tape.act(observations[t], starts[t], only=torch.tensor(rows))
+        torch.testing.assert_close(acted.parameters[rows], expected[t, rows], rtol=1e-4, atol=1e-5)
+
+
+@POLICIES
 def test_gradients_equal_autograd(space: spaces.Box, recurrent: bool) -> None:
     policy, flat = build(space, recurrent=recurrent)
     observations, starts = rollout(space)

@@ -87,14 +87,14 @@ def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic
     return make_policy(simulators.observation_space, simulators.action_space, spec.policy, seed=spec.seed).eval()
 
 
-def make_evaluation_simulators(spec: RunSpec, episodes: int, *, threads: int = 1) -> Simulators:
+def make_evaluation_simulators(spec: RunSpec, episodes: int) -> Simulators:
     """Simulators that play whole games with the run's preset, as many as are of use for so many episodes.
 
     Raises:
         SimulatorError: the environment cannot be made.
     """
     num = max(1, min(episodes, MAX_SIDE_BY_SIDE))
-    return make_simulators(spec.environment, num, threads=threads, for_evaluation=True)
+    return make_simulators(spec.environment, num, for_evaluation=True)
 
 
 def evaluate(
@@ -112,7 +112,7 @@ def evaluate(
     """Plays `episodes` whole games and returns their raw scores.
 
     Every simulator plays a share that is fixed beforehand. Taking whichever games end first would prefer short ones,
-    and in many games those are the bad ones.
+    and in many games those are the bad ones. Who has played its share is dismissed.
 
     Args:
         policy: used as it is, without gradients; must be in `eval()` mode, on any device.
@@ -136,17 +136,18 @@ def evaluate(
     simulators.pop_episodes()  # nobody else takes what they log, and it would pile up from evaluation to evaluation
     tape = Tape(policy, TAPE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)
+    playing: torch.Tensor | None = None
     if watch is not None:
         watch(0.0, 0)
     with torch.inference_mode():
         for step in itertools.count():
-            if games.are_done:
+            if games.done.all():
                 break
             if stop is not None and stop.is_set():
                 raise Interrupted
             if step % TAPE_STEPS == 0:
                 tape.begin()
-            output = tape.act(torch.as_tensor(observations, device=device), starts)
+            output = tape.act(torch.as_tensor(observations, device=device), starts, only=playing)
             if mode == "greedy":
                 actions = policy.actions.mode(output.parameters)
             else:
@@ -154,7 +155,9 @@ def evaluate(
             transition = simulators.step(policy.actions.to_environment(actions))
             observations = transition.observations
             starts = torch.as_tensor(transition.starts, device=device)
-            games.count(transition)
+            if games.count(transition):
+                simulators.dismiss(games.done)
+                playing = torch.as_tensor(np.flatnonzero(~games.done), device=device)
             if watch is not None:
                 watch(*games.first)
     return EvaluationResult(
@@ -171,6 +174,8 @@ class _Games:
     def __init__(self, num: int, episodes: int, *, longest: int) -> None:
         self._shares = [episodes // num + (i < episodes % num) for i in range(num)]
         self._longest = longest
+        self.done = np.array(self._shares) == 0
+        """bool [B]: who has played its share."""
         self.returns: list[list[float]] = [[] for _ in range(num)]
         """Of each simulator's share, those that have ended."""
         self.lengths: list[list[int]] = [[] for _ in range(num)]
@@ -182,17 +187,12 @@ class _Games:
         self._resetting = np.zeros(num, dtype=np.bool_)
 
     @property
-    def are_done(self) -> bool:
-        """Whether every simulator has played its share."""
-        return all(len(ended) >= share for ended, share in zip(self.returns, self._shares, strict=True))
-
-    @property
     def first(self) -> tuple[float, int]:
         """Score and length so far of the game in the first simulator, also right after its last step."""
         return float(self._scored[0]), int(self._counted[0])
 
-    def count(self, transition: Transition) -> None:
-        """One step of every simulator."""
+    def count(self, transition: Transition) -> bool:
+        """One step of every simulator. Returns: whether more are `done` by it."""
         self._scored[self._ended] = self._counted[self._ended] = 0
         # Not `valid`: a step that the simulator takes by itself (FIRE after a lost life) scores and may end a game.
         self._scored += np.where(self._resetting, 0.0, transition.rewards)
@@ -200,7 +200,9 @@ class _Games:
         over = (transition.terminated | transition.truncated) & ~self._resetting
         self._ended = over | (self._counted >= self._longest)
         self._resetting = over
-        for i in np.flatnonzero(self._ended):
-            if len(self.returns[i]) < self._shares[i]:
-                self.returns[i].append(float(self._scored[i]))
-                self.lengths[i].append(int(self._counted[i]))
+        counted = np.flatnonzero(self._ended & ~self.done)
+        for i in counted:
+            self.returns[i].append(float(self._scored[i]))
+            self.lengths[i].append(int(self._counted[i]))
+            self.done[i] = len(self.returns[i]) == self._shares[i]
+        return bool(self.done[counted].any())

@@ -16,7 +16,6 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala.cores import available_cores
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
@@ -91,7 +90,7 @@ class Scorer(ABC):
 class Player(Scorer):
     """Plays whole games in simulators, on the CPU."""
 
-    def __init__(self, spec: RunSpec, episodes: int, *, threads: int = 1) -> None:
+    def __init__(self, spec: RunSpec, episodes: int) -> None:
         """Ready to play `episodes` at a time.
 
         Raises:
@@ -99,7 +98,7 @@ class Player(Scorer):
         """
         self._environment_id = spec.environment.id
         self._episodes = episodes
-        self.simulators = make_evaluation_simulators(spec, episodes, threads=threads)
+        self.simulators = make_evaluation_simulators(spec, episodes)
         self.policy = make_evaluation_policy(spec, self.simulators)
         super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
 
@@ -152,7 +151,7 @@ class TrainerScorer(Scorer):
         pass
 
 
-def make_scorer(spec: RunSpec, episodes: int, *, device: torch.device = CPU, threads: int = 1) -> Scorer:
+def make_scorer(spec: RunSpec, episodes: int, *, device: torch.device = CPU) -> Scorer:
     """Whoever scores such a run's models, in `episodes` at a time.
 
     Args:
@@ -160,11 +159,11 @@ def make_scorer(spec: RunSpec, episodes: int, *, device: torch.device = CPU, thr
     Raises:
         SimulatorError: environment or trainer cannot be made.
     """
-    return Player(spec, episodes, threads=threads) if spec.trainer is None else TrainerScorer(spec, device)
+    return Player(spec, episodes) if spec.trainer is None else TrainerScorer(spec, device)
 
 
 def make_sole_scorer(spec: RunSpec, episodes: int) -> Scorer:
-    """The same for a process that does nothing else: sets how it computes, and uses all its cores.
+    """The same for a process that does nothing else: sets how it computes.
 
     Raises:
         SimulatorError: environment or trainer cannot be made.
@@ -175,7 +174,7 @@ def make_sole_scorer(spec: RunSpec, episodes: int) -> Scorer:
         # another run they wait for each other at every layer (measured: 40 ms instead of 1 ms).
         torch.set_num_threads(1)
     device = torch.device("cuda") if spec.worker.gpus > 0 and torch.cuda.is_available() else CPU
-    return make_scorer(spec, episodes, device=device, threads=available_cores())
+    return make_scorer(spec, episodes, device=device)
 
 
 def need_policy(plan: RunPlan, what: str) -> None:

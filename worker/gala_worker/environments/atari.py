@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import inspect
 import math
+from functools import partial
 from typing import Any, Final
 
 import ale_py
@@ -31,6 +32,7 @@ from gymnasium.vector import AutoresetMode
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import games
+from gala_worker.environments.consoles import Consoles
 from gala_worker.environments.simulators import Episode, EpisodeLog, Flags, Observations, Transition
 
 PRESETS: Final[dict[str, dict[str, Any]]] = {
@@ -72,15 +74,13 @@ class AtariSimulators:
     def __init__(self, environment: Environment, num: int, *, threads: int, for_evaluation: bool = False) -> None:
         rom = games.rom(environment.id)
         options = PRESETS[environment.preset] | _checked(environment.kwargs)
+        native = partial(AtariVectorEnv, rom, autoreset_mode=AutoresetMode.NEXT_STEP, reward_clipping=False, **options)
+        self._env: AtariVectorEnv | Consoles | None
         try:
-            self._env: AtariVectorEnv | None = AtariVectorEnv(
-                rom,
-                num,
-                num_threads=threads,
-                autoreset_mode=AutoresetMode.NEXT_STEP,
-                reward_clipping=False,
-                **options,
-            )
+            if for_evaluation:
+                self._env = Consoles([native(num_envs=1, num_threads=1) for _ in range(num)])
+            else:
+                self._env = native(num_envs=num, num_threads=threads)
         except (TypeError, ValueError, RuntimeError, OSError, gymnasium.error.Error) as error:
             reason = str(error).splitlines()[0][:200]
             raise SimulatorError(
@@ -118,7 +118,7 @@ class AtariSimulators:
         self._lives = info["lives"]
         self._forced = self._pressing = self._starting = self._none
         self._log.restart()
-        return observations  # type: ignore[no-any-return]
+        return observations
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """Four frames in every game. See `Simulators.step`; the arrays of the transition are fresh ones."""
@@ -150,6 +150,11 @@ class AtariSimulators:
             lives[ended] = 0  # so that a new game which starts with fewer lives than the old one had left loses none
         self._lives = lives
         return transition
+
+    def dismiss(self, which: Flags) -> None:
+        """Those that were made for an evaluation stop emulating."""
+        if isinstance(self._env, Consoles):
+            self._env.switch_off(which)
 
     def pop_episodes(self) -> list[Episode]:
         """Whole games that ended since the last call."""
@@ -189,7 +194,7 @@ class AtariSimulators:
         actions = list(self._open().ale.get_action_set())
         return actions.index(ale_py.Action.FIRE) if self._bounds is None and ale_py.Action.FIRE in actions else None
 
-    def _open(self) -> AtariVectorEnv:
+    def _open(self) -> AtariVectorEnv | Consoles:
         if self._env is None:
             raise RuntimeError("these simulators are closed")
         return self._env

@@ -18,7 +18,8 @@ def make_simulators(
         num: B, at least 1; `environment.simulators` is what a learner asks for.
         threads: emulator threads, at least 1. Always given: the native default counts the cores of the machine and
             knows nothing of a container's CPU quota.
-        for_evaluation: whole games. The preset stays, but a lost life is no end.
+        for_evaluation: whole games. The preset stays, but a lost life is no end. Each Atari game then has a thread
+            of its own, whatever `threads` says, so that it can be dismissed.
 
     Raises:
         SimulatorError: unknown id or ROM, a keyword argument that the environment does not take, or spaces that no

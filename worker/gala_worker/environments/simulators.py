@@ -73,6 +73,9 @@ class Simulators(Protocol):
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """Carries out `actions` `[B, ...]`. Box actions outside of their bounds are clipped to them."""
 
+    def dismiss(self, which: Flags) -> None:
+        """Until the next `reset` these, bool `[B]`, need not step: their rows of a transition mean nothing."""
+
     def pop_episodes(self) -> list[Episode]:
         """Real episodes that ended since the last call, in the order of their ends."""
 

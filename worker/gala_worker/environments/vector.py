@@ -87,6 +87,9 @@ class VectorSimulators:
             self._resetting = ended
         return Transition(self._observe(observations), rewards.astype(np.float32), terminated, truncated, valid, starts)
 
+    def dismiss(self, which: Flags) -> None:
+        """They play on: Gymnasium steps all environments or none."""
+
     def pop_episodes(self) -> list[Episode]:
         """Episodes that ended since the last call."""
         return self._log.pop()

@@ -86,8 +86,11 @@ class Tape:
             self._images.load_weights()
 
     @torch.no_grad()
-    def act(self, observations: Tensor, starts: Tensor) -> Acted:
-        """One remembered step: observations [B, ...], starts bool [B]. Both may change afterwards."""
+    def act(self, observations: Tensor, starts: Tensor, only: Tensor | None = None) -> Acted:
+        """One remembered step: observations [B, ...], starts bool [B]. Both may change afterwards.
+
+        Who does not replay may name the `only` rows that matter, int64 [K]: the others' images are not looked at.
+        """
         place = self._step % self._places
         self._starts[self._step] = starts
         self._step += 1
@@ -99,6 +102,9 @@ class Tape:
                 features = policy.trunk(inputs)
                 if policy.critic_trunk is not None:  # it judges all steps at once, in `judge`
                     return Acted(policy.parameters_of(features), None)
+            elif only is not None:
+                seen = self._images.forward(inputs[only], slice(0, len(only)))
+                features = seen.new_zeros(self._batch, seen.shape[1]).index_copy_(0, only, seen)
             else:
                 slot = slice(place * self._batch, (place + 1) * self._batch)
                 features = self._images.forward(inputs, slot)
