@@ -1,9 +1,9 @@
-"""What it saves to compute only what differs from the background, game by game.
+"""What it saves to compute only what moves, game by game.
 
     python benchmarks/background.py [--precision float32] [--seconds 20] [--games Pong Breakout ...]
 
 A learner's work without the program around it (`bare_loops`), one learner on each core at once. Each takes turns
-between computing pictures whole and leaving their background out, so that a machine that others use too slows both
+between computing pictures whole and leaving out what is still, so that a machine that others use too slows both
 alike. Prints median milliseconds of an update, and the share of the second layer's places that are active, which
 learners decide by (`gala_worker.model.background`).
 """
@@ -41,8 +41,7 @@ def take_turns(game: str, precision: str, seconds: float) -> dict[str, float]:
         emulator.step()
     times: dict[str, list[float]] = {name: [] for name in LIMITS}
     shares: list[float] = []
-    picture = torch.zeros(21, 21, 64, dtype=torch.uint8)
-    judge = background.Background(picture, 1)
+    judge = background.Background(torch.zeros(21, 21, 64, dtype=torch.uint8), 1)
     end = time.perf_counter() + seconds
     while time.perf_counter() < end:
         for name, limit in LIMITS.items():
@@ -52,9 +51,9 @@ def take_turns(game: str, precision: str, seconds: float) -> dict[str, float]:
                     network.update(emulator.step)
                     if update >= WARM_UPDATES:
                         times[name].append(1e3 * (time.perf_counter() - started))
-        pixels = patches(torch.from_numpy(emulator.step()))
-        judge.prevails(pixels)
-        shares.append(float(judge.trunk.active(pixels, picture)[1].mean()))
+        before, pixels = (patches(torch.from_numpy(emulator.step())) for _ in range(2))
+        judge.renew(pixels)
+        shares.append(judge.active_share(pixels, before, bare_loops.ROLLOUT + 1))
     return {name: statistics.median(values) for name, values in (*times.items(), ("share", shares))}
 
 

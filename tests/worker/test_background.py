@@ -32,16 +32,21 @@ def test_it_is_found_although_no_simulator_shows_all_of_it_and_found_again_when_
     for seed in (1, 2):
         still = scene(seed)
         assert not torch.equal(picture, still)
-        found = [background.prevails(show(still)) for _ in range(SIMULATORS)]
+        for _ in range(SIMULATORS):
+            background.renew(show(still))
         assert torch.equal(picture, still)
-        assert found[-1]
+        assert background.is_still(show(still), picture, 1)
 
 
-def test_it_does_not_prevail_where_everything_moves() -> None:
+@pytest.mark.parametrize(("moves", "steps", "share"), [(True, 5, 1.0), (False, 1, 1.0), (False, 5, 0.2)])
+def test_pictures_that_have_nothing_in_common_cost_their_first_step_and_what_moves(
+    moves: bool, steps: int, share: float
+) -> None:
     background = Background(torch.zeros(21, 21, 64, dtype=torch.uint8), 1)
-    for moment in range(SIMULATORS):
-        busy = torch.stack([scene(SIMULATORS * moment + k) for k in range(SIMULATORS)])
-        assert not background.prevails(busy)
+    pixels = torch.stack([scene(k) for k in range(SIMULATORS)])
+    before = ~pixels if moves else pixels
+    assert background.active_share(pixels, before, steps) == pytest.approx(share)
+    assert background.is_still(pixels, before, steps) is (share < 1)
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -13,7 +14,7 @@ from torch import Tensor
 
 from gala.spec import Policy
 from gala_worker.flat import FlatState
-from gala_worker.model import ActorCritic, Tape, dense_trunk, make_policy
+from gala_worker.model import ActorCritic, Tape, background, dense_trunk, make_policy, sparse_trunk
 from images_and_vectors import BOTH, observe
 
 ATARI = spaces.Box(0, 255, (4, 84, 84), np.uint8)
@@ -92,13 +93,17 @@ def test_acting_and_replay_equal_the_policy(space: spaces.Box, recurrent: bool) 
 
 
 @POLICIES
-def test_the_only_rows_that_matter_act_as_they_do_among_all(space: spaces.Box, recurrent: bool) -> None:
+def test_the_only_rows_that_matter_act_as_they_do_among_all(
+    space: spaces.Box, recurrent: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(background, "MAX_ACTIVE", 2.0)
     policy, _ = build(space, recurrent=recurrent)
     observations, starts = rollout(space)
     expected, _ = by_autograd(policy, observations, starts)
     tape = Tape(policy, STEPS, BATCH, replays=False)
     for t, rows in enumerate(([0, 1, 2], [0, 2], [2], [2])):
-        tape.begin()
+        if t == 1:  # sparse from here on
+            tape.begin()
         acted = tape.act(observations[t], starts[t], only=torch.tensor(rows))
         torch.testing.assert_close(acted.parameters[rows], expected[t, rows], rtol=1e-4, atol=1e-5)
 
@@ -170,6 +175,25 @@ def test_the_background_is_left_out_while_it_prevails_and_nothing_else_changes()
         flat.differentiate(loss_of(*tape.replay()))
         assert (flat.gradient - expected).norm() < 1e-4 * expected.norm()
     assert left_out == [False, False, True, True, False]
+
+
+@pytest.mark.parametrize("replays", [True, False])
+def test_what_a_simulator_goes_on_showing_is_computed_once_in_each_rollout(replays: bool) -> None:
+    policy, flat = build(ATARI)
+    busy, starts = rollout(ATARI)
+    shown = [busy[0].clone() for _ in range(STEPS + 1)]
+    for step, observation in enumerate(shown):
+        observation[:, :, 9 * step, 20] ^= 255
+    tape = Tape(policy, STEPS, BATCH, replays=replays)
+    act(tape, shown, starts)
+    flat.trainable.mul_(1.1)
+    with mock.patch.object(sparse_trunk, "put", wraps=sparse_trunk.put) as put:
+        found = act(tape, shown, starts)
+    torch.testing.assert_close(found, by_autograd(policy, shown, starts), rtol=1e-4, atol=1e-5)
+    first, *later = (len(call.args[1]) for call in put.call_args_list[::3])  # places of the first layer
+    assert first >= (BATCH - 1) * 400
+    assert len(later) == STEPS
+    assert max(later) <= BATCH * 8
 
 
 @POLICIES

@@ -1,6 +1,8 @@
-"""Leaving the background out gives the same numbers as computing whole pictures, for less work."""
+"""Leaving out what stands still gives the same numbers as computing whole pictures, for less work."""
 
 from __future__ import annotations
+
+import itertools
 
 import numpy as np
 import pytest
@@ -13,11 +15,13 @@ from gala_worker.model.activations import Activations, allocate
 from gala_worker.model.network import Nature32, NatureWeights, patches
 from gala_worker.model.sparse_trunk import SparseTrunk, differing
 
-IMAGES = 6
+STEPS, SIMULATORS = 3, 2
+IMAGES = STEPS * SIMULATORS
+SLOPES = (STEPS, SIMULATORS, 7, 7, 32)
 BACKGROUND, ROLLOUT = slice(0, 1), slice(1, None)
 
 SCENES = pytest.mark.parametrize(
-    "scene", ["nothing moves", "a ball", "two players", "all in one of them", "everything"]
+    "scene", ["nothing moves", "a ball", "two players", "walls crumble", "all in one of them", "everything"]
 )
 TYPES = pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 
@@ -42,6 +46,8 @@ def film(scene: str, channels: int = 4) -> Tensor:
         elif scene == "two players":
             shown[k, :, 5 * k : 5 * k + 9, :4] = noise(channels, 9, 4)
             shown[k, -1, 50 - k : 60, 80:] = noise(10 + k, 4)
+        elif scene == "walls crumble":
+            shown[k::SIMULATORS, :, 20:24, 12 * k : 12 * k + 6] = 0
         elif scene == "everything" or (scene == "all in one of them" and k == 3):
             shown[k] = noise(channels, 84, 84)
     return shown
@@ -61,7 +67,9 @@ def compute(weights: NatureWeights, observations: Tensor, sparse: SparseTrunk | 
     images.pixels.copy_(patches(observations))
     dense_trunk.forward(weights, images if sparse is None else images.part(BACKGROUND))
     if sparse is not None:
-        sparse.forward(weights, images.part(ROLLOUT), images.part(BACKGROUND))
+        steps = [slice(first, first + SIMULATORS) for first in range(1, len(observations), SIMULATORS)]
+        for before, step in itertools.pairwise([BACKGROUND, *steps]):
+            sparse.forward(weights, images.part(step), images.part(before))
     return images
 
 
@@ -81,13 +89,13 @@ def test_its_activations_are_those_of_whole_pictures(scene: str, dtype: torch.dt
 
 
 @SCENES
-@pytest.mark.parametrize("channels", [1, 2, 4])
-def test_its_gradients_are_those_of_whole_pictures(scene: str, channels: int) -> None:
+@pytest.mark.parametrize(("channels", "steps"), [(1, 1), (2, IMAGES), (4, STEPS)])
+def test_its_gradients_are_those_of_whole_pictures(scene: str, channels: int, steps: int) -> None:
     weights, observations = build(torch.float32, channels), film(scene, channels)
     images, sparse = compute(weights, observations, None), SparseTrunk(1 + IMAGES)
     for seed in range(2):  # the second time in memory that is not fresh
         slopes = torch.randn(IMAGES, 7, 7, 32, generator=torch.Generator().manual_seed(seed))
-        found = sparse.backward(weights, images, slopes)
+        found = sparse.backward(weights, images, slopes.unflatten(0, (steps, -1)))
         expected = dense_trunk.backward(weights, images.part(ROLLOUT), slopes)
         for actual, whole, weight in zip(found, expected, weights, strict=False):
             assert actual.shape == weight.shape
@@ -96,7 +104,7 @@ def test_its_gradients_are_those_of_whole_pictures(scene: str, channels: int) ->
 
 @SCENES
 def test_bfloat16_gradients_point_where_float32_ones_do(scene: str) -> None:
-    slopes = torch.randn(IMAGES, 7, 7, 32, generator=torch.Generator().manual_seed(0))
+    slopes = torch.randn(SLOPES, generator=torch.Generator().manual_seed(0))
     gradients = []
     for dtype in (torch.float32, torch.bfloat16):
         weights, sparse = build(dtype), SparseTrunk(1 + IMAGES)
@@ -108,9 +116,9 @@ def test_bfloat16_gradients_point_where_float32_ones_do(scene: str) -> None:
 def test_after_an_infinite_rollout_the_next_one_is_finite() -> None:
     weights, sparse = build(torch.float32), SparseTrunk(1 + IMAGES)
     images = compute(weights, film("everything"), sparse)
-    assert not sparse.backward(weights, images, torch.full((IMAGES, 7, 7, 32), torch.inf))[0].isfinite().all()
+    assert not sparse.backward(weights, images, torch.full(SLOPES, torch.inf))[0].isfinite().all()
     images = compute(weights, film("a ball"), sparse)
-    for gradient in sparse.backward(weights, images, torch.ones(IMAGES, 7, 7, 32)):
+    for gradient in sparse.backward(weights, images, torch.ones(SLOPES)):
         assert gradient.isfinite().all()
 
 
@@ -122,14 +130,14 @@ def test_it_multiplies_only_what_differs(monkeypatch: pytest.MonkeyPatch) -> Non
         return functional.linear(inputs, weight, bias).relu_()
 
     monkeypatch.setattr(sparse_convolution, "linear_relu", count)
-    for scene, most in (("nothing moves", 0), ("a ball", 128), ("two players", 448)):
+    for scene, most in (("nothing moves", 0), ("a ball", 64), ("two players", 128)):
         rows.clear()
         compute(build(torch.float32), film(scene), SparseTrunk(1 + IMAGES))
-        assert len(rows) == (3 if most else 0)
+        assert len(rows) == (3 * STEPS if most else 0)
         assert max(rows, default=0) <= most
     rows.clear()
     compute(build(torch.float32), film("everything"), SparseTrunk(1 + IMAGES))
-    assert rows[0] >= IMAGES * 400
+    assert rows[0] >= SIMULATORS * 400
 
 
 def test_a_place_is_active_when_anything_that_it_sees_differs() -> None:
@@ -138,7 +146,7 @@ def test_a_place_is_active_when_anything_that_it_sees_differs() -> None:
     seen = (observations != observations[0]).any(1, keepdim=True).float()
     patch_differs = functional.max_pool2d(seen, 4)
     np.testing.assert_array_equal(differing(pixels, pixels[0]), patch_differs[:, 0].bool().numpy())
-    active = SparseTrunk(1 + IMAGES).active(pixels, pixels[0])
+    active = SparseTrunk(1 + IMAGES).active(differing(pixels, pixels[0]))
     for mask, (kernel, stride) in zip(active, ((8, 4), (4, 2), (3, 1)), strict=True):
         seen = functional.max_pool2d(seen, kernel, stride)
         np.testing.assert_array_equal(mask, seen[:, 0].bool().numpy())

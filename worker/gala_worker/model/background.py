@@ -31,14 +31,14 @@ class Background:
     """Keeps a picture of it."""
 
     def __init__(self, picture: Tensor, num_images: int) -> None:
-        """The picture [21, 21, 16 C] is only changed by `prevails`; it is one of the `num_images` to learn from."""
+        """The picture [21, 21, 16 C] is only changed by `renew`; it is one of the `num_images` to learn from."""
         self.trunk = SparseTrunk(num_images)
         """What leaves it out."""
         self._picture = picture
         self._turn = 0
 
-    def prevails(self, pixels: Tensor) -> bool:
-        """Renews the picture from what the simulators show now, [B, 21, 21, 16 C]; whether they show little else.
+    def renew(self, pixels: Tensor) -> None:
+        """Improves the picture by what the simulators show now, [B, 21, 21, 16 C].
 
         They stand for election in turn, patch by patch.
         """
@@ -46,5 +46,15 @@ class Background:
         self._turn += 1
         is_better = differing(pixels, candidate).sum(0) < differing(pixels, self._picture).sum(0)
         self._picture.copy_(torch.where(torch.from_numpy(is_better).unsqueeze(-1), candidate, self._picture))
-        _, active, _ = self.trunk.active(pixels, self._picture)
-        return float(active.mean()) < MAX_ACTIVE
+
+    def active_share(self, pixels: Tensor, before: Tensor, steps: int) -> float:
+        """Of the second layer's places in steps that begin with `pixels`, and change as those did from `before`.
+
+        Shapes: pixels [B, 21, 21, 16 C]; before likewise, or one for all.
+        """
+        first, later = (self.trunk.active(differing(pixels, parents))[1].mean() for parents in (self._picture, before))
+        return float(first + (steps - 1) * later) / steps
+
+    def is_still(self, pixels: Tensor, before: Tensor, steps: int) -> bool:
+        """Whether such steps are faster by the sparse `trunk`; arguments as of `active_share`."""
+        return self.active_share(pixels, before, steps) < MAX_ACTIVE

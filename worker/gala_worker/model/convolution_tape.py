@@ -1,8 +1,8 @@
 """The convolutional trunk's activations of one rollout, and one backward pass over all of them.
 
 Acting leaves its activations in buffers that span the rollout, and learning is one function of them whose value is
-known already. The convolutions are `dense_trunk`'s or, on a CPU and while most of the picture is a background that
-stands still, `sparse_trunk`'s.
+known already. The convolutions are `dense_trunk`'s or, on a CPU and while most of the picture stands still,
+`sparse_trunk`'s.
 
 Place in the flow: what `tape` holds of policies that see images.
 """
@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.autograd.function import once_differentiable
 
 from gala_worker.model import dense_trunk
-from gala_worker.model.activations import allocate
+from gala_worker.model.activations import Activations, allocate
 from gala_worker.model.background import Background, may_be_left_out
 from gala_worker.model.network import SMALLEST_IMAGE, Nature32, NatureWeights, patches
 from gala_worker.model.products import linear_relu, product
@@ -39,7 +39,10 @@ class ConvolutionTape:
         weight = trunk.conv1.weight
         self._features = weight.new_empty(num_images, trunk.num_features, dtype=dtype)
         self._images = allocate(0, weight.new_empty(0, trunk.conv1.in_channels, SMALLEST_IMAGE, SMALLEST_IMAGE), dtype)
-        self._latest = self._images.pixels
+        self._latest = self._parents = self._images
+        """Of the last `forward`: its images, and what they could be compared with."""
+        self._steps = 0
+        """How often `forward` has used the present weights."""
         self._background: Background | None = None
         """None where nothing is gained from leaving it out."""
         self._sparse: SparseTrunk | None = None
@@ -51,7 +54,11 @@ class ConvolutionTape:
         """Takes over the trunk's weights in the compute type: once per rollout, before its first `forward`."""
         self._weights = self._trunk.weights(self._dtype)
         self._sparse = None
-        if self._background is not None and self._background.prevails(self._latest):
+        steps, self._steps = max(1, self._steps), 0
+        if self._background is None:
+            return
+        self._background.renew(self._latest.pixels)
+        if self._background.is_still(self._latest.pixels, self._parents.pixels, steps):
             self._sparse = self._background.trunk
             dense_trunk.forward(self._weights, self._images.part(_BACKGROUND))
 
@@ -60,19 +67,29 @@ class ConvolutionTape:
         """Features [B, 512] in float32 of observations [B, C, height, width]; remembered in `slot`, if any."""
         if self._trunk.normalisation is not None:
             observations = self._trunk.normalisation(observations)
-        if not len(self._latest):
+        if not len(self._images.pixels):
             self._allocate(observations)
         first = 1 + (self._num_images if slot is None else slot.start)
         images = self._images.part(slice(first, first + len(observations)))
-        self._latest = patches(observations, out=images.pixels)
+        if self._background is not None:
+            self._parents = self._parents_of(images)
+        patches(observations, out=images.pixels)
+        self._latest, self._steps = images, self._steps + 1
         if self._sparse is not None:
-            self._sparse.forward(self._weights, images, self._images.part(_BACKGROUND))
+            self._sparse.forward(self._weights, images, self._parents)
         else:
             dense_trunk.forward(self._weights, images)
         features = linear_relu(images.hidden3.flatten(1), self._weights.full, self._weights.bias)
         if slot is not None:
             self._features[slot] = features
         return features.to(torch.float32)
+
+    def _parents_of(self, images: Activations) -> Activations:
+        """What is known with the present weights and most like the images that are about to go into these buffers."""
+        latest = self._latest
+        if self._steps == 0 or len(latest.pixels) != len(images.pixels):
+            return self._images.part(_BACKGROUND)
+        return latest._replace(pixels=latest.pixels.clone()) if latest.pixels.is_set_to(images.pixels) else latest
 
     def _allocate(self, observations: Tensor) -> None:
         self._images = allocate(1 + self._num_images + len(observations), observations, self._dtype)
@@ -94,6 +111,7 @@ class ConvolutionTape:
     def _back(self, slopes: Tensor) -> tuple[Tensor, ...]:
         """Through the convolutions."""
         if self._sparse is not None:
+            slopes = torch.unflatten(slopes, 0, (-1, len(self._latest.pixels)))
             return self._sparse.backward(self._weights, self._images.part(slice(0, 1 + self._num_images)), slopes)
         return dense_trunk.backward(self._weights, self._images.part(slice(1, 1 + self._num_images)), slopes)
 

@@ -1,9 +1,9 @@
-"""A convolution that is computed only where pictures differ from their background.
+"""A convolution that is computed only where a picture differs from one that is known already, its parent.
 
-Each place of a layer's output sees a window of its input. Where nothing in that window differs from the background's,
-the output is the background's too. The other places are *active*, as in sparse convolutional networks (Graham, Engelcke
-and van der Maaten 2018): their windows are laid side by side and go through one product of matrices. Nothing is left
-out, so the results are those of a dense convolution but for rounding.
+Each place of a layer's output sees a window of its input. Where nothing in that window differs from the parent's, the
+output is the parent's too. The other places are *active*, as in sparse convolutional networks (Graham, Engelcke and van
+der Maaten 2018): their windows are laid side by side and go through one product of matrices. Nothing is left out, so
+the results are those of a dense convolution but for rounding.
 
 Place in the flow: `sparse_trunk` has three of these on top of each other.
 
@@ -20,20 +20,16 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from gala_worker.model.lineage import Lineage, Places
 from gala_worker.model.products import linear_relu, product, rounded_rows
 
-Places = npt.NDArray[np.intp]
 Mask = npt.NDArray[np.bool_]
 
 
 class Slopes(NamedTuple):
-    """The loss's by a layer's outputs before their ReLU, where image 0 is the background.
+    """The loss's by a layer's outputs before their ReLU: the own sums at its active places (see `lineage`)."""
 
-    All places of the background are active, and come first; what other images show of it has its slopes added there.
-    """
-
-    places: Places
-    """[K]"""
+    lineage: Lineage
     rows: Tensor
     """[K', O]: K rounded up, zeros behind the last place."""
 
@@ -78,21 +74,18 @@ class SparseConvolution:
 
     def gradients(self, pictures: Tensor, slopes: Slopes) -> tuple[Tensor, Tensor]:
         """Of weight and bias, float32."""
-        places, rows = slopes
-        windows = _lay_out(pictures, self._kernel, self._windows[places], rows.dtype)
+        lineage, rows = slopes
+        windows = _lay_out(pictures, self._kernel, self._windows[lineage.places], rows.dtype)
         of_weight = product(rows.t(), windows).to(torch.float32)
         of_weight = of_weight.view(len(of_weight), self._kernel, self._kernel, -1).permute(0, 3, 1, 2)
         return of_weight, rows.sum(0, dtype=torch.float32)
 
     def back(self, weight: Tensor, slopes: Slopes, below: Mask) -> tuple[Places, Tensor]:
-        """The active places of the input, and the loss's slopes by them [K, C], as `before_relu` wants them."""
-        places, rows = slopes
+        """The active places of the input, and the totals of the loss's slopes by them [K, C]."""
+        lineage, rows = slopes
         way = self._way_back = self._way_back or self._find_way_back(rows)
-        num_places = self._side**2
         # What earlier rollouts have left at other places is not read: all that sees an active place is active.
-        rows = rows[: len(places)].clone()
-        rows[:num_places] += _sums(places, rows, num_places)  # which goes back like one image's
-        put(way.slopes, way.within_margins[places], rows)
+        put(way.slopes, way.within_margins[lineage.places], lineage.totals(rows[: len(lineage.places)]))
         blocks = np.flatnonzero(_any_in_windows(below, self._stride, self._stride))
         windows = _lay_out(way.slopes, self._reach, way.windows[blocks], rows.dtype)
         by_block = product(windows, self._weight_back(weight))[: len(blocks)]
@@ -120,17 +113,13 @@ class SparseConvolution:
         return parts.flip(1, 3).permute(1, 3, 0, 2, 4, 5).flatten(3).flatten(0, 2)
 
 
-def before_relu(places: Places, rows: Tensor, outputs: Tensor) -> Slopes:
-    """The slopes before the ReLU that made the outputs [M, side, side, O], from those behind it.
-
-    Of the rows [K, O], which are overwritten, the background's are sums over all images, active there or not.
-    """
-    num_places = outputs[0].numel() // rows.shape[1]
-    rows[:num_places] -= _sums(places, rows, num_places)
+def before_relu(lineage: Lineage, totals: Tensor, outputs: Tensor) -> Slopes:
+    """The slopes before the ReLU that made the outputs [M, side, side, O], from the totals [K, O] behind it."""
+    places, rows = lineage.places, lineage.own(totals)
     at_places = outputs.view(-1, rows.shape[1]).index_select(0, torch.from_numpy(places))
     result = rows.new_zeros(rounded_rows(len(places), rows.dtype), rows.shape[1])
     torch.ops.aten.threshold_backward.grad_input(rows, at_places, 0, grad_input=result[: len(places)])
-    return Slopes(places, result)
+    return Slopes(lineage, result)
 
 
 def put(pictures: Tensor, places: Places, rows: Tensor) -> None:
@@ -174,13 +163,6 @@ def _lay_out(pictures: Tensor, kernel: int, first: Places, dtype: torch.dtype) -
 def _elements(pictures: Tensor) -> npt.NDArray[np.void]:
     """The memory of [..., C] with one element for each place: NumPy moves those in half of torch's time."""
     return pictures.view(torch.uint8).numpy().view(f"V{pictures.shape[-1] * pictures.itemsize}").ravel()
-
-
-def _sums(places: Places, rows: Tensor, num_places: int) -> Tensor:
-    """What the images show at the background's places, added up: [num_places, O], float32, in their order."""
-    place = torch.from_numpy(places[num_places:] % num_places)
-    sums = torch.zeros(num_places, rows.shape[1]).index_add_(0, place, rows[num_places:].to(torch.float32))
-    return sums[torch.from_numpy(places[:num_places])]
 
 
 def _channels_last(weight: Tensor) -> Tensor:
