@@ -20,6 +20,8 @@ if (run.parent.parent / "fake-exit").exists():
     sys.exit()
 if (run.parent.parent / "fake-kill").exists():
     os.kill(os.getpid(), 9)
+if (run.parent.parent / "fake-wait").exists():
+    print(json.dumps({"event": "playing", "words": "9 of 10 episodes"}) + "\\nan environment's chatter", flush=True)
 while (run.parent.parent / "fake-wait").exists():
     time.sleep(0.02)
 (run / "final").mkdir(exist_ok=True)

@@ -80,6 +80,16 @@ def test_a_pipe_gets_a_line_now_and_then() -> None:
     assert len(pipe.getvalue().splitlines()) == 2
 
 
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_after_the_last_step_it_is_shown_how_far_the_evaluation_is(is_terminal: bool) -> None:
+    screen, over = io.StringIO(), dataclasses.replace(SNAPSHOT, global_steps=SNAPSHOT.total_steps)
+    with Display(Console(file=screen, force_terminal=is_terminal, width=80, color_system=None)) as display:
+        display.show(over, now=0)
+        display.show(dataclasses.replace(over, evaluation="9 of 10 episodes"), now=1)
+    assert "9 of 10 episodes" in screen.getvalue()
+    assert ("ETA" in screen.getvalue()) is is_terminal
+
+
 def test_what_a_full_disk_does_not_take_is_lost_and_what_follows_is_not(tmp_path: Path) -> None:
     log = tmp_path / "run.log"
     with Path("/dev/full").open("w") as file:

@@ -8,6 +8,7 @@ import pytest
 
 from gala.plan import RunPlan
 from local_machine import Machine, alive
+from waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
 
@@ -77,6 +78,18 @@ def test_a_final_evaluation_that_is_killed_may_have_had_too_little_memory(machin
     machine.script("all", "finish")
     text = machine.ends(machine.gala(), 1)
     assert "the final model has failed: it was killed by signal 9 (was there enough memory?); see runs/pole/" in text
+
+
+def test_a_long_final_evaluation_is_not_silent_whatever_its_environment_prints(machine: Machine) -> None:
+    (machine.folder / "fake-wait").touch()
+    machine.script("all", "finish")
+    screen = machine.folder / "screen"
+    with screen.open("w") as stdout:
+        launcher = machine.gala(stdout=stdout)
+    eventually(lambda: " 9 of 10 episodes\n" in screen.read_text())
+    (machine.folder / "fake-wait").unlink()
+    assert launcher.wait() == 0
+    assert "chatter" not in screen.read_text()
 
 
 def test_the_deadline_counts_in_the_final_evaluation_too(machine: Machine) -> None:

@@ -55,4 +55,4 @@ def test_ctrl_c_between_the_end_of_the_training_and_the_final_evaluation_is_hear
     evaluation = (sys.executable, "-c", "import signal; signal.alarm(20); signal.pause()")
     with Interrupts() as heard:
         send(signal.SIGINT)
-        assert not finalize(RunDirectory(tmp_path), evaluation, {}, heard, waiting=lambda: None, again="")
+        assert not finalize(RunDirectory(tmp_path), evaluation, {}, heard, waiting=lambda words: None, again="")

@@ -17,6 +17,7 @@ from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation import TAPE_STEPS, EvaluationResult, Interrupted, evaluate
 from gala_worker.model.convolution_tape import ConvolutionTape
+from gala_worker.watching import Tally
 from scripted_games import Scripted, policy_for, spec
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -80,10 +81,11 @@ def test_a_game_is_not_cut_before_the_environments_own_limit() -> None:
     assert result.episode_steps == (60, 2)
 
 
-def test_the_watcher_sees_the_score_of_the_first_game_grow_to_its_end() -> None:
-    seen: list[tuple[float, int]] = []
-    score(Scripted([[3], [5]]), episodes=2, watch=lambda total, steps: seen.append((total, steps)))
-    assert seen[:4] == [(0.0, 0), (1.0, 1), (2.0, 2), (3.0, 3)]
+def test_the_tally_has_neither_resets_nor_what_is_played_beyond_a_share() -> None:
+    seen: list[Tally] = []
+    score(Scripted([[2, 2], [1, 9]]), episodes=3, watch=seen.append)
+    assert [(tally.ended, tally.decisions) for tally in seen] == [(0, 0), (1, 2), (2, 3), (2, 3), (2, 4), (3, 5)]
+    assert [tally.score for tally in seen] == [0, 2, 3, 3, 4, 5]
 
 
 def test_a_stopped_evaluation_ends_at_once() -> None:

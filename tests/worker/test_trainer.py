@@ -300,7 +300,7 @@ def test_a_score_is_a_number_or_the_mean_of_several(own: type[Own]) -> None:
     lengths = []
     for score, returns in ((torch.tensor(2.0), (2.0,)), ((i for i in (1, 2)), (1.0, 2.0)), ([3], (3.0,))):
         own.score = score
-        result = scorer.play(mode="greedy", seed=1, watch=lambda score, count: lengths.append(count))
+        result = scorer.play(mode="greedy", seed=1, watch=lambda tally: lengths.append(tally.ended))
         assert result.returns == returns
     assert lengths == [1, 1, 2, 1]
     assert result.document()["meanEpisodeSteps"] is None

@@ -22,6 +22,7 @@ from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, reading
 from gala_worker.command import carry_out
 from gala_worker.imports import ended_by_ctrl_c, leave
+from gala_worker.watching import every
 
 if TYPE_CHECKING:
     from gala_worker.evaluation import EvaluationResult, Mode
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 RUNS_DIR = Path(names.RUNS_DIRECTORY)
 EPISODES: Final = 10
+PROGRESS_SECONDS: Final = 0.25
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -91,7 +93,9 @@ def _evaluate(options: argparse.Namespace) -> None:
     seed = evaluation_seed(plan) if options.seed is None else options.seed
     with make_sole_scorer(plan.spec, episodes) as scorer:
         source = (load_best if options.best else load_newest)(scorer, run_dir, plan).words
-        result = scorer.play(mode=mode, seed=seed)
+        with Console(stderr=True).status("evaluating") as status:  # only a terminal is shown it
+            watch = every(PROGRESS_SECONDS, lambda tally: status.update(tally.words))
+            result = scorer.play(mode=mode, seed=seed, watch=watch)
         if not math.isfinite(result.mean_return):
             if plan.spec.trainer is not None:
                 raise RunError(f"{plan.run_name} has no score: evaluate() of its trainer gave no finite number")

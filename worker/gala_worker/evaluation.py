@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 import logging
 import threading
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -20,6 +19,7 @@ from gala.answers import number
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators, Transition, make_simulators
 from gala_worker.model import ActorCritic, Tape, make_policy
+from gala_worker.watching import Tally, Watch
 
 log = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ def evaluate(
     mode: Mode,
     seed: int,
     stop: threading.Event | None = None,
-    watch: Callable[[float, int], None] | None = None,
+    watch: Watch | None = None,
     max_episode_steps: int = MAX_EPISODE_STEPS,
 ) -> EvaluationResult:
     """Plays `episodes` whole games and returns their raw scores.
@@ -119,8 +119,7 @@ def evaluate(
         simulators: made `for_evaluation`; they are reset first, and left open.
         seed: of the simulators and of the sampled actions: the same seed gives the same games.
         stop: when set, the evaluation ends within one step.
-        watch: called after the reset and after every step with the score and the length so far of the game in the
-            first simulator.
+        watch: called after the reset and after every step.
         max_episode_steps: a longer game is cut there and counted, unless the environment has a longer limit of its own;
             what follows counts as the next one.
 
@@ -138,7 +137,7 @@ def evaluate(
     starts = torch.ones(num, dtype=torch.bool, device=device)
     playing: torch.Tensor | None = None
     if watch is not None:
-        watch(0.0, 0)
+        watch(games.tally)
     with torch.inference_mode():
         for step in itertools.count():
             if games.done.all():
@@ -159,7 +158,7 @@ def evaluate(
                 simulators.dismiss(games.done)
                 playing = torch.as_tensor(np.flatnonzero(~games.done), device=device)
             if watch is not None:
-                watch(*games.first)
+                watch(games.tally)
     return EvaluationResult(
         environment_id=environment_id,
         mode=mode,
@@ -182,27 +181,27 @@ class _Games:
         """Likewise, in agent decisions."""
         self._scored = np.zeros(num, dtype=np.float64)
         self._counted = np.zeros(num, dtype=np.int64)
-        self._ended = np.zeros(num, dtype=np.bool_)
-        """By the last step; a game that was cut goes on in its simulator."""
         self._resetting = np.zeros(num, dtype=np.bool_)
-
-    @property
-    def first(self) -> tuple[float, int]:
-        """Score and length so far of the game in the first simulator, also right after its last step."""
-        return float(self._scored[0]), int(self._counted[0])
+        self.tally = Tally(0, episodes)
 
     def count(self, transition: Transition) -> bool:
         """One step of every simulator. Returns: whether more are `done` by it."""
-        self._scored[self._ended] = self._counted[self._ended] = 0
         # Not `valid`: a step that the simulator takes by itself (FIRE after a lost life) scores and may end a game.
-        self._scored += np.where(self._resetting, 0.0, transition.rewards)
-        self._counted += ~self._resetting
-        over = (transition.terminated | transition.truncated) & ~self._resetting
-        self._ended = over | (self._counted >= self._longest)
-        self._resetting = over
-        counted = np.flatnonzero(self._ended & ~self.done)
-        for i in counted:
+        playing = ~(self._resetting | self.done)
+        rewards = np.where(playing, transition.rewards, 0.0)
+        self._scored += rewards
+        self._counted += playing
+        self._resetting = (transition.terminated | transition.truncated) & playing
+        # A game that is cut goes on in its simulator, without a reset.
+        ended = np.flatnonzero(self._resetting | (self._counted >= self._longest))
+        for i in ended:
             self.returns[i].append(float(self._scored[i]))
             self.lengths[i].append(int(self._counted[i]))
+            self._scored[i] = self._counted[i] = 0
             self.done[i] = len(self.returns[i]) == self._shares[i]
-        return bool(self.done[counted].any())
+        self.tally = self.tally._replace(
+            ended=self.tally.ended + len(ended),
+            decisions=self.tally.decisions + int(playing.sum()),
+            score=self.tally.score + sum(rewards.tolist()),
+        )
+        return bool(self.done[ended].any())

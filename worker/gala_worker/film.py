@@ -17,6 +17,7 @@ from gala_worker import files
 from gala_worker.environments.filming import Frame, make_filmed_simulator
 from gala_worker.evaluation import EvaluationResult, Interrupted, Mode, evaluate
 from gala_worker.model import ActorCritic
+from gala_worker.watching import Tally
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -87,10 +88,10 @@ def _shoot(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed: 
         make_tape = Gif if path.suffix.lower() == ".gif" else Mp4
         tape = resources.enter_context(closing(make_tape(path, rate)))
 
-        def watch(score: float, steps: int) -> None:
+        def watch(tally: Tally) -> None:
             nonlocal num_frames
             num_frames += 1
-            tape.add(subtitled(camera.frame(), f"{environment_id}   score {score:g}   step {steps}"))
+            tape.add(subtitled(camera.frame(), f"{environment_id}   score {tally.score:g}   step {tally.decisions}"))
             if num_frames >= MAX_SECONDS * rate:
                 stop.set()
 

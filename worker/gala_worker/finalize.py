@@ -31,11 +31,14 @@ from gala_worker.imports import leave
 from gala_worker.model_file import Model
 from gala_worker.players import evaluation_seed, open_plan
 from gala_worker.scorers import make_sole_scorer
+from gala_worker.watching import Tally, Watch, every
 
 LEFT_BEHIND: Final = 0.05
 """A learner that ended before the run's steps were done, and earlier than the furthest one by more than this share of
 them, is left out of the average: its parameters are of another time. So are those of one that began with an old state
 when the others were about to end."""
+PROGRESS_SECONDS: Final = 5.0
+"""Between two lines on how far an evaluation is."""
 PACKAGES: Final = ("gala", "torch", "gymnasium", "ale_py", "numpy")
 
 Progress = Callable[[dict[str, Any]], None]
@@ -58,21 +61,22 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
             [model.tensors for model in kept], [model_file.share(model.record) for model in kept]
         )
 
-        def play(mode: Mode, tensors: Mapping[str, Tensor]) -> EvaluationResult:
+        def play(model: str, mode: Mode, tensors: Mapping[str, Tensor]) -> EvaluationResult:
+            what = f"{model}, {mode}" if len(scorer.modes) > 1 else model
             progress({"event": "evaluating", "mode": mode, "episodes": plan.spec.evaluation.episodes})
             scorer.load(tensors)
-            result = scorer.play(mode=mode, seed=evaluation_seed(plan), watch=lambda *_: heartbeat.beat("evaluating"))
+            result = scorer.play(mode=mode, seed=evaluation_seed(plan), watch=_watch(what, heartbeat, progress))
             progress({"event": "evaluated", **result.document()})
             return result
 
-        results = {mode: play(mode, tensors) for mode in scorer.modes}
+        results = {mode: play("final model", mode, tensors) for mode in scorer.modes}
         card = make_card(plan, models, scorer.schema.hash, results)
         final = run_dir / names.FINAL_DIRECTORY
         record = {key: card[key] for key in ("run", "uid", "globalSteps", "finishedAt")}
         model_file.save_model(final / names.MODEL_FILE, tensors, scorer.schema.hash, plan.spec, record)
         if (best := best_model.publish(run_dir, plan, scorer.schema)) is not None:
             # The best of many scores was lucky too: what counts is how it plays the games that the final model has had.
-            result = play("greedy", best.tensors)
+            result = play("best on the way", "greedy", best.tensors)
             if result.mean_return > results["greedy"].mean_return:
                 card["best"] = {**best.record, "evaluation": result.document()}
     atomic.replace(final / names.CARD_FILE, (json.dumps(card, indent=2) + "\n").encode())
@@ -160,6 +164,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stderr.write(f"cannot write the final model: {error}\n")
         return 1
     return 0
+
+
+def _watch(what: str, heartbeat: Heartbeat, progress: Progress) -> Watch:
+    tell = every(PROGRESS_SECONDS, lambda tally: progress({"event": "playing", "words": f"{what}: {tally.words}"}))
+
+    def watch(tally: Tally) -> None:
+        heartbeat.beat("evaluating")
+        tell(tally)
+
+    return watch
 
 
 def _print(line: dict[str, Any]) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from types import TracebackType
 from typing import ClassVar, Final, Self
 
@@ -29,11 +29,9 @@ from gala_worker.evaluation import (
 )
 from gala_worker.flat import FlatState, Schema
 from gala_worker.trainer import FIELD, Task, make_trainer, numbers
+from gala_worker.watching import Tally, Watch
 
 CPU: Final = torch.device("cpu")
-
-Watch = Callable[[float, int], None]
-"""Is told the score and the length so far of what is played first."""
 
 
 class Scorer(ABC):
@@ -142,7 +140,7 @@ class TrainerScorer(Scorer):
                     raise Interrupted
                 returns.append(score)
                 if watch is not None:
-                    watch(returns[-1], len(returns))
+                    watch(Tally(len(returns)))
         if not returns:
             raise SimulatorError(f"{FIELD}: evaluate() gave no score; return a number, or several")
         return EvaluationResult(environment_id=self._name, mode=mode, returns=tuple(returns), episode_steps=())

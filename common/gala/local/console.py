@@ -106,8 +106,8 @@ class Display:
         say(self._console, f"{stamp} {line}")
 
     def show(self, snapshot: Snapshot, *, now: float) -> None:
-        """Show the state of a run; no plain lines come after its last step."""
-        is_over = snapshot.global_steps >= snapshot.total_steps
+        """Show the state of a run; after its last step, plain lines come only of a long evaluation."""
+        is_over = snapshot.global_steps >= snapshot.total_steps and not snapshot.evaluation
         self.draw(partial(live_view, snapshot), None if is_over else partial(plain_line, snapshot), now=now)
 
     def draw(self, view: Callable[[int], RenderableType], line: Callable[[], str] | None, *, now: float) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from gala import names, scores
-from gala.answers import count, json_file, mapping, number
+from gala.answers import count, json_file, json_object, mapping, number, text
 from gala.errors import RunError, to_install
 from gala.local.interrupts import Interrupts
 from gala.local.process import WorkerProcess, killed
@@ -19,6 +19,8 @@ from gala.local.table import duration
 from gala.spec import GalaRun, beside
 
 FINALIZE_LOG = "finalize.log"
+PLAYING = '{"event": "playing"'
+"""How a line on the evaluation's progress begins, amid what an environment may print."""
 
 
 def finalize(
@@ -26,21 +28,24 @@ def finalize(
     command: Sequence[str],
     environment: Mapping[str, str],
     interrupts: Interrupts,
-    waiting: Callable[[], None],
+    waiting: Callable[[str], None],
     again: str,
 ) -> bool:
     """Average and evaluate the final model in a subprocess. False when the user interrupted it.
 
-    `waiting` is called several times a second; what it raises ends the evaluation. `again` is the command to try again.
+    `waiting` is called several times a second with the last words on how far it is, none at first; what it raises ends
+    the evaluation. `again` is the command to try again.
 
     Raises: RunError when it fails.
     """
     log, card = directory.path / FINALIZE_LOG, directory.card_file
     earlier = card.stat().st_mtime_ns if card.exists() else None
     process = WorkerProcess([*command, str(directory.path)], environment, log)
+    words = ""
     try:
         while (code := process.exit_code()) is None:
-            waiting()
+            words = text(json_object(process.last_line(PLAYING)), "words") or words
+            waiting(words)
             interrupts.wait(0.1)
             if interrupts.received:  # perhaps since the last learner has ended
                 return False
@@ -199,9 +204,9 @@ def _score(result: Mapping[str, Any]) -> str:
         return "mean return unknown: the environment has given rewards that are not finite numbers"
     if _is_told(result):
         return f"{mean:g}"
-    text = f"mean return {scores.shown(mean, number(result, 'stdReturn'))}"
+    words = f"mean return {scores.shown(mean, number(result, 'stdReturn'))}"
     if result.get("episodes") is not None:
-        text += f" over {result['episodes']} episodes"
+        words += f" over {result['episodes']} episodes"
     if result.get("humanNormalised") is not None:
-        text += f" ({result['humanNormalised']:.0%} of human)"
-    return text
+        words += f" ({result['humanNormalised']:.0%} of human)"
+    return words

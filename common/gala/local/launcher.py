@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from rich.console import Console
@@ -262,7 +262,7 @@ class Launcher:
         }
         return WorkerProcess(self.commands.worker, environment, self.directory.learner(learner.rank) / names.LOG_FILE)
 
-    def _observe(self, now: float, *, always: bool = False) -> None:
+    def _observe(self, now: float, *, always: bool = False, evaluation: str = "") -> None:
         if now < self._next_poll and not always:
             return
         self._next_poll = now + self.rhythm.poll
@@ -285,16 +285,16 @@ class Launcher:
         self._complaints = complaints
         if any(row.state == "training" for row in snapshot.learners):
             self.directory.forget()
-        self._display.show(snapshot, now=now)
+        self._display.show(replace(snapshot, evaluation=evaluation), now=now)
 
-    def _while_evaluating(self) -> None:
+    def _while_evaluating(self, words: str) -> None:
         now = time.monotonic()
         self._mind_folder()
         self._count_wall_clock(now)
         self._mind_deadline(now)
         if self._failure:
             raise RunError(self._failure)
-        self._observe(now)
+        self._observe(now, evaluation=words)
 
     def _count_wall_clock(self, now: float) -> None:
         if self._supervisor.pids or self._record.is_ending:

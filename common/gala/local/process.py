@@ -75,9 +75,10 @@ class WorkerProcess:
             _kill_group(self._process.pid)
         return code
 
-    def last_line(self) -> str:
-        """The last line it has written to its log since its start; empty if none, or if the log is gone."""
-        return next((line.strip() for line in reversed(self._tail().split("\n")) if line.strip()), "")
+    def last_line(self, beginning: str = "") -> str:
+        """The last such line it has written to its log since its start; empty if none, or if the log is gone."""
+        lines = (line.strip() for line in reversed(self._tail().split("\n")))
+        return next((line for line in lines if line and line.startswith(beginning)), "")
 
     def has_said(self, words: str) -> bool:
         """Whether they are at the end of its log, also amid what its environment writes there, or has left behind."""

@@ -67,6 +67,8 @@ class Snapshot:
     """What the launcher is doing, when it is not simply training."""
     hint: str = "Ctrl-C stops and says what resumes"
     """Shown while there is no note."""
+    evaluation: str = ""
+    """How far the final evaluation is, once it has lasted some seconds."""
 
     @property
     def steps_per_second(self) -> float:
@@ -135,6 +137,8 @@ def live_view(snapshot: Snapshot, max_rows: int = 1024) -> RenderableType:
     so_far = f"{count(snapshot.global_steps)} of {count(snapshot.total_steps)} {snapshot.unit}"
     hint = snapshot.note or snapshot.hint
     footer = Text(f"{so_far} in {duration(snapshot.wall_seconds)}; ").append(hint, "yellow" if snapshot.note else "dim")
+    if snapshot.evaluation:
+        footer.append(f"\n{snapshot.evaluation}", "cyan")
     return Group(table, bar, footer)
 
 
@@ -155,7 +159,7 @@ def progress(share: float, *words: Text) -> Table:
 
 def plain_line(snapshot: Snapshot) -> str:
     """The same in one line, for logs and pipes."""
-    return (
+    return snapshot.evaluation or (
         f"{count(snapshot.global_steps)} of {count(snapshot.total_steps)} {snapshot.unit} ({snapshot.share:.1%}), "
         f"{count(snapshot.steps_per_second)}/s, return {score(snapshot.mean_return)}, "
         f"{snapshot.num_active} of {len(snapshot.learners)} learners, ETA {duration(snapshot.eta_seconds)}"
