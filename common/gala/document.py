@@ -10,6 +10,7 @@ from __future__ import annotations
 import codecs
 import math
 import re
+import unicodedata
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -40,6 +41,15 @@ _NODES: Final = {
 """The tags that are read, and what may have them."""
 _PATTERNS: Final[dict[str, re.Pattern[str]]] = {}
 """What a scalar of a tag looks like; text that looks so has the tag without its being written."""
+_ODD_SPACES: Final = r"[\u00a0\u2000-\u200b\u202f\u205f\u2060\u3000]"
+_FALSE_SPACE: Final = re.compile(rf"(?<![^\s:-]){_ODD_SPACES}|{_ODD_SPACES}(?![^\s#])")
+"""In text without quotes: one that stands where a space would have a meaning, and not between two words."""
+_REMEDIES: Final = {
+    "'\\t'": "indent with spaces, not tabs",
+    "'`'": "remove the lines of ``` around the document, or put the value in quotes",
+    "is no space to YAML": "copying from a web page or a chat brings them: replace all of them by plain spaces",
+}
+"""By what is said of a text that is not valid."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -62,6 +72,17 @@ class _Loader(yaml.SafeLoader):
         if not isinstance(event, yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)
         return super().compose_node(parent, index)
+
+    def scan_plain(self) -> yaml.ScalarToken:
+        """To YAML a no-break space is a letter: every line that it indents would be an unknown field."""
+        token: yaml.ScalarToken = super().scan_plain()  # type: ignore[no-untyped-call]
+        start = token.start_mark.index
+        if found := _FALSE_SPACE.search(self.buffer[start : token.end_mark.index]):
+            before = self.buffer[: start + found.start()]
+            mark = yaml.Mark("", len(before), before.count("\n"), len(before.rpartition("\n")[2]), None, 0)
+            problem = f"U+{ord(found[0]):04X} ({unicodedata.name(found[0]).lower()}) is no space to YAML"
+            raise yaml.MarkedYAMLError(problem=problem, problem_mark=mark)
+        return token
 
 
 def _float(text: str) -> float:
@@ -188,10 +209,8 @@ def _load(text: str, name: str, within: str = "") -> Any:
         mark = error.problem_mark
         where = f" at line {mark.line + 1}, column {mark.column + 1}" if mark else ""
         problem = error.problem or "it cannot be read"
-        tab = "\\t" in problem
-        _refuse(
-            name, f"is not valid YAML{where}: {problem}", "indent with spaces, not tabs" if tab else "", cause=error
-        )
+        remedy = next((remedy for words, remedy in _REMEDIES.items() if words in problem), "")
+        _refuse(name, f"is not valid YAML{where}: {problem}", remedy, cause=error)
     except yaml.YAMLError as error:
         _refuse(name, f"is not valid YAML: {str(error).splitlines()[0]}", cause=error)
     except RecursionError as error:

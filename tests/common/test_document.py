@@ -35,6 +35,13 @@ MERGE_BOMB = "a: &a {k: 1}\n" + "".join(
         pytest.param("a:\n- {b: 1, b: 2}\n", "a[0].b: stands twice", id="duplicate in a list"),
         pytest.param("a:\n\tb: 1\n", "line 2, column 1", id="tab place"),
         pytest.param("a:\n\tb: 1\n", "indent with spaces, not tabs", id="tab remedy"),
+        pytest.param("```yaml\na: 1\n```\n", "remove the lines of ``` around the document", id="code fence"),
+        pytest.param("a:\n\xa0\xa0b: 1\n", "line 2, column 1: U+00A0 (no-break space) is no space", id="pasted indent"),
+        pytest.param("a:\n  b: 1\n \xa0c: 2\n", "line 3, column 2: U+00A0", id="pasted behind a space"),
+        pytest.param("a: 1\r\nb:\u30002\r\nc: 3", "line 2, column 3: U+3000 (ideographic space)", id="after a colon"),
+        pytest.param("a:\n-\xa0b\n", "line 2, column 2: U+00A0", id="after a dash"),
+        pytest.param("a: 1\xa0# one\n", "line 1, column 5: U+00A0", id="before a comment"),
+        pytest.param("a: Ring\u200b\n", "replace all of them by plain spaces", id="invisible at the end"),
         pytest.param("a: [1, 2\nb: 3", "is not valid YAML at line", id="unclosed"),
         pytest.param("a: b: c", "is not valid YAML at line 1", id="two colons"),
         pytest.param("a: *nobody", "is not valid YAML at line 1", id="unknown alias"),
@@ -104,6 +111,7 @@ def test_all_duplicates_are_listed() -> None:
         ("!!float 3", 3.0), ("!!float 7e-4", 7e-4), ("!!str 3", "3"), ("!!null ~", None), ("!!null", None),
         ("! 3", 3), ("!!seq [1]", [1]), ("!!map {b: 1}", {"b": 1}),
         ("1.2.3", "1.2.3"), ("e5", "e5"), ("nullable", "nullable"), ("[1, a]", [1, "a"]), ("{b: 1}", {"b": 1}),
+        ("10\xa0km", "10\xa0km"), ("'\xa0b'", "\xa0b"), ("|\n \xa0b", "\xa0b"), ("1 #\xa0one", 1),
     ],
 )  # fmt: skip
 def test_values_are_read_as_kubectl_reads_them(text: str, value: object) -> None:
