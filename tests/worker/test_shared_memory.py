@@ -6,17 +6,19 @@ import gc
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 import torch
 
 from gala.errors import GossipError
+from gala_worker.gossip import shared_memory
 from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.fleet import Fleet, small_plan
 from gala_worker.gossip.mailbox import OwnMailbox, find_mailbox
 from gala_worker.gossip.memory import MemoryNetwork
 from gala_worker.gossip.messages import Hello, Precision, SharedMemory
-from gala_worker.gossip.shared_memory import MAX_VIEWS, Segment, Viewer
+from gala_worker.gossip.shared_memory import MAX_VIEWS, Segment, Viewer, memory_file
 
 HERE = os.getpid()
 
@@ -93,7 +95,7 @@ def test_only_so_much_of_a_neighbour_stays_mapped(viewer):
 
 
 def unsealed(tmp_path) -> int:
-    descriptor = os.memfd_create("gala-gossip")
+    descriptor = memory_file("gala-gossip")
     os.ftruncate(descriptor, 16)
     return descriptor
 
@@ -111,13 +113,13 @@ def pipe(tmp_path) -> int:
 
 
 def foreign_memory(tmp_path) -> int:
-    descriptor = os.memfd_create("another program's")
+    descriptor = memory_file("another program's")
     os.ftruncate(descriptor, 16)
     return descriptor
 
 
 def closed(tmp_path) -> int:
-    descriptor = os.memfd_create("gala-gossip")
+    descriptor = memory_file("gala-gossip")
     os.close(descriptor)
     return descriptor
 
@@ -171,13 +173,10 @@ def test_nothing_is_shared_with_other_machines_or_from_page_locked_memory():
     assert Buffers(4, Precision.FLOAT32, shared=True, pinned=True).mailbox() is None
 
 
-def test_where_the_system_has_no_such_memory_parameters_travel_in_chunks(monkeypatch):
+@pytest.mark.parametrize("library", [{}, {"memfd_create": lambda *_: -1}], ids=["unknown", "refused"])
+def test_where_the_system_has_no_such_memory_parameters_travel_in_chunks(monkeypatch, library):
     with_memory = Buffers(4, Precision.FLOAT32, shared=True)
-
-    def refuse(*_):
-        raise OSError("none")
-
-    monkeypatch.setattr(os, "memfd_create", refuse)
+    monkeypatch.setattr(shared_memory, "_libc", SimpleNamespace(**library))
     assert Buffers(4, Precision.FLOAT32, shared=True).mailbox() is None
     snapshot = with_memory.pool.acquire()  # it had some, and has no more
     assert snapshot.segment is None

@@ -8,10 +8,11 @@ under a reader. Where there is no such thing, and between pods, messages travel 
 
 from __future__ import annotations
 
+import ctypes
+import fcntl
 import itertools
 import mmap
 import os
-import sys
 import weakref
 from collections import OrderedDict
 from pathlib import Path
@@ -26,7 +27,26 @@ _NAME: Final = "gala-gossip"
 MAX_VIEWS: Final = 8
 """Pieces of a neighbour's memory that stay mapped; it uses two for each of its out-edges, and one more."""
 
+# <linux/memfd.h> and <linux/fcntl.h>. A Python that was built for old systems, as conda's is, has none of these names.
+_MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
+_F_SEAL_SEAL, _F_SEAL_SHRINK, _F_SEAL_GROW = 1, 2, 4
+
+_libc = ctypes.CDLL(None, use_errno=True)
 _serials = itertools.count(1)
+
+
+def memory_file(name: str) -> int:
+    """The descriptor of a new, empty one that may be sealed; the caller closes it.
+
+    Raises: OSError where the system has no such files, or no more of them.
+    """
+    if not hasattr(_libc, "memfd_create"):
+        raise OSError("this system's C library has no memfd_create")
+    descriptor: int = _libc.memfd_create(name.encode(), _MFD_CLOEXEC | _MFD_ALLOW_SEALING)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 class Segment:
@@ -34,16 +54,12 @@ class Segment:
 
     def __init__(self, num_bytes: int) -> None:
         """Raises: OSError where the system has no such memory, or no more of it."""
-        if sys.platform != "linux":
-            raise OSError("sealed memory files are Linux's")
-        import fcntl
-
         self.serial = next(_serials)
         """Unique in this process."""
-        self.descriptor = os.memfd_create(_NAME, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        self.descriptor = memory_file(_NAME)
         self._close = weakref.finalize(self, os.close, self.descriptor)
         os.ftruncate(self.descriptor, num_bytes)
-        fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
+        fcntl.fcntl(self.descriptor, _F_ADD_SEALS, _F_SEAL_SHRINK | _F_SEAL_GROW | _F_SEAL_SEAL)
         self.memory = mmap.mmap(self.descriptor, num_bytes)
 
     def tensor(self, dtype: torch.dtype) -> Tensor:
@@ -74,10 +90,6 @@ class Viewer:
 
 def map_segment(process: int, descriptor: int, num_bytes: int) -> mmap.mmap:
     """Another process's memory. Raises: GossipError when there is no sealed segment of exactly this size."""
-    if sys.platform != "linux":
-        raise GossipError("sealed memory files are Linux's")
-    import fcntl
-
     path = f"/proc/{process}/fd/{descriptor}"
     try:
         # Looked at first: to open anything else might block, or do something.
@@ -85,8 +97,8 @@ def map_segment(process: int, descriptor: int, num_bytes: int) -> mmap.mmap:
             raise GossipError(f"{path} is no memory of a learner")
         opened = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | os.O_NOCTTY)
         try:
-            size, seals = os.fstat(opened).st_size, fcntl.fcntl(opened, fcntl.F_GET_SEALS)
-            if size != num_bytes or not num_bytes or not seals & fcntl.F_SEAL_SHRINK:
+            size, seals = os.fstat(opened).st_size, fcntl.fcntl(opened, _F_GET_SEALS)
+            if size != num_bytes or not num_bytes or not seals & _F_SEAL_SHRINK:
                 raise GossipError(f"{path} has {size} bytes, seals {seals:#x}: not {num_bytes} sealed ones")
             return mmap.mmap(opened, num_bytes)
         finally:
