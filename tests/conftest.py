@@ -1,5 +1,6 @@
 """Set-up of all tests."""
 
+import fcntl
 import os
 from pathlib import Path
 
@@ -12,6 +13,11 @@ pytest.register_assert_rewrite(*(file.stem for file in (Path(__file__).parent / 
 # One compute thread, here and in every process that a test starts: where others are busy, threads that wait for each
 # other at every layer take many times as long.
 os.environ["OMP_NUM_THREADS"] = "1"
+
+# All tests do without what conda's Pythons lack, which are built for old systems.
+for module, beginnings in ((os, ("memfd_", "MFD_", "pidfd_")), (fcntl, ("F_SEAL_", "F_ADD_SEALS", "F_GET_SEALS"))):
+    for name in [name for name in dir(module) if name.startswith(beginnings)]:
+        delattr(module, name)
 
 # No deadline per example: machines are shared, and pytest-timeout catches what hangs. Derandomised: the same commit
 # gives the same verdict.

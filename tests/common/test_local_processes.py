@@ -6,7 +6,6 @@ import contextlib
 import errno
 import http.server
 import os
-import select
 import socket
 import sys
 import threading
@@ -20,6 +19,7 @@ from gala.local.polling import StatusPoller, fetch_status
 from gala.local.ports import PortReservation
 from gala.local.process import WorkerProcess, clear_leftovers
 from gala.plan import Address, plan
+from local_machine import alive
 from local_run import a_run
 from waiting import eventually
 
@@ -71,21 +71,16 @@ class TestProcesses:
             assert worker.exit_code() is None
         assert os.getpgid(worker.pid) == worker.pid
         assert os.getsid(worker.pid) == os.getsid(0)  # the kernel shares the cores out among sessions first
-        child = os.pidfd_open(int(worker.last_line()))
+        child = int(worker.last_line())
         worker.kill()
         assert worker.wait() == -9
-        # Readable = ended. An orphan is reaped by init, which may take its time.
-        assert select.select([child], [], [], 10)[0]
-        os.close(child)
+        eventually(lambda: not alive(child))
 
     def test_what_a_worker_has_started_ends_with_it_however_it_ended(self, tmp_path: Path) -> None:
         worker = self.run(tmp_path, "import subprocess; print(subprocess.Popen(['sleep', '600']).pid, flush=True)")
         while worker.exit_code() is None:
             pass
-        with contextlib.suppress(ProcessLookupError):  # it may be gone already
-            child = os.pidfd_open(int(worker.last_line()))
-            assert select.select([child], [], [], 10)[0]
-            os.close(child)
+        eventually(lambda: not alive(int(worker.last_line())))
 
     def test_a_worker_has_a_working_directory_though_ours_has_been_removed(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -132,6 +127,13 @@ class TestProcesses:
             ours.kill()
             theirs.kill()
             theirs.wait()
+
+    def test_a_leftover_that_ends_within_its_grace_is_waited_for_and_not_killed(self, tmp_path: Path) -> None:
+        code = "import time; print('saving', flush=True); time.sleep(0.5); print('saved')"
+        ours = self.run(tmp_path, code, GALA_OUTPUT_DIR="/runs/ours")
+        eventually(ours.last_line)
+        assert clear_leftovers([ours.pid], {"GALA_OUTPUT_DIR": "/runs/ours"}, 600.0) == []
+        assert (ours.last_line(), ours.wait()) == ("saved", 0)
 
 
 class TestPolling:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -20,6 +19,8 @@ from typing import Final
 GUARD: Final = Path(__file__).with_name("guard.py")
 LOG_TAIL: Final = 16_384
 """Bytes of a log that are searched for its last words."""
+POLL_SECONDS: Final = 0.02
+"""How often a process that is no child is looked at. A pidfd would tell of its end, but conda's Python has none."""
 
 
 class WorkerProcess:
@@ -106,25 +107,16 @@ def clear_leftovers(pids: Sequence[int], marker: Mapping[str, str], grace_second
     is frozen. A pid may have been given to another program since, so a process counts only if its environment holds
     `marker`. Returns the pids that had to be killed, after they are gone.
     """
-    if not hasattr(os, "pidfd_open"):  # not Linux: no PR_SET_PDEATHSIG and no /proc either
-        return []
     killed = []
     deadline = time.monotonic() + grace_seconds
     for pid in pids:
-        try:
-            handle = os.pidfd_open(pid)
-        except OSError:
+        if not _has_environment(pid, marker):
             continue
-        try:
-            if not _has_environment(pid, marker):
-                continue
-            grace = 0.0 if _is_frozen(pid) else max(0.0, deadline - time.monotonic())
-            if not _ended_within(handle, grace):
-                _kill_group(pid)
-                _ended_within(handle, 10.0)
-                killed.append(pid)
-        finally:
-            os.close(handle)
+        is_frozen = _state(pid) in "Tt"
+        if is_frozen or not _ended_by(pid, deadline):
+            _kill_group(pid)
+            _ended_by(pid, time.monotonic() + 10.0)
+            killed.append(pid)
     return killed
 
 
@@ -144,18 +136,20 @@ def _has_environment(pid: int, marker: Mapping[str, str]) -> bool:
     return all(f"{key}={value}".encode() in entries for key, value in marker.items())
 
 
-def _is_frozen(pid: int) -> bool:
+def _state(pid: int) -> str:
+    """Its letter in proc_pid_stat(5); X, dead, where there is no such process."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] in "Tt"
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except OSError:
-        return False
+        return "X"
 
 
-def _ended_within(handle: int, seconds: float) -> bool:
-    # A pidfd becomes readable when its process has ended; poll, unlike select, takes any descriptor's number.
-    poll = select.poll()
-    poll.register(handle, select.POLLIN)
-    return bool(poll.poll(seconds * 1000))
+def _ended_by(pid: int, deadline: float) -> bool:
+    while _state(pid) not in "ZX":
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_SECONDS)
+    return True
 
 
 def _kill_group(pid: int) -> None:

@@ -10,12 +10,12 @@ out here is connected in there. Ends when the node ends.
 
 import asyncio
 import ctypes
-import os
 import socket
 import sys
 from pathlib import Path
 
 CLONE_NEWNET = 0x40000000
+SYS_PIDFD_OPEN = 434  # conda's Python has no os.pidfd_open
 
 
 async def pump(reader, writer):
@@ -52,9 +52,10 @@ async def main():
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("127.0.0.1", int(port)))
         pairs.append((listener, handler(address, int(target_port))))
-    node = os.pidfd_open(init)
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (node := libc.syscall(SYS_PIDFD_OPEN, init, 0)) < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
     with Path(f"/proc/{init}/ns/net").open() as net:
-        libc = ctypes.CDLL(None, use_errno=True)
         if libc.setns(net.fileno(), CLONE_NEWNET):
             raise OSError(ctypes.get_errno(), "setns")
     for listener, handle in pairs:
