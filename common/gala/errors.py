@@ -26,6 +26,7 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import os
 import sys
 import traceback
 from collections.abc import Iterator, Sequence
@@ -161,9 +162,11 @@ class NotFiniteError(MessageError):
 def reading(path: Path) -> Iterator[None]:
     """Within it, what the system does not let us look at below `path` is a UsageError: no permission, a name too long.
 
-    pathlib takes "there is none" for an answer; other refusals it raises.
+    From Python 3.14 on pathlib takes every refusal for "there is none", so the system is asked here first.
     """
     try:
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError, ValueError):
+            os.stat(f"{path}/.")  # noqa: PTH116 pathlib drops the dot, which takes the right to look into a folder
         yield
     except OSError as error:
         raise UsageError(f"{path}: cannot be read: {error.strerror or error}") from error

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from pathlib import Path
 
 import pytest
 
@@ -73,3 +74,12 @@ def test_a_spec_error_survives_pickling() -> None:
 
 def test_a_refusal_keeps_the_neighbours_reason() -> None:
     assert RefusedError("another run").reason == "another run"
+
+
+def test_a_path_that_the_system_refuses_is_told_before_pathlib_says_that_there_is_none(tmp_path: Path) -> None:
+    with pytest.raises(errors.UsageError, match="cannot be read: File name too long"), errors.reading(Path("x" * 300)):
+        pass
+    (tmp_path / "file").touch()
+    for path in (tmp_path, tmp_path / "file", tmp_path / "missing", tmp_path / "null\0"):
+        with errors.reading(path):
+            pass
