@@ -8,6 +8,8 @@ BIN := $(VENV)/bin
 FILE ?= examples/quickstart.yaml
 # Development and CI pin torch: every machine then tests the same kernels.
 TORCH ?= torch==2.13.0
+# The generator of common/gala/wire: the oldest with wheels for Python 3.14. What it writes sets the floors in pyproject.toml.
+PROTOC := grpcio-tools==1.75.1
 # Files of tests that run side by side. Tests of real runs start up to six processes each, so not one for every core.
 TEST_JOBS ?= 2
 # Tests on a Kubernetes that run side by side, each job on a node of its own: more than two cores, since they wait a lot.
@@ -59,8 +61,11 @@ format: $(VENV)/installed-dev ## rewrite the code in the project's format
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-proto: $(VENV)/installed-dev ## generate the modules in common/gala/wire from its .proto files
-	$(BIN)/python -m grpc_tools.protoc -I common --python_out=common --pyi_out=common --grpc_python_out=common common/gala/wire/*.proto
+# In an environment of its own: beside the tests it would hold them to an older protobuf than users get.
+proto: | $(BIN)/python ## generate the modules in common/gala/wire from its .proto files
+	$(BIN)/python -m venv $(VENV)/protoc
+	$(VENV)/protoc/bin/python -m pip install --quiet "$(PROTOC)"
+	$(VENV)/protoc/bin/python -m grpc_tools.protoc -I common --python_out=common --pyi_out=common --grpc_python_out=common common/gala/wire/*.proto
 
 manifests: $(VENV)/installed-dev ## generate crds/galarun.yaml, the chart's copy and docs/galarun.md from gala.spec
 	$(BIN)/gala crd > crds/galarun.yaml

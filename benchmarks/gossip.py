@@ -31,6 +31,7 @@ import torch
 
 from gala import names
 from gala_worker.device import prepare
+from gala_worker.gossip.codec import window
 from gala_worker.gossip.fleet import small_plan
 from gala_worker.gossip.grpc_transport import GrpcTransport
 from gala_worker.gossip.loop_thread import LoopThread
@@ -234,7 +235,7 @@ def socket_side(
     torch.set_num_threads(1)
     kind = torch.float32 if precision == "float32" else torch.bfloat16
     vector = torch.randn(num_elements).to(kind)
-    view = memoryview(vector.view(torch.uint8).numpy())  # type: ignore[arg-type]
+    view = window(vector)
     base = _peak_megabytes()
     if rank == 1:
         with socket.create_server(("127.0.0.1", ports[1]), reuse_port=True) as server:

@@ -75,7 +75,7 @@ class _Loader(yaml.SafeLoader):
 
     def scan_plain(self) -> yaml.ScalarToken:
         """To YAML a no-break space is a letter: every line that it indents would be an unknown field."""
-        token: yaml.ScalarToken = super().scan_plain()  # type: ignore[no-untyped-call]
+        token: yaml.ScalarToken = super().scan_plain()
         start = token.start_mark.index
         if found := _FALSE_SPACE.search(self.buffer[start : token.end_mark.index]):
             before = self.buffer[: start + found.start()]

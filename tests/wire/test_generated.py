@@ -27,7 +27,7 @@ def test_the_generated_code_asks_for_no_more_than_the_floors_of_the_worker_extra
     assert messages is not None
     assert services is not None
     assert messages[1] == floor("protobuf")
-    assert services[1].startswith(floor("grpcio") + ".")
+    assert services[1] == floor("grpcio")
 
 
 def test_the_generated_modules_import_with_warnings_as_errors():
