@@ -168,7 +168,8 @@ def make(environment: Environment, num: int) -> VectorEnv[Any, Any, Any]:
             case "sync":
                 return SyncVectorEnv([make_one] * num, copy=False)  # the learner copies observations anyway
             case "async":
-                made = Processes([partial(make_one, Remote)] * num)
+                # By the default of Python 3.14 each would import everything anew: seconds, and memory of its own.
+                made = Processes([partial(make_one, Remote)] * num, context="fork")
                 # What it would say of errors, `Remote` has said; and it fails itself where they have a % in their text.
                 gymnasium.logger.min_level = logging.CRITICAL
                 return made
