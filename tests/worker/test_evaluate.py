@@ -48,7 +48,8 @@ def test_the_score_that_a_trainer_gives_is_one_line_however_long(capsys: pytest.
 
 def test_ctrl_c_while_torch_is_imported_ends_it_without_a_traceback(run: Run, tmp_path: Path) -> None:
     """A torch that takes its time, and for which an interruption is an import that failed."""
-    slow = "import sys, time\ntry:\n    print('importing', flush=True)\n    time.sleep(60)\n"
+    # In short sleeps: Python handles a signal that comes just before one begins when it is over.
+    slow = "import time\ntry:\n    print('importing', flush=True)\n    for _ in range(6000): time.sleep(0.01)\n"
     (tmp_path / "torch.py").write_text(f"{slow}except KeyboardInterrupt:\n    raise ImportError('no torch')\n")
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join([str(tmp_path), *sys.path])}
     command = [sys.executable, "-P", "-m", "gala_worker.evaluate", str(run.directory)]
