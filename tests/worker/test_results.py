@@ -63,9 +63,13 @@ def no_server_outlives_its_test(monkeypatch: pytest.MonkeyPatch) -> Iterator[Non
 
 
 def get(url: str) -> bytes:
-    with urllib.request.urlopen(url, timeout=10) as answer:
-        content: bytes = answer.read()
-        return content
+    try:
+        with urllib.request.urlopen(url, timeout=10) as answer:
+            content: bytes = answer.read()
+            return content
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise
 
 
 def unpacked(archive: Archive) -> dict[str, bytes]:
@@ -241,7 +245,6 @@ def test_the_process_serves_its_status_and_an_archive_that_can_be_evaluated_unti
             with pytest.raises(urllib.error.HTTPError) as refused:
                 get(base + path)
             assert refused.value.code == {"/archive": 409, "/readyz": 503}[path]
-            refused.value.close()
         for learner in run.learners:
             learner.hold()
         until(lambda: get(f"{base}/readyz"), process)

@@ -163,7 +163,7 @@ class Impostor:
         ([{"path": "final/model.safetensors", "bytes": 2, "sha256": "0" * 64}], "longer than announced"),
         ([{"path": "final/model.safetensors", "bytes": 1 << 60, "sha256": "0" * 64}], "no final model"),
         (["final/model.safetensors", 7, None], "no final model"),
-        ("[" * 50_000, "nested too deeply"),
+        pytest.param("[" * 500_000, "nested too deeply", id="nested"),
     ],
 )
 def test_a_learner_that_sends_nonsense_is_left_out_and_nothing_of_it_stays(
