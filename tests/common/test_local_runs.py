@@ -46,6 +46,31 @@ def test_the_end_tells_what_could_not_be_learned_from(machine: Machine) -> None:
     assert "; see runs/pole/learner-1/log.txt\n" in text
 
 
+@pytest.mark.parametrize(
+    ("options", "mixes", "skips", "is_told"),
+    [
+        pytest.param((), 0, 500, True, id="never"),
+        pytest.param((), 1, 500, False, id="once"),
+        pytest.param((), 0, 3, False, id="started at the end"),
+        pytest.param(("--set", "spec.algorithm=A2C"), 0, 500, False, id="no gossip is asked for"),
+        pytest.param(("--learners", "1"), 0, 500, False, id="nobody else"),
+    ],
+)
+def test_the_end_tells_of_a_learner_that_never_mixed(
+    machine: Machine, options: tuple[str, ...], mixes: int, skips: int, is_told: bool
+) -> None:
+    launcher = machine.gala(*options)
+    machine.started(0)
+    record = {"kind": "train", "gossip": {"mixes": mixes, "skips": skips}}
+    (machine.run / "learner-0" / "metrics.jsonl").write_text(json.dumps(record) + "\n")
+    machine.script("all", "finish")
+    text = machine.ends(launcher, 0)
+    assert ("  no gossip  " in text) == is_told
+    if is_told:
+        assert "1 of 2 learners never mixed in a neighbour's parameters" in text
+        assert "; see runs/pole/learner-0/log.txt\n" in text
+
+
 def test_a_score_that_is_no_number_is_said_to_be_unknown(machine: Machine) -> None:
     (machine.folder / "fake-flaws").touch()
     machine.script("all", "finish")

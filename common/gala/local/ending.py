@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from gala import names, scores
+from gala.algorithms import ALGORITHMS
 from gala.answers import count, json_file, json_object, mapping, number, text
 from gala.errors import RunError, to_install
 from gala.local.interrupts import Interrupts
@@ -21,6 +22,8 @@ from gala.spec import GalaRun, beside
 FINALIZE_LOG = "finalize.log"
 PLAYING = '{"event": "playing"'
 """How a line on the evaluation's progress begins, amid what an environment may print."""
+LONELY_SKIPS = 20
+"""Exchanges without a single message, from which on a learner is not just one that has started at the very end."""
 
 
 def finalize(
@@ -100,6 +103,7 @@ def summary(
         f"{name} has reached {steps:,} {run.spec.unit} in {duration(wall_seconds)}.",
         *results(directory, report),
         *_skipped(directory, run.spec.learners),
+        *_alone(directory, run),
         "Next:",
         *play,
         f"  {twice}",
@@ -157,18 +161,38 @@ def _best(directory: RunDirectory) -> list[str]:
 def _skipped(directory: RunDirectory, learners: int) -> list[str]:
     """What the learners could not learn from, as their last records have it; no line where that is nothing."""
     skipped = updates = 0
-    logs = []
+    folders = []
     for folder in map(directory.learner, range(learners)):
         record = last_training(folder / names.METRICS_FILE)
         if lost := count(record, "skippedUpdates") or 0:
             skipped += lost
             updates += count(record, "updates") or 0
-            logs.append(shown(folder / names.LOG_FILE))
+            folders.append(folder)
     if not skipped:
         return []
-    where = logs[0] if len(logs) == 1 else f"{shown(directory.path)}/learner-*/{names.LOG_FILE}"
-    why = f"rewards, observations or gradients were not finite or too large; see {where}"
+    why = f"rewards, observations or gradients were not finite or too large; see {_logs(folders)}"
     return [f"  {'skipped':<15} {skipped:,} of {updates:,} updates, because {why}"]
+
+
+def _alone(directory: RunDirectory, run: GalaRun) -> list[str]:
+    """Who has learned without gossip, which nothing else shows: the run ends well, with an average of strangers."""
+    learners = run.spec.learners
+    if learners == 1 or not ALGORITHMS[run.spec.algorithm].gossips:
+        return []
+    folders = []
+    for folder in map(directory.learner, range(learners)):
+        gossip = mapping(last_training(folder / names.METRICS_FILE), "gossip")
+        if count(gossip, "mixes") == 0 and (count(gossip, "skips") or 0) >= LONELY_SKIPS:
+            folders.append(folder)
+    if not folders:
+        return []
+    what = "never mixed in a neighbour's parameters, so the final model may be worse than each learner's"
+    return [f"  {'no gossip':<15} {len(folders)} of {learners} learners {what}; see {_logs(folders)}"]
+
+
+def _logs(folders: Sequence[Path]) -> str:
+    """Of these learners, as one path."""
+    return shown((folders[0] if len(folders) == 1 else folders[0].with_name("learner-*")) / names.LOG_FILE)
 
 
 def shown(path: Path) -> str:
@@ -205,8 +229,8 @@ def _score(result: Mapping[str, Any]) -> str:
     if _is_told(result):
         return f"{mean:g}"
     words = f"mean return {scores.shown(mean, number(result, 'stdReturn'))}"
-    if result.get("episodes") is not None:
-        words += f" over {result['episodes']} episodes"
+    if (episodes := count(result, "episodes")) is not None:
+        words += " in 1 episode" if episodes == 1 else f" over {episodes} episodes"
     if result.get("humanNormalised") is not None:
         words += f" ({result['humanNormalised']:.0%} of human)"
     return words
