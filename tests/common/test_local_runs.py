@@ -67,7 +67,7 @@ def test_the_end_tells_of_a_learner_that_never_mixed(
     text = machine.ends(launcher, 0)
     assert ("  no gossip  " in text) == is_told
     if is_told:
-        assert "1 of 2 learners never mixed in a neighbour's parameters" in text
+        assert "1 of 2 learners never mixed in a neighbour's parameters since their last start" in text
         assert "; see runs/pole/learner-0/log.txt\n" in text
 
 

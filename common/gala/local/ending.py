@@ -186,7 +186,7 @@ def _alone(directory: RunDirectory, run: GalaRun) -> list[str]:
             folders.append(folder)
     if not folders:
         return []
-    what = "never mixed in a neighbour's parameters, so the final model may be worse than each learner's"
+    what = "never mixed in a neighbour's parameters since their last start, so the final model may be poor"
     return [f"  {'no gossip':<15} {len(folders)} of {learners} learners {what}; see {_logs(folders)}"]
 
 
