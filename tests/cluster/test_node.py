@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import time
 from pathlib import Path
 from typing import Any
 
@@ -85,6 +86,29 @@ def test_one_gpu_too_many_is_not_scheduled(cluster, namespace):
         return next((c["message"] for c in conditions if c.get("reason") == "Unschedulable"), "")
 
     assert "Insufficient nvidia.com/gpu" in namespace.wait("pods", "greedy", refusal)
+
+
+def test_a_container_starts_though_the_node_stalls_while_it_is_created(cluster, namespace, until):
+    if not cluster.node:
+        pytest.skip("needs the inside of the node")
+    pod = restricted("stalled", cluster.operator_image, "true")
+    # For as long as the ConfigMap is missing, the pod has its sandbox and no container.
+    pod["spec"]["containers"][0]["envFrom"] = [{"configMapRef": {"name": "later"}}]
+    namespace.apply(pod)
+    namespace.wait("pods", "stalled", lambda found: found["status"].get("podIP"))
+    of_namespace = f'labels."io.kubernetes.pod.namespace"=={namespace.name}'
+    (sandbox,) = cluster.enter("ctr", "containers", "list", "--quiet", of_namespace).split()
+    shim = ("--full", f"containerd-shim.* -id {sandbox}")
+    log = Path(cluster.environment["GALA_STATE"], "log/containerd.log")
+
+    cluster.enter("pkill", "-STOP", *shim)
+    try:
+        namespace.kubectl("create", "configmap", "later")
+        until("the container is being created", lambda: f'within sandbox \\"{sandbox}' in log.read_text())
+        time.sleep(3)  # the fault itself: a second more than containerd waits for a shim by default
+    finally:
+        cluster.enter("pkill", "-CONT", *shim)
+    assert namespace.wait("pods", "stalled", ended) == "Succeeded"
 
 
 def test_the_resource_definition_is_established_and_enforced(cluster, namespace):
