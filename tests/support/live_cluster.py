@@ -293,9 +293,10 @@ class Namespace:
         return content
 
     def report(self) -> str:
-        """What one would look at first when a test failed."""
+        """What one would look at first when a test failed; why a container did not start is among the warnings."""
         parts = []
         for arguments in (
+            ("get", "events", "--field-selector=type=Warning", "--sort-by=.lastTimestamp"),
             ("get", "galaruns,pods", "-o", "wide"),
             ("get", "galaruns", "-o", "yaml"),
             ("get", "events", "--sort-by=.lastTimestamp"),
