@@ -98,7 +98,8 @@ spec:
           value: {{ .Release.Namespace | quote }}
       resources:
         requests:
-          cpu: 10m
+          {{- /* Its share of a node that learners keep busy: it has to end before its deadline there too. */}}
+          cpu: 100m
           memory: 32Mi
         limits:
           memory: 128Mi
