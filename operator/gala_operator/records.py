@@ -205,7 +205,10 @@ def _ended(container: Raw) -> Raw:
 def _worked(ended: Raw, ready: Raw) -> timedelta:
     """One that was never ready has not been so since before its container's start."""
     start, end = moment(ended, "startedAt"), moment(ready, "lastTransitionTime")
-    return timedelta() if start is None or end is None else max(end - start, timedelta())
+    # containerd dates the start of a container that it could not start (StartError) to the year 1970.
+    if start is None or end is None or start == EPOCH:
+        return timedelta()
+    return max(end - start, timedelta())
 
 
 def _phase(status: Raw, ended: Raw, *, lingering: bool) -> PodPhase:

@@ -71,6 +71,15 @@ def test_a_run_that_is_stuck_says_why_and_goes_on_when_the_reason_is_gone(namesp
         assert (run, reason) in reasons_told
 
 
+@pytest.mark.usefixtures("operator")
+def test_a_learner_whose_container_cannot_be_started_is_tried_up_to_the_limit(namespace, slow_pole):
+    namespace.apply(slow_pole("pole", learners=1, env={"PATH": "/nowhere"}, runPolicy={"backoffLimit": 1}))
+    (learner,) = namespace.wait_state("pole", "Failed")["learnerStatuses"]
+    assert learner["failures"] == 2
+    assert learner["lastFailure"]["reason"] == "StartError"
+    assert "executable file not found" in learner["lastFailure"]["message"]
+
+
 def ends(run: dict[str, Any], **spec: Any) -> dict[str, Any]:
     """A run of one learner that is over in seconds."""
     run["spec"] |= {"learners": 1, "totalSteps": 100, **spec}

@@ -63,9 +63,18 @@ def test_a_pod_is_read_in_full() -> None:
     assert pod.scheduling_problem is None
 
 
-@pytest.mark.parametrize(("ready_until", "minutes"), [("2026-11-22T18:15:00Z", 12), ("2026-11-22T18:01:00Z", 0)])
-def test_an_ended_learner_has_worked_until_it_was_not_ready_any_more(ready_until: str, minutes: int) -> None:
-    ended = {"exitCode": 1, "startedAt": "2026-11-22T18:03:00Z", "finishedAt": "2026-11-22T18:30:00Z"}
+@pytest.mark.parametrize(
+    ("started", "ready_until", "minutes"),
+    [
+        pytest.param("2026-11-22T18:03:00Z", "2026-11-22T18:15:00Z", 12, id="was ready"),
+        pytest.param("2026-11-22T18:03:00Z", "2026-11-22T18:01:00Z", 0, id="never ready"),
+        pytest.param("1970-01-01T00:00:00Z", "2026-11-22T18:01:00Z", 0, id="never started, as containerd says it"),
+    ],
+)
+def test_an_ended_learner_has_worked_until_it_was_not_ready_any_more(
+    started: str, ready_until: str, minutes: int
+) -> None:
+    ended = {"exitCode": 1, "startedAt": started, "finishedAt": "2026-11-22T18:30:00Z"}
     pod = records.pod(
         pod_raw(
             phase="Failed",
