@@ -149,9 +149,10 @@ def replaceable_at(pod: ObservedPod) -> datetime:
 
 
 def last_line(text: str | None) -> str:
-    """The last line of a log that says anything, shortened."""
+    """The last line of a log that says anything, shortened in the middle: a runtime names the cause last."""
     lines = [line.strip() for line in (text or "").splitlines() if line.strip()]
-    return lines[-1][:MAX_LINE] if lines else ""
+    line, half = lines[-1] if lines else "", MAX_LINE // 2
+    return line if len(line) <= MAX_LINE else f"{line[: half - 3]}...{line[-half:]}"
 
 
 def verdict(pod: ObservedPod) -> str:

@@ -9,6 +9,7 @@ import pytest
 
 from decided import deleted
 from gala import names
+from gala_operator.failures import MAX_LINE
 from gala_operator.stuck import SLOW_START
 
 
@@ -223,6 +224,16 @@ def test_empty_lines_do_not_hide_the_last_words_before_them(scene: Any) -> None:
     run.fail(1, termination_message="Traceback\nValueError: no\n\n  \n")
     run.step()
     assert "Error: ValueError: no" in run.status["message"]
+
+
+def test_long_last_words_keep_their_beginning_and_the_cause_at_their_end(scene: Any) -> None:
+    run = scene().start()
+    run.fail(1, termination_message=f"failed to create task: {'unable to start: ' * 40}not a directory")
+    run.step()
+    said = run.entry(1)["lastFailure"]["message"].removesuffix("; exit code 1")
+    assert said.startswith("failed to create task: ")
+    assert said.endswith("not a directory")
+    assert len(said) == MAX_LINE
 
 
 def test_the_reason_stays_while_the_next_pod_starts_and_goes_when_it_is_ready(scene: Any) -> None:
