@@ -12,6 +12,8 @@ import yaml
 from gala import names
 
 SECONDS = 450
+"""For two runs side by side, from their submission until they are fetched: twice what they take on the slowest machine,
+beside the other tests. The five runs take three such turns."""
 STARTS, NO_ROOM = " starts", "waits for room in the cluster"
 
 EXPERIMENT = {
@@ -36,18 +38,21 @@ EXPERIMENT = {
 }
 
 
-@pytest.mark.timeout(2 * SECONDS, func_only=True)
+@pytest.mark.timeout(3 * SECONDS, func_only=True)
 @pytest.mark.usefixtures("operator")
 def test_an_experiment_fills_the_cluster_outlives_its_command_and_is_fetched_whole(namespace, until, tmp_path):
     if not namespace.cluster.node:
         pytest.skip("needs a cluster whose size is known")
     (tmp_path / "poles.yaml").write_text(yaml.safe_dump(EXPERIMENT))
-    log = tmp_path / "first.txt"
+    log, folder = tmp_path / "first.txt", tmp_path / "runs/poles"
 
     def begin(log: Path) -> "subprocess.Popen[bytes]":
         command = [sys.executable, "-P", "-m", "gala", "experiment", "poles.yaml", "--cluster", "-n", namespace.name]
         with log.open("wb") as file:
             return subprocess.Popen(command, stdout=file, stderr=file, cwd=tmp_path, env=namespace.cluster.environment)
+
+    def fetched() -> int:
+        return len(list(folder.glob(f"*/{names.FINAL_DIRECTORY}/{names.MODEL_FILE}")))
 
     first = begin(log)
     try:
@@ -66,6 +71,8 @@ def test_an_experiment_fills_the_cluster_outlives_its_command_and_is_fetched_who
     log = tmp_path / "second.txt"
     second = begin(log)
     try:
+        for runs in (2, 4):
+            until(f"{runs} runs are fetched", lambda runs=runs: fetched() >= runs or second.poll() is not None, SECONDS)
         until("the second command ends", lambda: second.poll() is not None, SECONDS)
         assert second.returncode == 0, log.read_text()
     finally:
@@ -74,7 +81,6 @@ def test_an_experiment_fills_the_cluster_outlives_its_command_and_is_fetched_who
     assert STARTS in log.read_text(), "the last one when there was room"
     until("what is fetched is deleted from the cluster", lambda: not namespace.items("galaruns"))
 
-    folder = tmp_path / "runs/poles"
     entries = json.loads((folder / "experiment.json").read_text())["runs"]
     assert [entry["state"] for entry in entries] == ["finished"] * 5
     assert all(entry["steps"] >= 10_000 for entry in entries)
