@@ -296,7 +296,8 @@ class Namespace:
         """What one would look at first when a test failed; why a container did not start is among the warnings."""
         parts = []
         for arguments in (
-            ("get", "events", "--field-selector=type=Warning", "--sort-by=.lastTimestamp"),
+            # Without the failed probes, which every pod has while it starts.
+            ("get", "events", "--field-selector=type=Warning,reason!=Unhealthy", "--sort-by=.lastTimestamp"),
             ("get", "galaruns,pods", "-o", "wide"),
             ("get", "galaruns", "-o", "yaml"),
             ("get", "events", "--sort-by=.lastTimestamp"),
