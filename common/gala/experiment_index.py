@@ -16,7 +16,7 @@ The format, by example:
       "scale": "small",                       full | small | toy
       "description": "Return against ...",    may be ""
       "figures": ["curves", "scores"],        convergence | curves | scores | epsilon-ball | gradient-correlation |
-                                              throughput
+                                              throughput | scaling
       "thresholds": {                         convergence criteria by environment id; an environment may be absent
         "CartPole-v1": {"return": 475.0, "measure": "greedy"}
       },                                      greedy: final/card.json evaluation.greedy.meanReturn of the final model;

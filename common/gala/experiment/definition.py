@@ -35,7 +35,7 @@ _LABEL: Final = re.compile(r"(spec\.(?:(small|toy)\.)?matrix\.(.+)\[(\d+)\])\.la
 _RANGE: Final = re.compile(r"(\d{1,9})\.\.(\d{1,9})")
 
 Scale = Literal["full", "small", "toy"]
-Figure = Literal["convergence", "curves", "scores", "epsilon-ball", "gradient-correlation", "throughput"]
+Figure = Literal["convergence", "curves", "scores", "epsilon-ball", "gradient-correlation", "throughput", "scaling"]
 
 
 def _validate_level(value: Any) -> Any:

@@ -42,6 +42,8 @@ SHORT_FORMS: Final[Mapping[str, str]] = {
 MAX_RUNS: Final = 10_000
 DIAGNOSTIC_FIGURES: Final = frozenset({"epsilon-ball", "gradient-correlation"})
 """Figures that need the records enabled by spec.diagnostics."""
+THRESHOLD_FIGURES: Final = frozenset({"convergence", "scaling"})
+"""Figures that need a threshold for every environment."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -119,8 +121,8 @@ class _Expander:
         figures, thresholds = varied.figures or self._full.figures, {**self._full.thresholds, **varied.thresholds}
         if not self._problems:  # otherwise an invalid run may be the one that records diagnostics
             self._check_diagnostics(runs, figures)
-        if "convergence" in figures:
-            self._check_thresholds(runs, thresholds)
+        if figure := next((figure for figure in figures if figure in THRESHOLD_FIGURES), None):
+            self._check_thresholds(runs, thresholds, figure)
         self._fail_if_any()
         index = Index(
             name=self.name,
@@ -272,12 +274,14 @@ class _Expander:
                 "add diagnostics: {everyUpdates: 100} to spec.base",
             )
 
-    def _check_thresholds(self, runs: Sequence[PlannedRun], thresholds: Mapping[str, ThresholdSpec]) -> None:
+    def _check_thresholds(
+        self, runs: Sequence[PlannedRun], thresholds: Mapping[str, ThresholdSpec], figure: str
+    ) -> None:
         for environment in dict.fromkeys(run.run.spec.environment.id for run in runs):
             if environment not in thresholds:
                 self._add_problem(
                     f"spec.thresholds.{environment}",
-                    "is required by the figure convergence",
+                    f"is required by the figure {figure}",
                     "add return and measure to define when a run counts as converged",
                 )
 

@@ -18,6 +18,7 @@ from gala.report.experiment_figures import (
     epsilon_ball,
     final_scores,
     gradient_correlation,
+    scaling,
     throughput,
 )
 from gala.report.render.canvas import use_report_style
@@ -30,6 +31,7 @@ FIGURES: Final[Mapping[str, Figure]] = {
     "curves": curves.draw_sections,
     "epsilon-ball": epsilon_ball.draw_sections,
     "gradient-correlation": gradient_correlation.draw_sections,
+    "scaling": scaling.draw_sections,
     "scores": final_scores.draw_sections,
     "throughput": throughput.draw_sections,
 }
