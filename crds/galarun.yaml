@@ -590,6 +590,13 @@ spec:
                     minimum: 0
                     maximum: 1
                     exclusiveMinimum: true
+                  momentumWeight:
+                    description: 'GALA-A2C: weight of the moving average of a learner''s updates that is added to each update,
+                      so that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus
+                      1, but none with gossip.mixing plain-average or in a run that began without.'
+                    type: number
+                    minimum: 0
+                    maximum: 100
                   rewardClipping:
                     description: Clip rewards to [-1, 1]. Unset = on for Atari games, off elsewhere. Scores are raw.
                     type: boolean

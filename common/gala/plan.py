@@ -31,6 +31,8 @@ that does not know them refuses the plan, where it would otherwise ignore them."
 CLUSTER_FORMAT: Final = 3
 """Format version of a plan.json with `storage`, `code`, `worker.cpuRoles` or `worker.learnersPerPod` above 1. A worker
 that ignored them would store nothing, or run other code."""
+MOMENTUM_FORMAT: Final = 4
+"""Format version of a plan.json with `hyperparameters.momentumWeight`."""
 
 SEEDS_PER_LEARNER: Final = 2 * names.MAX_SIMULATORS
 """Width of a learner's seed range. Its simulators take consecutive seeds from the start of the range. All evaluations
@@ -163,8 +165,8 @@ class RunPlan:
         """
         try:
             document = json.loads(text)
-            if document["format"] not in (FORMAT, EXTENDED_FORMAT, CLUSTER_FORMAT):
-                raise _plan_error(f"is of format {document['format']!r}, this GALA reads {FORMAT} to {CLUSTER_FORMAT}")
+            if document["format"] not in (FORMAT, EXTENDED_FORMAT, CLUSTER_FORMAT, MOMENTUM_FORMAT):
+                raise _plan_error(f"is of format {document['format']!r}, this GALA reads {FORMAT} to {MOMENTUM_FORMAT}")
             if not document["learners"]:
                 raise _plan_error("has no learners")
             run = _parse_run(document["runName"], document["spec"])
@@ -269,6 +271,8 @@ def simulator_seed(run_seed: int, rank: int) -> int:
 
 def _oldest_format(spec: RunSpec) -> int:
     """Return the oldest format that can hold the spec, so that older workers read every plan that they can follow."""
+    if spec.hyperparameters.momentum_weight is not None:
+        return MOMENTUM_FORMAT
     if spec.storage or spec.code or spec.worker.cpu_roles or pods.pod_capacity(spec) > 1:
         return CLUSTER_FORMAT
     if spec.environment.wrappers or spec.environment.info_keys or spec.evaluation.kwargs:

@@ -107,7 +107,7 @@ def test_a_rank_outside_the_plan_is_a_key_error() -> None:
     "damage",
     [
         pytest.param(lambda document: document.pop("learners"), id="missing field"),
-        pytest.param(lambda document: document.update(format=4), id="another format"),
+        pytest.param(lambda document: document.update(format=99), id="another format"),
         pytest.param(lambda document: document.update(epoch="soon"), id="not a number"),
         pytest.param(lambda document: document["spec"].update(learners=-1), id="bad spec"),
         pytest.param(lambda document: document["learners"].append(3), id="not a learner"),

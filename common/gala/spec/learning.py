@@ -67,6 +67,12 @@ class Hyperparameters(Section):
         1e-5,
         "Added to the square root in RMSprop's denominator (torch's form, not TensorFlow's).",
     )
+    momentum_weight: Annotated[Number, Field(ge=0, le=100)] | None = Field(
+        default=None,
+        description="GALA-A2C: weight of the moving average of a learner's updates that is added to each update, so"
+        " that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus 1, but"
+        " none with gossip.mixing plain-average or in a run that began without.",
+    )
     reward_clipping: Switch | None = Field(
         default=None,
         description="Clip rewards to [-1, 1]. Unset = on for Atari games, off elsewhere. Scores are raw.",

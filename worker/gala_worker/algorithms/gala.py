@@ -3,11 +3,12 @@
     one update by the local learner -> offer the parameters -> mix what the neighbours sent
 
 Gossip is independent of the local learner. Here that is advantage actor-critic (GALA-A2C) or PPO (GALA-PPO), acting in
-simulators; in `custom` it is a user's trainer.
+simulators; in `custom` it is a user's trainer. GALA-A2C adds `momentum`, so that more learners learn sooner.
 """
 
 from __future__ import annotations
 
+import logging
 import time
 from abc import abstractmethod
 from collections.abc import Mapping
@@ -17,9 +18,11 @@ from torch import Tensor
 
 from gala.algorithms import GALA_PPO
 from gala.plan import RunPlan
+from gala_worker.algorithms import momentum
 from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, UpdateResult
 from gala_worker.algorithms.ppo import PPO
+from gala_worker.checkpointing.checkpoint import MOMENTUM
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.peer import GossipPeer
@@ -27,6 +30,8 @@ from gala_worker.rollout import Collector, RolloutInterrupted
 from gala_worker.system import time_shares
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.stats import GossipStats
+
+log = logging.getLogger(__name__)
 
 START_BARRIER_SECONDS: Final = 120.0
 """The longest that a synchronous learner waits for the others at the start of a run; they may start much later."""
@@ -208,6 +213,12 @@ class Gala(GossipAlgorithm):
             )
         else:
             self._learner = A2C(acting.policy, setup.flat, spec.hyperparameters)
+            if momentum.is_enabled(spec):
+                self._learner.optimizer.momentum = momentum.SlowMomentum(setup.flat.trainable)
+
+    @property
+    def _momentum(self) -> momentum.SlowMomentum | None:
+        return self._learner.optimizer.momentum if isinstance(self._learner, A2C) else None
 
     @property
     def records(self) -> bool:
@@ -217,6 +228,22 @@ class Gala(GossipAlgorithm):
     def optimizer_state(self) -> Mapping[str, Tensor]:
         return self._learner.optimizer.state
 
+    def checkpoint_tensors(self) -> Mapping[str, Tensor]:
+        if self._momentum is None:
+            return self.optimizer_state
+        return {**self.optimizer_state, MOMENTUM: self._momentum.average}
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> None:
+        """Restore the momentum. A run whose state has none continues without, unless its spec sets a weight."""
+        if not isinstance(self._learner, A2C) or self._momentum is None:
+            return
+        if (stored := tensors.get(MOMENTUM)) is not None:
+            if stored.shape == self._momentum.average.shape:
+                self._momentum.average.copy_(stored)
+        elif self.plan.spec.hyperparameters.momentum_weight is None:
+            log.info("this run began without momentum and continues so; hyperparameters.momentumWeight adds it")
+            self._learner.optimizer.momentum = None
+
     def begin(self, collector: Collector | None, counters: Counters) -> None:
         assert collector is not None
         self._collector = collector
@@ -225,4 +252,6 @@ class Gala(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> tuple[UpdateResult, int]:
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
+        if self._momentum is not None:
+            self._momentum.prepare(momentum.choose_weight(self.plan.spec), counters.updates)
         return self._learner.update(rollout, self.fraction_done(counters), measure_update=measure), rollout.num_steps

@@ -2,8 +2,8 @@
 
 The parameters, the gradient and the optimiser state are one contiguous tensor each, so a step is a few in-place
 operations instead of a loop over layers. On a CPU they run block by block, so that the data stays in the processor's
-cache from one operation to the next. The arithmetic matches torch's: no momentum, and epsilon outside the square root
-(TensorFlow has it inside). A small vector on a CPU is stepped in NumPy, whose operations cost less to call.
+cache from one operation to the next. Without `momentum` the arithmetic matches torch's, with epsilon outside the square
+root (TensorFlow has it inside). A small vector on a CPU is stepped in NumPy, whose operations cost less to call.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import numpy as np
 import numpy.typing as npt
 import torch
 from torch import Tensor
+
+from gala_worker.algorithms.momentum import SlowMomentum
 
 Array = npt.NDArray[np.float32]
 
@@ -58,6 +60,8 @@ class RMSprop:
         self.square_average = torch.zeros_like(self._parameters)
         self.state = {SQUARE_AVERAGE: self.square_average}
         """The state by checkpoint tensor name."""
+        self.momentum: SlowMomentum | None = None
+        """Extends every step, if it is set. Its owner prepares it before a step, and stores its state."""
         self._arrays = small_arrays(self._parameters, self.square_average, self._scratch)
 
     def step(
@@ -78,18 +82,26 @@ class RMSprop:
             return Step(norm, 0.0 if measure_update else None)
         # Clipping is folded into the scalar factors below, which saves a pass over the gradient.
         clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
+        momentum = self._get_active_momentum()
+        scale = learning_rate * clip if momentum is None else learning_rate
         squared_length = 0.0
         for block in self._blocks:
             block_gradient, average, parameters = gradient[block], self.square_average[block], self._parameters[block]
             average.mul_(self._decay).addcmul_(block_gradient, block_gradient, value=(1.0 - self._decay) * clip * clip)
             update = square_root(average, out=self._scratch[: len(average)]).add_(self._epsilon)
+            if momentum is None and not measure_update:
+                parameters.addcdiv_(block_gradient, update, value=-scale)
+                continue
+            torch.div(block_gradient, update, out=update)
+            if momentum is not None:
+                momentum.extend_(update if clip == 1 else update.mul_(clip), block)
+            parameters.add_(update, alpha=-scale)
             if measure_update:
-                torch.div(block_gradient, update, out=update)
-                parameters.add_(update, alpha=-learning_rate * clip)
                 squared_length += float(torch.dot(update, update))
-            else:
-                parameters.addcdiv_(block_gradient, update, value=-learning_rate * clip)
-        return Step(norm, learning_rate * clip * math.sqrt(squared_length) if measure_update else None)
+        return Step(norm, scale * math.sqrt(squared_length) if measure_update else None)
+
+    def _get_active_momentum(self) -> SlowMomentum | None:
+        return self.momentum if self.momentum is not None and self.momentum.weight else None
 
     @np.errstate(all="ignore")
     def _step_in_numpy(self, gradient: Array, learning_rate: float, max_gradient_norm: float, measures: bool) -> Step:
@@ -105,7 +117,12 @@ class RMSprop:
         np.sqrt(average, out=scratch)
         scratch += self._epsilon
         np.divide(gradient, scratch, out=scratch)
-        scratch *= learning_rate * clip
+        if (momentum := self._get_active_momentum()) is None:
+            scratch *= learning_rate * clip
+        else:
+            scratch *= clip
+            momentum.extend_in_numpy_(scratch)
+            scratch *= learning_rate
         parameters -= scratch
         return Step(norm, compute_norm(scratch, squares=scratch) if measures else None)
 

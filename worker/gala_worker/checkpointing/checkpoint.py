@@ -41,6 +41,10 @@ log = logging.getLogger(__name__)
 
 FORMAT: Final = "gala-checkpoint/1"
 """The version increases when a reader of the old format would misread the new one."""
+MOMENTUM_FORMAT: Final = "gala-checkpoint/2"
+"""The format of a checkpoint with the tensor `MOMENTUM`. A reader that ignored it would resume under another rule."""
+MOMENTUM: Final = "optimizer.momentum"
+"""The state of GALA-A2C's slow momentum, `[P]` float32. Its absence means that the run trains without."""
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -212,13 +216,17 @@ def _open(path: Path) -> io.BufferedReader:
     return os.fdopen(descriptor, "rb")
 
 
+def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
+    return MOMENTUM_FORMAT if MOMENTUM in tensors else FORMAT
+
+
 def _tensor_bytes(tensors: Mapping[str, Tensor]) -> bytes:
-    return safetensors.torch.save(files.to_serialisable(tensors), metadata={"format": FORMAT})
+    return safetensors.torch.save(files.to_serialisable(tensors), metadata={"format": _oldest_format(tensors)})
 
 
 def _record_bytes(checkpoint: LearnerCheckpoint, tensors: bytes) -> bytes:
     record = {
-        "format": FORMAT,
+        "format": _oldest_format(checkpoint.tensors),
         "schema": checkpoint.schema_hash,
         "globalSteps": checkpoint.global_steps,
         "counters": checkpoint.counters,
@@ -235,8 +243,8 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         record = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise CheckpointError(f"its record is not JSON: {error}") from error
-    if not isinstance(record, dict) or record.get("format") != FORMAT:
-        raise CheckpointError(f"its format is not {FORMAT}")
+    if not isinstance(record, dict) or record.get("format") not in (FORMAT, MOMENTUM_FORMAT):
+        raise CheckpointError(f"its format is not {FORMAT} or {MOMENTUM_FORMAT}")
     tensors = record.get("tensors")
     if not (
         isinstance(record.get("schema"), str)

@@ -1,0 +1,126 @@
+"""Which gossip learners have momentum: by spec, after scaling, and after resuming."""
+
+import json
+import math
+from contextlib import ExitStack
+
+import pytest
+import torch
+
+from gala.plan import Address, RunPlan, plan
+from gala.spec import parse
+from gala_worker.checkpointing import checkpoint
+from gala_worker.checkpointing.checkpoint import MOMENTUM
+from gala_worker.checkpointing.state import capture
+from ports import hold_port
+from ranks import Rank
+
+NONE = {"hyperparameters": {"momentumWeight": 0}}
+
+
+@pytest.fixture
+def make_plan():
+    with ExitStack() as stack:
+        ports = {}
+
+        def address(rank):
+            if rank not in ports:
+                ports[rank] = hold_port(stack)
+            return Address(gossip=f"127.0.0.1:{ports[rank]}", http="no:1")
+
+        def make(epoch=0, **spec):
+            document = {
+                "apiVersion": "gala.dev/v1alpha1",
+                "kind": "GalaRun",
+                "metadata": {"name": "ring"},
+                "spec": {"environment": {"id": "CartPole-v1", "simulators": 2}, "learners": 4, **spec},
+            }
+            return plan(parse(document), epoch=epoch, uid="u", address=address)
+
+        yield make
+
+
+@pytest.fixture
+def train(make_plan, loop_thread):
+    """Run rank 0 without its peers for three updates; return its parameters and its serialised state."""
+
+    def run(*, resumes=None, scale_to=None, **spec):
+        learner = Rank(make_plan(**spec), 0, loop_thread)
+        try:
+            learner.algorithm.open()
+            if resumes is not None:
+                learner.algorithm.resume(resumes.tensors)
+            learner.begin()
+            if scale_to is not None:
+                learner.algorithm.set_plan(make_plan(epoch=1, **{**spec, "learners": scale_to}))
+            for _ in range(3):
+                learner.step()
+            return capture(learner.flat, learner.algorithm.checkpoint_tensors(), learner.counters)
+        finally:
+            learner.close()
+
+    return run
+
+
+def is_same(one, other):
+    return torch.equal(one.tensors["vector"], other.tensors["vector"])
+
+
+@pytest.mark.parametrize(("learners", "weight"), [(1, 0), (2, math.sqrt(2) - 1), (9, 2), (100, 7)])
+def test_the_default_weight_follows_the_number_of_learners(train, learners, weight):
+    default = train(learners=learners)
+    assert is_same(default, train(learners=learners, hyperparameters={"momentumWeight": weight}))
+    assert not is_same(default, train(learners=learners, hyperparameters={"momentumWeight": weight + 0.1}))
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 9), (9, 4), (4, 1)])
+def test_the_weight_follows_a_run_that_is_scaled(train, before, after):
+    scaled = train(learners=before, scale_to=after)
+    assert is_same(scaled, train(learners=after))
+    assert not is_same(scaled, train(learners=before))
+
+
+def test_plain_average_is_the_papers_algorithm_unless_a_weight_is_set(train):
+    paper = train(gossip={"mixing": "plain-average"})
+    assert is_same(paper, train(**NONE))
+    assert MOMENTUM not in paper.tensors
+    assert is_same(train(gossip={"mixing": "plain-average"}, hyperparameters={"momentumWeight": 1}), train())
+
+
+def test_ppo_has_no_momentum(train):
+    assert MOMENTUM not in train(algorithm="GALA-PPO", hyperparameters={"rolloutLength": 4}).tensors
+
+
+def test_a_run_that_began_without_momentum_resumes_without_unless_a_weight_is_set(train):
+    earlier = train(**NONE)
+    resumed = train(resumes=earlier)
+    assert is_same(resumed, earlier)
+    assert MOMENTUM not in resumed.tensors
+    assert is_same(train(resumes=earlier, hyperparameters={"momentumWeight": 1}), train())
+
+
+def test_a_resumed_learner_continues_its_average(train):
+    earlier = train()
+    assert not is_same(train(resumes=earlier), earlier)
+    earlier.tensors[MOMENTUM].zero_()
+    assert is_same(train(resumes=earlier), earlier)
+
+
+def test_a_run_of_one_learner_keeps_momentum_for_when_it_grows(train):
+    assert is_same(train(resumes=train(learners=1)), train())
+
+
+@pytest.mark.parametrize(("spec", "version"), [({}, "gala-checkpoint/2"), (NONE, "gala-checkpoint/1")])
+def test_only_a_checkpoint_with_momentum_has_format_2(train, tmp_path, spec, version):
+    state = train(**spec)
+    path = checkpoint.save(tmp_path, state)
+    assert json.loads((path / "state.json").read_text())["format"] == version
+    for loaded in (checkpoint.load(path), checkpoint.loads(checkpoint.dumps(state))):
+        torch.testing.assert_close(loaded.tensors, state.tensors, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(("spec", "version"), [({}, 1), (NONE, 4)])
+def test_only_a_plan_that_sets_the_weight_has_format_4(make_plan, spec, version):
+    planned = make_plan(**spec)
+    assert json.loads(planned.to_json())["format"] == version
+    assert RunPlan.from_json(planned.to_json()) == planned

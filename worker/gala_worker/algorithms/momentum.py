@@ -1,0 +1,74 @@
+"""Slow momentum: a moving average of a learner's RMSprop directions, added to each of its updates.
+
+    d = g / (sqrt(v) + epsilon)                       RMSprop's direction
+    m = DECAY * m + (1 - DECAY) * warm-up * d
+    x = x - learning rate * (d + weight * m)
+
+Gossip averages the directions of n learners, each divided by the noise of its own batch. A synchronous learner divides
+by the noise of n batches, which is sqrt(n) times smaller, so it moves sqrt(n) times as far. A larger learning rate
+would make that up, but it drives the learners apart, because each takes its own noisy step before it mixes. The moving
+average adds the missing length with little noise. This form is quasi-hyperbolic momentum (Ma and Yarats 2019, arXiv
+1810.06801). It uses nothing that gossip delivers, so no topology or delay can make it oscillate between learners.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+import torch
+from torch import Tensor
+
+from gala.spec import RunSpec
+
+DECAY: Final = 0.97
+"""The average covers about 33 updates."""
+WARM_UP_UPDATES: Final = 100
+"""Directions enter the average with a factor that grows to 1 over this many updates. RMSprop's first directions are up
+to ten times too long, and repeating them switches most ReLU units off."""
+MAX_LEARNERS_COUNTED: Final = 64
+"""The default weight grows no further, because larger rings have not been measured."""
+
+
+def choose_weight(spec: RunSpec) -> float:
+    """Return `hyperparameters.momentumWeight`, or its default for the run's present number of learners."""
+    if spec.hyperparameters.momentum_weight is not None:
+        return spec.hyperparameters.momentum_weight
+    return math.sqrt(min(spec.learners, MAX_LEARNERS_COUNTED)) - 1
+
+
+def is_enabled(spec: RunSpec) -> bool:
+    """Return whether a new run of GALA-A2C has momentum. By default the paper's `plain-average` has none."""
+    weight = spec.hyperparameters.momentum_weight
+    return spec.gossip.mixing != "plain-average" if weight is None else weight > 0
+
+
+class SlowMomentum:
+    """The moving average for `parameters` [P]. `average` [P] is its whole state."""
+
+    def __init__(self, parameters: Tensor) -> None:
+        self.average = torch.zeros_like(parameters, requires_grad=False)
+        self.weight = 0.0
+        """The weight of the average in an update. At 0 the optimiser skips the momentum."""
+        self._rate = 0.0
+
+    def prepare(self, weight: float, updates: int) -> None:
+        """Set the weight for the next update, which has `updates` updates before it."""
+        if self.weight and not weight:
+            self.average.zero_()  # it would be out of date when the run has several learners again
+        self.weight = weight
+        self._rate = (1 - DECAY) * min(1.0, (updates + 1) / WARM_UP_UPDATES)
+
+    def extend_(self, direction: Tensor, block: slice) -> None:
+        """Enter one block of the direction into the average, then add the weighted average to it."""
+        average = self.average[block].mul_(DECAY).add_(direction, alpha=self._rate)
+        direction.add_(average, alpha=self.weight)
+
+    def extend_in_numpy_(self, direction: npt.NDArray[np.float32]) -> None:
+        """Like `extend_`, for the whole direction [P] on a CPU."""
+        average = self.average.numpy()
+        average *= DECAY
+        average += self._rate * direction
+        direction += self.weight * average
