@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import math
+import multiprocessing.connection
 import os
-import select
 import signal
 import threading
 import time
@@ -71,7 +71,7 @@ class Interrupts:
 
     def wait(self, seconds: float) -> None:
         """Sleep for `seconds`, or until a signal arrives."""
-        select.select([self._reader], [], [], seconds)
+        multiprocessing.connection.wait([self._reader], seconds)  # unlike select, it takes descriptors above 1023
         with contextlib.suppress(BlockingIOError):
             os.read(self._reader, 4096)
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -58,3 +60,16 @@ def test_ctrl_c_just_before_the_final_evaluation_interrupts_it(tmp_path: Path) -
         assert not finalize(
             RunDirectory(tmp_path), evaluation, {}, interrupts, on_progress=lambda progress: None, resume_command=""
         )
+
+
+def test_waiting_works_in_a_process_with_over_1024_open_files() -> None:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with ExitStack() as stack:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        for _ in range(1024):
+            stack.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        with Interrupts() as interrupts:
+            send(signal.SIGTERM)
+            interrupts.wait(1.0)
+            assert interrupts.received == [signal.SIGTERM]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import select
+import multiprocessing.connection
 import socket
 import socketserver
 import threading
@@ -32,7 +32,7 @@ class _Relay(socketserver.BaseRequestHandler):
         with contextlib.suppress(OSError), socket.create_connection(self.server.target) as upstream:
             other = {self.request: upstream, upstream: self.request}
             while True:
-                for source in select.select(list(other), [], [])[0]:
+                for source in multiprocessing.connection.wait(list(other)):
                     if not (content := source.recv(1 << 16)) or self.server.is_cut:
                         return
                     other[source].sendall(content)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 import errno
 import json
+import multiprocessing.connection
 import os
 import random
-import select
 import signal
 import subprocess
 import sys
@@ -315,7 +315,7 @@ def test_a_kill_at_any_moment_costs_no_finished_checkpoint(tmp_path: Path) -> No
             keep = 1 + number % 2
             process.stdin.write(f"{number} {keep} {moments.uniform(0.0, 0.02):.6f}\n")
             process.stdin.flush()
-            assert select.select([process.stdout], [], [], 120)[0], "the saver hangs"
+            assert multiprocessing.connection.wait([process.stdout], 120), "the saver hangs"
             finished, signal_number = (int(word) for word in process.stdout.readline().split())
             assert signal_number == signal.SIGKILL
             loaded = checkpoint.load_latest(tmp_path / "run" / str(number), "s")
