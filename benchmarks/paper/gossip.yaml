@@ -12,6 +12,7 @@ spec:
   figures: [curves, scores]
   base:
     algorithm: GALA-A2C
+    hyperparameters: {momentumWeight: 0}   # as plain-average has by default
     learners: 4
     totalSimulators: 64
     totalSteps: 40000000
