@@ -7,7 +7,7 @@ metadata:
 spec:
   description: >-
     Steps per learner to a training return, with 8 simulators per learner. GALA-A2C has one learning rate for all sizes.
-    Synchronous A2C has the best of scaling-rates.yaml for each size.
+    On Pendulum, synchronous A2C has the best of scaling-rates.yaml for each size; its rates on Pong are not tuned.
   figures: [scaling]
   base:
     environment: {simulators: 8}

@@ -1,4 +1,4 @@
-"""Which gossip learners have momentum: by spec, after scaling, and after resuming."""
+"""The momentum weight of GALA-A2C: its default, after scaling, and after resuming."""
 
 import json
 import math

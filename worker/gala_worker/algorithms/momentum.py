@@ -8,7 +8,7 @@ Gossip averages the directions of n learners, each divided by the noise of its o
 by the noise of n batches, which is sqrt(n) times smaller, so it moves sqrt(n) times as far. A larger learning rate
 would make that up, but it drives the learners apart, because each takes its own noisy step before it mixes. The moving
 average adds the missing length with little noise. This form is quasi-hyperbolic momentum (Ma and Yarats 2019, arXiv
-1810.06801). It uses nothing that gossip delivers, so no topology or delay can make it oscillate between learners.
+1810.06801). It averages only local directions: momentum on the mixed update diverges on a directed ring.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ DECAY: Final = 0.97
 """The average covers about 33 updates."""
 WARM_UP_UPDATES: Final = 100
 """Directions enter the average with a factor that grows to 1 over this many updates. RMSprop's first directions are up
-to ten times too long, and repeating them switches most ReLU units off."""
+to ten times too long, and repeating them delays or prevents learning."""
 MAX_LEARNERS_COUNTED: Final = 64
-"""The default weight grows no further, because larger rings have not been measured."""
+"""The default weight grows no further, because no larger ring has been simulated."""
 
 
 def choose_weight(spec: RunSpec) -> float:
