@@ -24,7 +24,7 @@ spec:
     seed: [11, 12]
   exclude:
     - when: {environment: ALE/Pong-v5, simulators: [8, 32, 128]}
-    - when: {environment: ALE/Pong-v5, rate: ["7e-4", "56e-4"]}
+    - when: {environment: ALE/Pong-v5, rate: "56e-4"}
     - when: {environment: ALE/Pong-v5, seed: 12}
   per:
     - when: {environment: Pendulum-v1}
