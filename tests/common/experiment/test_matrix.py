@@ -243,6 +243,11 @@ class TestRefusals:
         assert "spec.thresholds.CartPole-v1.return: must be a number, got '475'; remove the quotes" in text
         assert "spec.thresholds.CartPole-v1.measure: is required" in text
 
+    def test_the_scaling_figure_needs_a_threshold(self) -> None:
+        text = refusal(document(figures=["scaling"]))
+        assert text.startswith("spec.thresholds.CartPole-v1:")
+        assert "scaling" in text
+
     def test_a_problem_of_many_runs_is_reported_once_at_its_origin(self) -> None:
         data = document(
             base={"environment": {"id": "CartPole-v1", "simulator": 3}, "hyperparameters.discount": 2},

@@ -106,6 +106,13 @@ def test_a_resumed_learner_continues_its_average(train):
     assert is_same(train(resumes=earlier), earlier)
 
 
+def test_an_average_of_the_wrong_shape_restarts_with_a_warning(train, caplog):
+    earlier = train()
+    earlier.tensors[MOMENTUM] = torch.ones(3)
+    assert is_same(train(resumes=earlier), earlier)
+    assert "the stored momentum has the shape [3]" in caplog.text
+
+
 def test_a_run_of_one_learner_keeps_momentum_for_when_it_grows(train):
     assert is_same(train(resumes=train(learners=1)), train())
 

@@ -111,3 +111,12 @@ def test_a_large_weight_converges_at_every_curvature_where_the_plain_step_has_a_
         momentum.extend_(direction, slice(None))
         x = (x - steps * direction).clamp(-1e6, 1e6)
     assert (x.abs() < 1e-3).tolist() == [True] * 6 + [False]
+
+
+def test_a_run_that_shrinks_to_one_learner_forgets_its_average():
+    learner = Learner(3, weight=1)
+    learner.step(torch.ones(3))
+    assert learner.optimizer.momentum.average.all()
+    learner.weight = 0
+    learner.step(torch.ones(3))
+    assert not learner.optimizer.momentum.average.any()

@@ -240,6 +240,9 @@ class Gala(GossipAlgorithm):
         if (stored := tensors.get(MOMENTUM)) is not None:
             if stored.shape == self._momentum.average.shape:
                 self._momentum.average.copy_(stored)
+            else:
+                shapes = list(stored.shape), list(self._momentum.average.shape)
+                log.warning("the stored momentum has the shape %s instead of %s, and restarts at 0", *shapes)
         elif self.plan.spec.hyperparameters.momentum_weight is None:
             log.info("this run began without momentum and continues so; hyperparameters.momentumWeight adds it")
             self._learner.optimizer.momentum = None
