@@ -47,7 +47,7 @@ spec:
         policy: {normalizeImages: true}
         hyperparameters: {learningRate: 1.4e-3, rolloutLength: 10, discount: 0.98, gaeLambda: 0.8}
     - {when: {environment: ALE/Pong-v5, learners: 2}, set: {totalSteps: 1000000}}
-    - {when: {environment: ALE/Pong-v5, learners: 8}, set: {totalSteps: 2000000}}
+    - {when: {environment: ALE/Pong-v5, learners: 8}, set: {totalSteps: 1600000}}
   thresholds:
     Pendulum-v1: {return: -300, measure: training}
     ALE/Pong-v5: {return: 15, measure: training}

@@ -86,7 +86,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
 
     model = model_file.load_model(run / "final/model.safetensors")
     assert (model.conventions, conventions.read(run)) == (1, 1)
-    # Format 2 would mean that the run has gained momentum, which it did not begin with.
+    # A later format would mean that the run has gained momentum, which it did not begin with.
     checkpoints = list(run.glob("learner-*/checkpoints/*/state.json"))
     assert {read_json(path)["format"] for path in checkpoints} == {"gala-checkpoint/1"}
 

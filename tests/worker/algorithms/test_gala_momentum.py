@@ -10,7 +10,7 @@ import torch
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.checkpoint import MOMENTUM
+from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
 from gala_worker.checkpointing.state import capture
 from ports import hold_port
 from ranks import Rank
@@ -83,32 +83,41 @@ def test_the_weight_follows_a_run_that_is_scaled(train, before, after):
 def test_plain_average_is_the_papers_algorithm_unless_a_weight_is_set(train):
     paper = train(gossip={"mixing": "plain-average"})
     assert is_same(paper, train(**NONE))
-    assert MOMENTUM not in paper.tensors
+    assert DAMPED_MOMENTUM not in paper.tensors
     assert is_same(train(gossip={"mixing": "plain-average"}, hyperparameters={"momentumWeight": 1}), train())
 
 
 def test_ppo_has_no_momentum(train):
-    assert MOMENTUM not in train(algorithm="GALA-PPO", hyperparameters={"rolloutLength": 4}).tensors
+    assert DAMPED_MOMENTUM not in train(algorithm="GALA-PPO", hyperparameters={"rolloutLength": 4}).tensors
 
 
 def test_a_run_that_began_without_momentum_resumes_without_unless_a_weight_is_set(train):
     earlier = train(**NONE)
     resumed = train(resumes=earlier)
     assert is_same(resumed, earlier)
-    assert MOMENTUM not in resumed.tensors
+    assert DAMPED_MOMENTUM not in resumed.tensors
     assert is_same(train(resumes=earlier, hyperparameters={"momentumWeight": 1}), train())
 
 
 def test_a_resumed_learner_continues_its_average(train):
     earlier = train()
     assert not is_same(train(resumes=earlier), earlier)
-    earlier.tensors[MOMENTUM].zero_()
+    earlier.tensors[DAMPED_MOMENTUM].zero_()
     assert is_same(train(resumes=earlier), earlier)
+
+
+def test_a_run_that_began_with_undamped_momentum_keeps_that_rule_and_format_2(train, tmp_path):
+    earlier = train()
+    earlier.tensors[MOMENTUM] = earlier.tensors.pop(DAMPED_MOMENTUM).zero_()
+    resumed = train(resumes=checkpoint.loads(checkpoint.dumps(earlier)))
+    assert not is_same(resumed, train())
+    assert DAMPED_MOMENTUM not in resumed.tensors
+    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/2"
 
 
 def test_an_average_of_the_wrong_shape_restarts_with_a_warning(train, caplog):
     earlier = train()
-    earlier.tensors[MOMENTUM] = torch.ones(3)
+    earlier.tensors[DAMPED_MOMENTUM] = torch.ones(3)
     assert is_same(train(resumes=earlier), earlier)
     assert "the stored momentum has the shape [3]" in caplog.text
 
@@ -117,8 +126,8 @@ def test_a_run_of_one_learner_keeps_momentum_for_when_it_grows(train):
     assert is_same(train(resumes=train(learners=1)), train())
 
 
-@pytest.mark.parametrize(("spec", "version"), [({}, "gala-checkpoint/2"), (NONE, "gala-checkpoint/1")])
-def test_only_a_checkpoint_with_momentum_has_format_2(train, tmp_path, spec, version):
+@pytest.mark.parametrize(("spec", "version"), [({}, "gala-checkpoint/3"), (NONE, "gala-checkpoint/1")])
+def test_only_a_checkpoint_with_momentum_has_format_3(train, tmp_path, spec, version):
     state = train(**spec)
     path = checkpoint.save(tmp_path, state)
     assert json.loads((path / "state.json").read_text())["format"] == version

@@ -45,16 +45,18 @@ def torch_directions(gradients, max_norm):
 
 @pytest.mark.usefixtures("both_paths")
 @pytest.mark.parametrize(("size", "updates"), [(200, WARM_UP_UPDATES + 30), (BLOCK + 7, 5)])
-def test_updates_equal_the_closed_form_over_torchs_directions(size, updates):
+@pytest.mark.parametrize(("is_damped", "own", "averaged"), [(True, 0.25, 7.75), (False, 1, 7)])
+def test_updates_equal_the_closed_form_over_torchs_directions(size, updates, is_damped, own, averaged):
     generator = torch.Generator().manual_seed(1)
     lengths = torch.tensor([0.1, 3.0] * updates)[:updates, None]  # every second gradient is clipped
     gradients = torch.randn(updates, size, generator=generator) * lengths / math.sqrt(size)
     directions, k = torch_directions(gradients, 0.5), torch.arange(updates, dtype=torch.float64)
     kernel = ((1 - DECAY) * DECAY ** (k[:, None] - k) * ((k + 1) / WARM_UP_UPDATES).clamp(max=1)).tril()
     rates = 1e-3 * (1 - k / updates)
-    expected = -rates[:, None] * (directions + 2.5 * kernel @ directions)
+    expected = -rates[:, None] * (own * directions + averaged * kernel @ directions)
 
-    learner = Learner(size, 2.5)
+    learner = Learner(size, 7)
+    learner.optimizer.momentum.is_damped = is_damped
     for gradient, rate, change in zip(gradients, rates.tolist(), expected, strict=True):
         before = learner.x.clone()
         step = learner.step(gradient, rate=rate, max_norm=0.5, measure=True)
@@ -98,12 +100,12 @@ def test_the_mean_of_n_learners_moves_as_far_as_one_learner_with_their_batches(n
     distance = {name: float(ring.x.mean() / synchronous.x.mean()) for name, ring in rings.items()}
     assert distance == pytest.approx({"plain": 1 / math.sqrt(n), "momentum": 1.0}, rel=0.04)
     # A learning rate that went as far would make every learner's own step sqrt(n) times as long.
-    assert lengths["momentum"] / lengths["plain"] < 1.2
+    assert lengths["momentum"] / lengths["plain"] < 0.85
 
 
-def test_a_large_weight_converges_at_every_curvature_where_the_plain_step_has_a_margin():
-    """Gradient descent on x^2 / 2 with the step a converges for a < 2. The largest default weight leaves a < 1.8."""
-    steps = torch.tensor([1e-3, 1e-2, 0.1, 0.5, 1.0, 1.75, 1.9])
+def test_the_largest_default_weight_converges_at_every_curvature_where_the_plain_step_does():
+    """Gradient descent on x^2 / 2 with the step s converges for s < 2. With a weight of 7 the limit is 5.4."""
+    steps = torch.tensor([1e-3, 1e-2, 0.1, 0.5, 2.0, 5.3, 5.6])
     x, momentum = torch.ones_like(steps), SlowMomentum(steps)
     for update in range(3000):
         momentum.prepare(7.0, update)

@@ -22,7 +22,7 @@ from gala_worker.algorithms import momentum
 from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, UpdateResult
 from gala_worker.algorithms.ppo import PPO
-from gala_worker.checkpointing.checkpoint import MOMENTUM
+from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.peer import GossipPeer
@@ -231,13 +231,15 @@ class Gala(GossipAlgorithm):
     def checkpoint_tensors(self) -> Mapping[str, Tensor]:
         if self._momentum is None:
             return self.optimizer_state
-        return {**self.optimizer_state, MOMENTUM: self._momentum.average}
+        name = DAMPED_MOMENTUM if self._momentum.is_damped else MOMENTUM
+        return {**self.optimizer_state, name: self._momentum.average}
 
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
-        """Restore the momentum. A run whose state has none continues without, unless its spec sets a weight."""
+        """Restore the momentum and its rule. A run without one continues without, unless its spec sets a weight."""
         if not isinstance(self._learner, A2C) or self._momentum is None:
             return
-        if (stored := tensors.get(MOMENTUM)) is not None:
+        if (stored := tensors.get(DAMPED_MOMENTUM, tensors.get(MOMENTUM))) is not None:
+            self._momentum.is_damped = DAMPED_MOMENTUM in tensors
             if stored.shape == self._momentum.average.shape:
                 self._momentum.average.copy_(stored)
             else:

@@ -1,14 +1,16 @@
-"""Slow momentum: a moving average of a learner's RMSprop directions, added to each of its updates.
+"""Slow momentum: a moving average of a learner's RMSprop directions, blended into each of its updates.
 
     d = g / (sqrt(v) + epsilon)                       RMSprop's direction
     m = DECAY * m + (1 - DECAY) * warm-up * d
-    x = x - learning rate * (d + weight * m)
+    a = (1 + weight) ** -DAMPING
+    x = x - learning rate * (a * d + (1 + weight - a) * m)
 
 Gossip averages the directions of n learners, each divided by the noise of its own batch. A synchronous learner divides
 by the noise of n batches, which is sqrt(n) times smaller, so it moves sqrt(n) times as far. A larger learning rate
 would make that up, but it drives the learners apart, because each takes its own noisy step before it mixes. The moving
-average adds the missing length with little noise. This form is quasi-hyperbolic momentum (Ma and Yarats 2019, arXiv
-1810.06801). It averages only local directions: momentum on the mixed update diverges on a directed ring.
+average adds the missing length with little noise. The factor a damps the learner's own step, whose noise would
+keep a ring from settling as a synchronous learner does. This form is quasi-hyperbolic momentum (Ma and Yarats 2019,
+arXiv 1810.06801). It averages only local directions: momentum on the mixed update diverges on a directed ring.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ from gala.spec import RunSpec
 
 DECAY: Final = 0.97
 """The average covers about 33 updates."""
+DAMPING: Final = 2 / 3
+"""Halves the own step of eight learners. docs/results/scaling.md compares it with 0 and 1."""
 WARM_UP_UPDATES: Final = 100
 """Directions enter the average with a factor that grows to 1 over this many updates. RMSprop's first directions are up
 to ten times too long, and repeating them delays or prevents learning."""
@@ -51,7 +55,10 @@ class SlowMomentum:
     def __init__(self, parameters: Tensor) -> None:
         self.average = torch.zeros_like(parameters, requires_grad=False)
         self.weight = 0.0
-        """The weight of the average in an update. At 0 the optimiser skips the momentum."""
+        """A constant direction moves 1 + weight times as far as without momentum. At 0 the optimiser skips it."""
+        self.is_damped = True
+        """False in a run that began with a = 1, under `gala-checkpoint/2`."""
+        self._own_share = 1.0
         self._rate = 0.0
 
     def prepare(self, weight: float, updates: int) -> None:
@@ -59,16 +66,18 @@ class SlowMomentum:
         if self.weight and not weight:
             self.average.zero_()  # it would be out of date when the run has several learners again
         self.weight = weight
+        self._own_share = (1 + weight) ** -DAMPING if self.is_damped else 1.0
         self._rate = (1 - DECAY) * min(1.0, (updates + 1) / WARM_UP_UPDATES)
 
     def extend_(self, direction: Tensor, block: slice) -> None:
-        """Enter one block of the direction into the average, then add the weighted average to it."""
+        """Enter one block of the direction into the average, then blend the two in `direction`."""
         average = self.average[block].mul_(DECAY).add_(direction, alpha=self._rate)
-        direction.add_(average, alpha=self.weight)
+        direction.mul_(self._own_share).add_(average, alpha=1 + self.weight - self._own_share)
 
     def extend_in_numpy_(self, direction: npt.NDArray[np.float32]) -> None:
         """Like `extend_`, for the whole direction [P] on a CPU."""
         average = self.average.numpy()
         average *= DECAY
         average += self._rate * direction
-        direction += self.weight * average
+        direction *= self._own_share
+        direction += (1 + self.weight - self._own_share) * average

@@ -44,7 +44,11 @@ FORMAT: Final = "gala-checkpoint/1"
 MOMENTUM_FORMAT: Final = "gala-checkpoint/2"
 """The format of a checkpoint with the tensor `MOMENTUM`. A reader that ignored it would resume under another rule."""
 MOMENTUM: Final = "optimizer.momentum"
-"""The state of GALA-A2C's slow momentum, `[P]` float32. Its absence means that the run trains without."""
+"""The state of GALA-A2C's slow momentum in a run that does not damp the learner's own step, `[P]` float32."""
+DAMPED_MOMENTUM_FORMAT: Final = "gala-checkpoint/3"
+"""The format of a checkpoint with the tensor `DAMPED_MOMENTUM`."""
+DAMPED_MOMENTUM: Final = "optimizer.damped_momentum"
+"""The state of GALA-A2C's slow momentum, `[P]` float32. A run that has neither tensor trains without momentum."""
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -217,6 +221,8 @@ def _open(path: Path) -> io.BufferedReader:
 
 
 def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
+    if DAMPED_MOMENTUM in tensors:
+        return DAMPED_MOMENTUM_FORMAT
     return MOMENTUM_FORMAT if MOMENTUM in tensors else FORMAT
 
 
@@ -243,8 +249,8 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         record = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise CheckpointError(f"its record is not JSON: {error}") from error
-    if not isinstance(record, dict) or record.get("format") not in (FORMAT, MOMENTUM_FORMAT):
-        raise CheckpointError(f"its format is not {FORMAT} or {MOMENTUM_FORMAT}")
+    if not isinstance(record, dict) or record.get("format") not in (FORMAT, MOMENTUM_FORMAT, DAMPED_MOMENTUM_FORMAT):
+        raise CheckpointError(f"its format is not {FORMAT}, {MOMENTUM_FORMAT} or {DAMPED_MOMENTUM_FORMAT}")
     tensors = record.get("tensors")
     if not (
         isinstance(record.get("schema"), str)

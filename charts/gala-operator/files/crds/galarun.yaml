@@ -591,7 +591,7 @@ spec:
                     maximum: 1
                     exclusiveMinimum: true
                   momentumWeight:
-                    description: 'GALA-A2C: weight of the moving average of a learner''s updates that is added to each update,
+                    description: 'GALA-A2C: a moving average of a learner''s updates makes it move 1 + this times as far,
                       so that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus
                       1, but none with gossip.mixing plain-average or in a run that began without.'
                     type: number
