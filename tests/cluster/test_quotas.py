@@ -38,7 +38,9 @@ def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, operator, slow_p
     namespace.patch("pole", totalSteps=100)
     status = namespace.wait_state("pole", "Succeeded", "Failed")
     model = status["finalModel"]
-    assert (model["averaged"], status["results"]["host"]) == ([0, 1], "pole-0")
+    assert model["averaged"] == [0, 1]
+    # The first learner that passes its readiness probe may be either, because the run ends within one probe period.
+    assert status["results"]["host"] in ("pole-0", "pole-1")
     wait_handed_over(namespace, 2)
     assert_fetches(namespace, model, tmp_path)
 
