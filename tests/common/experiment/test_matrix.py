@@ -388,6 +388,15 @@ def test_the_papers_experiments_are_valid_at_every_scale(path: Path) -> None:
         assert matrix.expand(definition.parse(data), scale).runs
 
 
+def test_the_six_games_are_played_with_the_settings_of_the_example() -> None:
+    root = Path(__file__).parents[3]
+    runs = expand(yaml.safe_load((root / "benchmarks" / "paper" / "atari.yaml").read_text())).runs
+    assert len(runs) == 6
+    for played in (planned.run.spec for planned in runs):
+        example = spec.load(root / "examples" / "atari.yaml", [f"spec.environment.id={played.environment.id}"]).spec
+        assert played.model_copy(update={"evaluation": example.evaluation}) == example
+
+
 def test_the_documented_example_gives_the_documented_runs_and_error() -> None:
     text = (Path(__file__).parents[3] / "docs" / "experiments.md").read_text()
     example = text.partition("```yaml\n")[2].partition("```")[0]
