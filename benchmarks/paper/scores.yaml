@@ -26,7 +26,7 @@ spec:
     # 64 simulators in total for every algorithm; rank 0 of A3C and IMPALA has none.
     - {when: {algorithm: GALA-A2C}, set: {learners: 4, topology.type: Ring, hyperparameters.learningRate: 1.4e-3}}
     - {when: {algorithm: A2C}, set: {learners: 1, hyperparameters.learningRate: 1.4e-3}}
-    - {when: {algorithm: A3C}, set: {learners: 5}}      # and its published hyperparameters, which are the defaults
+    - {when: {algorithm: A3C}, set: {learners: 5}}      # and its default hyperparameters
     - {when: {algorithm: IMPALA}, set: {learners: 5}}   # likewise
 
   small:

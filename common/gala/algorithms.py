@@ -35,6 +35,8 @@ class AlgorithmTraits:
     """Whether ranks also listen on dynamically chosen ports, as torch.distributed does."""
     defaults: Mapping[str, Any] = field(default_factory=dict)
     """The hyperparameter defaults that differ from GALA-A2C's, by their Python names."""
+    former_defaults: Mapping[str, Any] = field(default_factory=dict)
+    """Values that earlier versions had in `defaults`; see `gala.spec.former_defaults`."""
 
     def role(self, rank: int) -> str:
         """Return the role of a rank."""
@@ -77,9 +79,10 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             defaults={
                 "learning_rate_schedule": "linear",
                 "max_gradient_norm": 40.0,
-                "rms_prop_epsilon": 0.1,
+                "rms_prop_epsilon": 8e-4,  # A2C's 1e-5, for a loss summed over 5 steps of 16 simulators
                 "loss_reduction": "sum",
             },
+            former_defaults={"rms_prop_epsilon": 0.1},
         ),
         IMPALA: AlgorithmTraits(
             default_role=names.ROLE_ACTOR,

@@ -62,6 +62,9 @@ ANNOTATION_PLAN_EPOCH: Final = f"{GROUP}/plan-epoch"
 ANNOTATION_CONVENTIONS: Final = f"{GROUP}/conventions"
 """On the plan's ConfigMap and on learners' pods: the run's version of `gala.conventions`. Absent for version 1."""
 
+ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
+"""On the plan's ConfigMap, if the algorithm has `gala.spec.former_defaults` and the plan does not use them: 2."""
+
 ANNOTATION_ATTEMPT: Final = f"{GROUP}/attempt"
 """On a pod: 0 for the first pod of its rank, incremented for each replacement of a failed one."""
 ANNOTATION_SPEC_HASH: Final = f"{GROUP}/spec-hash"

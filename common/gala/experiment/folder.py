@@ -14,6 +14,7 @@ from gala.experiment_index import DEFINITION_FILE, INDEX_FILE, Index
 from gala.local.changes import changed_fields, describe_changes, with_bundle_of
 from gala.local.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, loader, parse
+from gala.spec.former_defaults import keep_former_defaults
 from gala.support import atomic
 from gala.support.safe_json import count, items, json_file, text
 
@@ -103,9 +104,10 @@ def describe_result_changes(existing: GalaRun, planned: PlannedRun) -> str:
 
     runPolicy is ignored: suspending a run or extending its deadline does not change its results.
     """
+    wanted = with_bundle_of(existing, keep_former_defaults(planned.run, existing.spec))
     changed = {
         path: change
-        for path, change in changed_fields(existing, with_bundle_of(existing, planned.run)).items()
+        for path, change in changed_fields(existing, wanted).items()
         if path.startswith("spec.") and not path.startswith("spec.runPolicy.")
     }
     return describe_changes(changed, MAX_CHANGES)

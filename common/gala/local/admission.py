@@ -22,6 +22,7 @@ from gala.local.changes import (
 from gala.local.process import kill_orphans
 from gala.local.rundir import RunDirectory, RunRecord
 from gala.spec import GalaRun, RunSpec, add_name_suffix
+from gala.spec.former_defaults import keep_former_defaults
 from gala.storage.claims import DEPLOYMENT_FIELDS
 
 TOTAL_STEPS: Final = "spec.totalSteps"
@@ -178,6 +179,12 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
     if not changes:
         return f"run {name} is running; its {names.SPEC_FILE} has been restored"
     return f"run {name} is running; sent to its launcher: {describe_changes(changes)}"
+
+
+def with_defaults_of_plan(directory: RunDirectory, run: GalaRun) -> GalaRun:
+    """Return `run` with the former defaults that the directory's last plan has, if any."""
+    last = directory.read_plan()
+    return run if last is None else keep_former_defaults(run, last.spec)
 
 
 def foreign_directory_error(directory: RunDirectory) -> UsageError:

@@ -21,7 +21,7 @@ from rich.console import Console
 from gala import code, conventions, names
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error, require_extra, translate_read_errors
 from gala.local import completion, status
-from gala.local.admission import Admission, admit, amend, foreign_directory_error
+from gala.local.admission import Admission, admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.changes import describe_changes
 from gala.local.check import check_environment
 from gala.local.display import remarks
@@ -116,7 +116,7 @@ def start(
         if directory.is_foreign():
             raise foreign_directory_error(directory)
     if not directory.acquire():
-        print_line(console, amend(directory, run, force=force, asked=asked))
+        print_line(console, amend(directory, with_defaults_of_plan(directory, run), force=force, asked=asked))
         return 0
     stored = None
     try:
@@ -129,6 +129,8 @@ def start(
             run = packed.run
             if run.spec.storage is not None:
                 stored = StoredRun(directory, run, force=force, report=Display(console, live=False).log)
+        if not force and directory.has_results():
+            run = with_defaults_of_plan(directory, run)
         uid = "" if stored is None else stored.uid
         launcher = Launcher(
             run=run,

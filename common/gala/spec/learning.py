@@ -28,7 +28,7 @@ def algorithm_dependent_field(name: str, default: Any, description: str) -> Any:
 
 
 class Hyperparameters(Section):
-    """Training hyperparameters. Defaults are each algorithm's published ones; GALA's are for 16 simulators."""
+    """Training hyperparameters. Defaults follow each algorithm's publication, and are for 16 simulators."""
 
     learning_rate: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
         "learning_rate", 7e-4, "Step size of the optimiser."

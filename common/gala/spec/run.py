@@ -46,6 +46,7 @@ from gala.spec.gossip import Gossip, Topology
 from gala.spec.learning import Diagnostics, Hyperparameters, Policy, Trainer
 from gala.spec.storage import Storage
 from gala.spec.worker import CheckpointVolume, Worker
+from gala.support import safe_json
 
 OTHER_METADATA: Final = frozenset(
     {
@@ -496,6 +497,10 @@ def parse(data: Mapping[str, Any], *, unknown: Literal["forbid", "ignore"] = "fo
         raise SpecError(found + problems.translate_errors(GalaRun, data, error)) from error
     if found:
         raise SpecError(found)
+    # `fill_defaults` makes these look set, but `gala.spec.former_defaults` must know whether the document sets them.
+    for name in ALGORITHMS[run.spec.algorithm].former_defaults:
+        if safe_json.at(data, "spec", "hyperparameters", to_camel(name)) is None:
+            run.spec.hyperparameters.model_fields_set.discard(name)
     return run
 
 

@@ -6,9 +6,11 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from gala import conventions, names, pods
+from gala.algorithms import ALGORITHMS
 from gala.errors import Problem, SpecError
 from gala.plan import RunPlan
 from gala.spec import GalaRun
+from gala.spec.former_defaults import has_former_defaults
 from gala_operator.actions import Manifest
 from gala_operator.kinds import UNHEALTHY_POLICY
 from gala_operator.manifests.metadata import (
@@ -99,6 +101,8 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
         names.ANNOTATION_COMMON_HASH: hash_common_fields(run),
         **conventions_annotation(plan),
     }
+    if ALGORITHMS[plan.spec.algorithm].former_defaults and not has_former_defaults(plan.spec):
+        annotations[names.ANNOTATION_DEFAULTS] = "2"
     data = {names.PLAN_FILE: text}
     if (version := plan.spec.environment.conventions) != conventions.ORIGINAL:
         data[names.CONVENTIONS_FILE] = conventions.to_json(version)

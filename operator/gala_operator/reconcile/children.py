@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from gala import conventions, names
 from gala.plan import RunPlan, early_end, plan
 from gala.spec import GalaRun
+from gala.spec.former_defaults import with_former_defaults
 from gala.support.safe_json import count, number
 from gala.worker_status import Score
 from gala_operator import manifests
@@ -28,7 +29,7 @@ class ChildrenDiff:
 
 
 def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPlan:
-    """Return the plan with the run's conventions, and the ConfigMap's epoch or the next if its content has changed.
+    """Return the plan with the run's conventions and defaults, and the ConfigMap's epoch or the next if it differs.
 
     With a stale cache a reconcile computes the same epoch again, so it applies the same manifest.
     """
@@ -36,6 +37,8 @@ def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPl
     child = find_plan_child(run, observed)
     ends_at = _find_early_end(run, document, observed)
     if child is not None:
+        if names.ANNOTATION_DEFAULTS not in child.annotations:
+            document = with_former_defaults(document)
         epoch = _parse_count(child.annotations.get(names.ANNOTATION_PLAN_EPOCH))
         planned = plan(document, epoch=epoch, uid=run.uid, ends_at=ends_at)
         if child.annotations.get(names.ANNOTATION_PLAN_HASH) == manifests.hash_plan(planned):

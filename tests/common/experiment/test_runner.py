@@ -201,6 +201,15 @@ def test_a_run_that_fails_does_not_stop_the_others_and_is_tried_again(workspace:
     assert workspace.states()["poles-s2"] == "finished"
 
 
+def test_a_run_with_a_former_default_is_not_a_changed_one(workspace: Workspace) -> None:
+    workspace.define("learners: 1", "learners: 2\n    algorithm: A3C")
+    workspace.script("all", "finish")
+    one_seed, epsilon = ("--set", "spec.matrix.seed=[1]"), "spec.base.hyperparameters.rmsPropEpsilon"
+    workspace.wait_for_exit(workspace.gala(*one_seed, "--set", f"{epsilon}=0.1"), 0)
+    assert "another definition" not in workspace.call(0, *one_seed, "--list")
+    assert "rmsPropEpsilon 0.1 -> 0.0008" in workspace.call(0, *one_seed, "--set", f"{epsilon}=8.0e-4", "--list")
+
+
 def test_a_changed_definition_is_noticed(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[1]"), 0)

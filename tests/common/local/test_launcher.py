@@ -116,6 +116,23 @@ def test_progress_is_plain_lines_where_there_is_no_terminal(machine: Machine) ->
     machine.wait_for_exit(launcher, 130)
 
 
+def test_a_run_keeps_a_former_default_until_it_starts_over(machine: Machine) -> None:
+    def read_epsilon() -> float:
+        return json.loads((machine.run / "plan.json").read_text())["spec"]["hyperparameters"]["rmsPropEpsilon"]
+
+    a3c = ("--set", "spec.algorithm=A3C")
+    launcher = machine.gala(*a3c, "--set", "spec.hyperparameters.rmsPropEpsilon=0.1")
+    machine.wait_for_start(0, 1)
+    assert "is already running" in machine.wait_for_exit(machine.gala(*a3c), 2)
+    launcher.send_signal(signal.SIGINT)
+    machine.wait_for_exit(launcher, 130)
+    machine.script("all", "finish")
+    machine.wait_for_exit(machine.gala(*a3c), 0)
+    assert read_epsilon() == 0.1
+    machine.wait_for_exit(machine.gala(*a3c, "--force"), 0)
+    assert read_epsilon() == 8e-4
+
+
 def test_ctrl_c_stops_cleanly_and_the_same_command_resumes(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

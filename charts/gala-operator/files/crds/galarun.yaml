@@ -585,7 +585,7 @@ spec:
                     exclusiveMaximum: true
                   rmsPropEpsilon:
                     description: 'Added to the square root in RMSprop''s denominator (torch''s form, not TensorFlow''s). Default:
-                      1e-05; A3C 0.1, IMPALA 0.01.'
+                      1e-05; A3C 0.0008, IMPALA 0.01.'
                     type: number
                     minimum: 0
                     maximum: 1

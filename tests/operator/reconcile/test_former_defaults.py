@@ -1,0 +1,30 @@
+"""An upgrade of the operator does not change the hyperparameters of a run that has started."""
+
+import dataclasses
+import json
+
+from gala import names
+
+
+def applied_epsilon(actions):
+    (config_map,) = [manifest for manifest in actions.apply if manifest["kind"] == "ConfigMap"]
+    return json.loads(config_map["data"]["plan.json"])["spec"]["hyperparameters"]["rmsPropEpsilon"]
+
+
+def test_a_new_run_has_the_present_default(scene):
+    run = scene(algorithm="A3C").start()
+    run.edit(totalSteps=777)
+    assert applied_epsilon(run.step()) == 8e-4
+
+
+def test_a_run_of_an_older_operator_keeps_the_former_default_until_it_sets_the_field(scene):
+    run = scene(algorithm="A3C", hyperparameters={"rmsPropEpsilon": 0.1}).start()
+    # That operator made the same ConfigMap for a document without the field.
+    assert names.ANNOTATION_DEFAULTS not in run.children["ConfigMap/pong-plan"].annotations
+    document = {**run.run.document, "spec": {**run.run.document["spec"], "hyperparameters": {}}}
+    run.run = dataclasses.replace(run.run, document=document)
+    assert not run.step().apply
+    run.edit(totalSteps=777)
+    assert applied_epsilon(run.step()) == 0.1
+    run.edit(hyperparameters={"rmsPropEpsilon": 8e-4})
+    assert applied_epsilon(run.step()) == 8e-4
