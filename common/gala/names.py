@@ -63,7 +63,7 @@ ANNOTATION_CONVENTIONS: Final = f"{GROUP}/conventions"
 """On the plan's ConfigMap and on learners' pods: the run's version of `gala.conventions`. Absent for version 1."""
 
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
-"""On the plan's ConfigMap, if the algorithm has `gala.spec.former_defaults` and the plan does not use them: 2."""
+"""On the plan's ConfigMap: 2. A run without it keeps its algorithm's `gala.spec.former_defaults`, if there are any."""
 
 ANNOTATION_ATTEMPT: Final = f"{GROUP}/attempt"
 """On a pod: 0 for the first pod of its rank, incremented for each replacement of a failed one."""
