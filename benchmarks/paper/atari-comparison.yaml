@@ -23,7 +23,7 @@ spec:
       maxGradientNorm: 0.5
       rmsPropEpsilon: 1.0e-5
     worker: {gpus: 0}
-    evaluation: {everySteps: 0, episodes: 30}
+    evaluation: {everySteps: 0, episodes: 10}
   matrix:
     environment:
       [ALE/BeamRider-v5, ALE/Breakout-v5, ALE/Pong-v5, ALE/Qbert-v5, ALE/Seaquest-v5, ALE/SpaceInvaders-v5]
