@@ -5,11 +5,11 @@ kind: GalaExperiment
 metadata:
   name: atari-comparison
 spec:
-  description: Two acting ranks of 16 simulators, 2 million steps at a constant learning rate, one seed.
+  description: Two acting ranks of 16 simulators, 1 million steps at a constant learning rate, one seed.
   figures: [curves, scores]
   base:
     learners: 2
-    totalSteps: 2000000
+    totalSteps: 1000000
     environment: {simulators: 16}
     policy: {normalizeImages: true}
     hyperparameters:
