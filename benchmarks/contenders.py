@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from gala.local.rundir import read_last_train_record
+from gala.run_folder.rundir import read_last_train_record
 
 START_SECONDS: Final = 120.0
 BENCHMARKS: Final = Path(__file__).parent

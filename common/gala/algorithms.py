@@ -36,7 +36,7 @@ class AlgorithmTraits:
     defaults: Mapping[str, Any] = field(default_factory=dict)
     """The hyperparameter defaults that differ from GALA-A2C's, by their Python names."""
     former_defaults: Mapping[str, Any] = field(default_factory=dict)
-    """Values that earlier versions had in `defaults`; see `gala.spec.former_defaults`."""
+    """Values that earlier versions had in `defaults`; see `gala.spec.checks.former_defaults`."""
 
     def role(self, rank: int) -> str:
         """Return the role of a rank."""

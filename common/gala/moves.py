@@ -13,21 +13,26 @@ MOVES: Final = Moves(
         "gala.cli_options": "gala.cli.options",
         "gala.complaints": "gala.support.rate_limited_log",
         "gala.cores": "gala.support.cores",
-        "gala.document": "gala.spec.loader",
+        "gala.diagnostics": "gala.formats.diagnostics",
+        "gala.document": "gala.spec.parsing.loader",
         "gala.durations": "gala.support.durations",
         "gala.experiment.conducting": "gala.experiment.runner",
-        "gala.experiment.index": "gala.experiment_index",
+        "gala.experiment.index": "gala.formats.experiment_index",
         "gala.experiment.place": "gala.experiment.backend",
         "gala.http_server": "gala.support.http_server",
-        "gala.local.console": "gala.local.display.console",
+        "gala.local.changes": "gala.run_folder.changes",
+        "gala.local.console": "gala.display.console",
         "gala.local.ending": "gala.local.completion",
-        "gala.local.interrupts": "gala.local.signals",
+        "gala.local.guard": "gala.processes.guard",
+        "gala.local.interrupts": "gala.processes.signals",
         "gala.local.live_document": "gala.local.reload",
         "gala.local.observing": "gala.local.status",
         "gala.local.polling": "gala.local.status",
+        "gala.local.ports": "gala.processes.ports",
+        "gala.local.rundir": "gala.run_folder.rundir",
         "gala.local.session": "gala.local.launcher",
         "gala.local.settings": "gala.local.launcher",
-        "gala.local.table": "gala.local.display.table",
+        "gala.local.table": "gala.display.table",
         "gala.reference": "gala.crd.reference",
         "gala.remote.cluster": "gala.remote.client",
         "gala.remote.commands": "gala.cli.cluster",
@@ -65,13 +70,14 @@ MOVES: Final = Moves(
         "gala.spec_base": "gala.spec.base",
         "gala.spec_gossip": "gala.spec.gossip",
         "gala.spec_learning": "gala.spec.learning",
-        "gala.spec_problems": "gala.spec.problems",
-        "gala.spec_scheduling": "gala.spec.scheduling",
-        "gala.spec_schema": "gala.spec.schema",
-        "gala.spec_volumes": "gala.spec.volumes",
-        "gala.spec_worker": "gala.spec.worker",
+        "gala.spec_problems": "gala.spec.parsing.problems",
+        "gala.spec_scheduling": "gala.spec.pod.scheduling",
+        "gala.spec_schema": "gala.spec.parsing.schema",
+        "gala.spec_volumes": "gala.spec.pod.volumes",
+        "gala.spec_worker": "gala.spec.pod.worker",
         "gala.status_schema": "gala.crd.status_schema",
         "gala.streams": "gala.support.streams",
+        "gala.worker_status": "gala.formats.worker_status",
     },
     names={
         "gala.algorithms": {"Facts": "AlgorithmTraits", "exceptions": "default_overrides"},
@@ -132,14 +138,15 @@ MOVES: Final = Moves(
             "say": "print_line",
         },
         "gala.local.ending": {
-            "LONELY_SKIPS": "MIN_SKIPS_FOR_WARNING",
+            "LONELY_SKIPS": "gala.run_folder.summaries:MIN_SKIPS_FOR_WARNING",
             "PLAYING": "PROGRESS_PREFIX",
-            "again": "build_resume_command",
-            "command": "build_run_command",
-            "missed_score": "check_min_return",
-            "results": "format_results",
-            "shown": "format_path",
-            "summary": "format_summary",
+            "again": "gala.run_folder.summaries:build_resume_command",
+            "command": "gala.run_folder.summaries:build_run_command",
+            "missed_score": "gala.run_folder.summaries:check_min_return",
+            "results": "gala.run_folder.summaries:format_results",
+            "shown": "gala.run_folder.summaries:format_path",
+            "summary": "gala.run_folder.summaries:format_summary",
+            "write_report": "gala.run_folder.summaries:write_report",
         },
         "gala.local.energy": {"FORGIVEN_SECONDS": "NEGLIGIBLE_SECONDS"},
         "gala.local.interrupts": {"ECHO_SECONDS": "DUPLICATE_SECONDS"},
@@ -151,14 +158,19 @@ MOVES: Final = Moves(
             "snapshot": "build_snapshot",
         },
         "gala.local.polling": {"Answer": "PolledStatus"},
-        "gala.local.process": {"clear_leftovers": "kill_orphans", "killed": "describe_signal_exit"},
+        "gala.local.process": {
+            "GUARD": "gala.processes.guarded:GUARD",
+            "clear_leftovers": "kill_orphans",
+            "killed": "gala.processes.guarded:describe_signal_exit",
+        },
         "gala.local.rundir": {"MAX_RECORD": "MAX_RECORD_BYTES", "last_training": "read_last_train_record"},
         "gala.local.settings": {"Rhythm": "LauncherIntervals"},
         "gala.local.supervisor": {
             "EXIT_USER_MISTAKE": "EXIT_USAGE_ERROR",
             "Learner": "SupervisedLearner",
-            "MAX_LAST_WORDS": "MAX_LAST_LINE",
-            "Patience": "SupervisorTimeouts",
+            "MAX_LAST_WORDS": "gala.processes.supervisor:MAX_LAST_LINE",
+            "Patience": "gala.processes.supervisor:SupervisorTimeouts",
+            "Phase": "gala.processes.supervisor:Phase",
         },
         "gala.local.table": {
             "LEFT_OUT_STATES": "EXCLUDED_STATES",
@@ -446,7 +458,7 @@ MOVES: Final = Moves(
             "ExperimentFolder": {"sight": "read_status", "strangers": "find_unlisted_runs", "told": "read_entries"}
         },
         "gala.experiment.runner": {"ExperimentIntervals": {"look": "poll"}},
-        "gala.local.display.console": {"Display": {"say": "log"}},
+        "gala.display.console": {"Display": {"say": "log"}},
         "gala.local.energy": {
             "EnergyMeter": {"facts": "describe_sources"},
             "Nvml": {"used": "read_consumed"},
@@ -454,7 +466,7 @@ MOVES: Final = Moves(
         },
         "gala.local.launcher": {"Launcher": {"patience": "timeouts", "rhythm": "intervals"}},
         "gala.local.reload": {"LiveDocument": {"news": "read_changed"}},
-        "gala.local.rundir": {
+        "gala.run_folder.rundir": {
             "RunDirectory": {
                 "bring_back": "restore_replaced",
                 "forget": "discard_replaced",
@@ -467,14 +479,16 @@ MOVES: Final = Moves(
                 "settle": "recover_interrupted_move",
             }
         },
-        "gala.local.signals": {"Interrupts": {"insistent": "is_repeated"}},
-        "gala.local.status": {"StatusPoller": {"answers": "statuses"}},
-        "gala.local.supervisor": {
+        "gala.processes.supervisor": {
             "SupervisedLearner": {
                 "asked_to_stop": "terminated_at",
                 "raised_at": "total_raised_at",
                 "returns": "rejoins",
             },
+        },
+        "gala.processes.signals": {"Interrupts": {"insistent": "is_repeated"}},
+        "gala.local.status": {"StatusPoller": {"answers": "statuses"}},
+        "gala.local.supervisor": {
             "Supervisor": {
                 "aims_at": "reported_total_steps",
                 "follow": "apply_plan",
@@ -535,8 +549,17 @@ MOVES: Final = Moves(
             "ExperimentIntervals.__init__": {"look": "poll"},
             "run_experiment": {"place": "backend", "rhythm": "intervals"},
         },
-        "gala.local.completion": {
+        "gala.processes.supervisor": {
+            "SupervisedLearner.__init__": {
+                "asked_to_stop": "terminated_at",
+                "raised_at": "total_raised_at",
+                "returns": "rejoins",
+            },
+        },
+        "gala.run_folder.summaries": {
             "check_min_return": {"again": "resume_command", "least": "min_return"},
+        },
+        "gala.local.completion": {
             "finalize": {"again": "resume_command", "waiting": "on_progress"},
         },
         "gala.local.launcher": {
@@ -552,11 +575,6 @@ MOVES: Final = Moves(
             "reported_total_steps": {"answers": "statuses"},
         },
         "gala.local.supervisor": {
-            "SupervisedLearner.__init__": {
-                "asked_to_stop": "terminated_at",
-                "raised_at": "total_raised_at",
-                "returns": "rejoins",
-            },
             "Supervisor.__init__": {
                 "aims_at": "reported_total_steps",
                 "has_begun": "has_joined",

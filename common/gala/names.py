@@ -60,10 +60,10 @@ ANNOTATION_PLAN_EPOCH: Final = f"{GROUP}/plan-epoch"
 """0, 1, 2, ...: grows by one when the set of learners changes."""
 
 ANNOTATION_CONVENTIONS: Final = f"{GROUP}/conventions"
-"""On the plan's ConfigMap and on learners' pods: the run's version of `gala.conventions`. Absent for version 1."""
+"""On the plan's ConfigMap and on learners' pods: the run's `gala.formats.conventions`. Absent for version 1."""
 
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
-"""On the plan's ConfigMap: 2. A run without it keeps its algorithm's `gala.spec.former_defaults`, if there are any."""
+"""On the plan's ConfigMap: 2. A run without it keeps any `gala.spec.checks.former_defaults` of its algorithm."""
 
 ANNOTATION_ATTEMPT: Final = f"{GROUP}/attempt"
 """On a pod: 0 for the first pod of its rank, incremented for each replacement of a failed one."""
@@ -124,10 +124,10 @@ ENV_TLS_NAME: Final = "GALA_TLS_NAME"
 PORT_GOSSIP: Final = 7070
 """gRPC: parameter streams from the in-peers, and state transfer to joining learners."""
 PORT_HTTP: Final = 7071
-"""HTTP: /healthz, /readyz, /metrics and /status (keys in `gala.worker_status`). A finished worker also serves /files,
-/finalize, /archive and /release."""
+"""HTTP: /healthz, /readyz, /metrics and /status (keys in `gala.formats.worker_status`). A finished worker also serves
+/files, /finalize, /archive and /release."""
 PORTS_PER_LEARNER: Final = 2
-"""In a pod with several learners, each has the two ports after those of the previous rank; see `gala.pods`."""
+"""In a pod with several learners, each has the two ports after those of the previous rank (`gala.placement.pods`)."""
 PORT_SUPERVISOR: Final = 7069
 """HTTP, in a pod with several learners: the supervisor's /healthz, /readyz and /status."""
 
@@ -150,7 +150,7 @@ SPEC_FILE: Final = "galarun.yaml"
 """The run's normalised document. A second `gala run` rewrites it, and the running launcher reloads it."""
 PLAN_FILE: Final = "plan.json"
 CONVENTIONS_FILE: Final = "conventions.json"
-"""Next to plan.json; see `gala.conventions`."""
+"""Next to plan.json; see `gala.formats.conventions`."""
 RUN_FILE: Final = "run.json"
 """The launcher's record: uid, state, startTime, wallSeconds."""
 ENERGY_FILE: Final = "energy.jsonl"

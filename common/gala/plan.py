@@ -14,12 +14,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
-from gala import names, pods, topology
+from gala import names, topology
 from gala.algorithms import ALGORITHMS
 from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
+from gala.formats.worker_status import Score
+from gala.placement import pods
 from gala.spec import GalaRun, RunSpec, Topology, parse
 from gala.support.safe_json import count
-from gala.worker_status import Score
 
 log = logging.getLogger(__name__)
 
@@ -139,7 +140,7 @@ class RunPlan:
         return replace(self, spec=self.spec.model_copy(update={"gossip": gossip}))
 
     def with_conventions(self, version: int) -> RunPlan:
-        """Return a copy of the plan with other conventions; see `gala.conventions`."""
+        """Return a copy of the plan with other conventions; see `gala.formats.conventions`."""
         return replace(self, spec=self.spec.with_conventions(version))
 
     def to_json(self) -> str:

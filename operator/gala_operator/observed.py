@@ -11,9 +11,9 @@ from datetime import datetime, timedelta
 from typing import Any, Literal
 
 from gala import names
-from gala.pod_status import LearnerState
+from gala.formats.pod_status import LearnerState
+from gala.formats.worker_status import RecentReturns, Score, StorageStatus, TimeShares
 from gala.spec import GalaRun, parse
-from gala.worker_status import RecentReturns, Score, StorageStatus, TimeShares
 
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
 ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PersistentVolumeClaim"]
@@ -112,7 +112,7 @@ class ObservedPod:
     """For a terminated shared pod: its supervisor's last report, if it could write one."""
 
     def http_port(self, rank: int) -> int:
-        """Return the HTTP port of one of its ranks, like `gala.pods.http_port` but without a valid spec."""
+        """Return the HTTP port of one of its ranks, like `gala.placement.pods.http_port` but without a valid spec."""
         return names.PORT_HTTP + names.PORTS_PER_LEARNER * (rank - (self.rank or 0))
 
 

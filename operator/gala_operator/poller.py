@@ -21,8 +21,9 @@ from typing import Any, Final, TypeVar
 
 import aiohttp
 
-from gala import names, pod_status, worker_status
+from gala import names
 from gala.crd.status_schema import MAX_CAUSE, MAX_DEVICE, MAX_URI
+from gala.formats import pod_status, worker_status
 from gala.support.safe_json import count, json_object, mapping, number, text
 from gala_operator.actions import WorkerRequest
 from gala_operator.kube.cache import Cache

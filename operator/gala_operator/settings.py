@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields
 from typing import Annotated, Any, Final, get_type_hints
 
 from gala.errors import MISSING, Problem, UsageError
-from gala.resources import BUILT_IN, ResourceDefaults
+from gala.placement.resources import BUILT_IN, ResourceDefaults
 from gala.spec.base import QUANTITY, STORAGE_URI, is_dns_subdomain
 
 PREFIX: Final = "GALA_OPERATOR_"

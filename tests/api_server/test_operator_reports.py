@@ -9,7 +9,7 @@ import pytest
 
 from bare_api_server import wait_until
 from fake_shared_pod import FakeSharedPod
-from gala.pod_status import LearnerState
+from gala.formats.pod_status import LearnerState
 
 KUEUE = {"kueue.x-k8s.io/queue-name": "team-a", "kueue.x-k8s.io/priority-class": "low"}
 MISSPELT = {"nodeAffinity": {"requiredDuringScheduling": {"nodeSelectorTerms": []}}}

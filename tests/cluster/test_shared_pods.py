@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from urllib3.exceptions import HTTPError
 
-from gala import names, pod_status
+from gala import names
+from gala.formats import pod_status
 from shared_pod_run import SOLVED, UNPACED, RingWatch, build_run
 
 PROJECT = Path(__file__).parents[2]

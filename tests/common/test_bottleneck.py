@@ -2,8 +2,8 @@
 
 import pytest
 
-from gala.bottleneck import find_bottleneck
-from gala.worker_status import TimeShares
+from gala.display.bottleneck import find_bottleneck
+from gala.formats.worker_status import TimeShares
 
 
 def learner(*shares, gpu=None):

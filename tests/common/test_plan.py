@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 
 from gala import names, topology
 from gala.errors import SpecError
+from gala.formats.worker_status import Score
 from gala.plan import SEEDS_PER_LEARNER, Address, RunPlan, early_end, plan, simulator_seed
 from gala.spec import GalaRun, parse
-from gala.worker_status import Score
 
 
 def a_run(**spec: Any) -> GalaRun:

@@ -2,9 +2,10 @@
 
 import pytest
 
-from gala import names, pod_status
+from gala import names
 from gala.errors import UsageError
-from gala.pod_status import LearnerState
+from gala.formats import pod_status
+from gala.formats.pod_status import LearnerState
 
 
 def test_learners_survive_the_status_response():

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gala import names, pods, spec
+from gala import names, spec
+from gala.placement import pods
 from gala.plan import RunPlan, plan
 from run_documents import with_spec
 

@@ -10,7 +10,7 @@ import pytest
 
 from gala import spec
 from gala.cli import validation
-from gala.resources import BUILT_IN, describe_gpu_starvation, resolve_resources
+from gala.placement.resources import BUILT_IN, describe_gpu_starvation, resolve_resources
 from run_documents import with_spec
 
 PONG_EXAMPLE = Path(__file__).parents[2] / "examples/cluster/pong.yaml"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from gala import worker_status
-from gala.worker_status import recent_returns, run_mean_return
+from gala.formats import worker_status
+from gala.formats.worker_status import recent_returns, run_mean_return
 
 
 def mean_of(*answers):

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from gala import conventions, report
+from gala import report
+from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.report.read import read_run
 from gala_worker import evaluate

@@ -12,7 +12,7 @@ import pytest
 
 from api_objects import START, run_object
 from gala import names
-from gala.pod_status import LearnerState
+from gala.formats.pod_status import LearnerState
 from gala_operator.actions import Actions
 from gala_operator.observed import (
     LearnerProgress,

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api_objects import RUN_UID, pod_raw, run_raw
-from gala.worker_status import Score
+from gala.formats.worker_status import Score
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics

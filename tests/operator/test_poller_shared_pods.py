@@ -6,8 +6,8 @@ import pytest
 
 from api_objects import RUN_UID, pod_raw, run_raw
 from fake_shared_pod import FakeSharedPod
-from gala import pod_status
-from gala.pod_status import LearnerState
+from gala.formats import pod_status
+from gala.formats.pod_status import LearnerState
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import parse_pod
 from gala_operator.metrics import Metrics

@@ -20,7 +20,7 @@ import typer
 
 from gala import spec
 from gala.cli import app
-from gala.spec import loader
+from gala.spec.parsing import loader
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = ["README.md", *sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md"))]

@@ -6,8 +6,8 @@ import pytest
 import safetensors.torch
 import torch
 
-from gala import conventions
 from gala.errors import CheckpointError, UsageError
+from gala.formats import conventions
 from gala.plan import plan
 from gala.spec import parse
 from gala_worker import plan_file

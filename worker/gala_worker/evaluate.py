@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any, Final
 from rich.console import Console
 from rich.table import Table
 
-from gala import names, scores, worker_status
+from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
+from gala.formats import worker_status
 from gala_worker.evaluation.progress import throttle
 from gala_worker.system.entrypoint import run_command
 from gala_worker.system.slow_imports import exit_now, exit_on_ctrl_c

@@ -25,8 +25,9 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from gala import names, scores, worker_status
+from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version

@@ -13,8 +13,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from gala import conventions, names, storage
+from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
+from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.checkpointing import model_file

@@ -10,10 +10,11 @@ import os
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from gala import code, code_file, names
+from gala import code, names
 from gala.errors import RunError, UsageError, translate_read_errors
-from gala.local.rundir import read_last_train_record
+from gala.pickled import code_file
 from gala.plan import SEEDS_PER_LEARNER, RunPlan
+from gala.run_folder.rundir import read_last_train_record
 from gala.support import safe_json
 from gala_worker import plan_file
 from gala_worker.checkpointing import best_model, checkpoint, model_file

@@ -14,9 +14,10 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala import code, code_file, names
+from gala import code, names
 from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
+from gala.pickled import code_file
 from gala.spec import RunSpec
 from gala_worker import players
 from gala_worker.checkpointing import model_file

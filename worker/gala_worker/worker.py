@@ -27,10 +27,12 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from gala import names, pods, worker_status
+from gala import names
 from gala.errors import CheckpointError, GalaError
+from gala.formats import worker_status
+from gala.placement import pods
 from gala.plan import RunPlan
-from gala.spec.worker import PodTemplate
+from gala.spec.pod.worker import PodTemplate
 from gala.storage import StorageError
 from gala.support.safe_json import count
 from gala_worker.algorithms.base import Setup

@@ -13,10 +13,11 @@ from typing import Any, Final
 from pydantic import BaseModel
 from pydantic.alias_generators import to_camel
 
-from gala import code_file, names, spec
+from gala import names, spec
 from gala.api.user_code import UserCode
 from gala.errors import Problem, SpecError, UsageError
-from gala.spec import loader
+from gala.pickled import code_file
+from gala.spec.parsing import loader
 from gala.spec.run import MAX_GENERATE_NAME
 from gala.support import safe_json
 

@@ -18,8 +18,8 @@ from rich.console import Console
 from gala import names, spec
 from gala.api.documents import build_document
 from gala.api.runs import TrainingRun
+from gala.display.console import print_line
 from gala.errors import NotFoundError, RunError, UsageError
-from gala.local.display.console import print_line
 from gala.remote import code, fetch, logs, watch
 from gala.remote.client import RemoteCluster
 from gala.remote.submit import get_namespace, prepare_document, submit_run

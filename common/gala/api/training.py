@@ -15,7 +15,7 @@ from gala.api.documents import build_document
 from gala.api.loading import build_import_environment
 from gala.api.runs import TrainingRun
 from gala.errors import RunError, UsageError, require_extra
-from gala.local.rundir import RunDirectory
+from gala.run_folder.rundir import RunDirectory
 
 
 def train(

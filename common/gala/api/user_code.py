@@ -1,7 +1,7 @@
 """Ids for the classes and functions that are passed to `gala.train`.
 
 The learners are separate programs. An object that they can import is named `module:Name`. Any other is pickled into the
-run's folder (`gala.code_file`): one from a notebook or from `__main__`, a lambda, a local class, or one whose
+run's folder (`gala.pickled.code_file`): one from a notebook or from `__main__`, a lambda, a local class, or one whose
 kwargs are not JSON.
 """
 
@@ -17,10 +17,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from gala import code_file
 from gala.errors import Problem, SpecError, describe_exception
-from gala.spec import loader
-from gala.spec.spellings import PythonSpelling
+from gala.pickled import code_file
+from gala.spec.parsing import loader
+from gala.spec.parsing.spellings import PythonSpelling
 
 
 class UserCode:

@@ -102,9 +102,11 @@ def run(
     Ctrl-C stops the run cleanly, and a second Ctrl-C kills it. The same command without --force resumes it. While a run
     is active, the same command with another --learners N resizes its ring without restarting the other learners.
     """
-    from gala import code_file, local
-    from gala.local.rundir import RunDirectory
-    from gala.spec import check_new_document, loader, parse, with_generated_name
+    from gala import local
+    from gala.pickled import code_file
+    from gala.run_folder.rundir import RunDirectory
+    from gala.spec import check_new_document, parse, with_generated_name
+    from gala.spec.parsing import loader
 
     file = file or find_default_file()
     assignments = collect_overrides(overrides, learners, name)
@@ -229,7 +231,7 @@ def report(
 
     The report is one self-contained page. Several runs are compared side by side.
     """
-    from gala.experiment_index import INDEX_FILE
+    from gala.formats.experiment_index import INDEX_FILE
     from gala.report import write
     from gala.storage import copy_for_report, is_uri
 
@@ -269,7 +271,7 @@ app.add_typer(cluster.app)  # unnamed, so its commands appear at the top level
 
 def _run_on_model(module: str, options: list[str], run: str, *arguments: str, best: bool) -> NoReturn:
     """Run a `gala_worker` module on a run's folder, or on a temporary copy of a stored run, and exit with its code."""
-    from gala.local.signals import STOP_SIGNALS
+    from gala.processes.signals import STOP_SIGNALS
     from gala.storage import copy_for_evaluation, is_uri
 
     if not is_uri(run):
@@ -301,7 +303,7 @@ def _find_run_directory(run: str, *files: str) -> Path:
 
 def _format_plan(run_plan: RunPlan) -> str:
     from gala.algorithms import ALGORITHMS
-    from gala.local.display.table import format_columns
+    from gala.display.table import format_columns
     from gala.topology import beta
 
     spec = run_plan.spec

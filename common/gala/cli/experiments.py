@@ -51,13 +51,14 @@ def experiment(
     the same command resumes an interrupted experiment. Ctrl-C stops local runs after a checkpoint; runs in a cluster
     continue. `gala report` draws the figures.
     """
+    from gala.display.console import create_console, print_line
     from gala.experiment import definition, matrix, runner
     from gala.experiment.backend import Backend
     from gala.experiment.folder import ExperimentFolder
     from gala.experiment.machine import LocalBackend
     from gala.experiment.table import format_listing
-    from gala.local.display.console import create_console, print_line
-    from gala.spec import check_new_document, find_cluster_problems, loader
+    from gala.spec import check_new_document, find_cluster_problems
+    from gala.spec.parsing import loader
 
     if small and toy:
         raise UsageError("--small and --toy: choose one")

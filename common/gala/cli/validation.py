@@ -10,10 +10,11 @@ from typing import Final
 
 import typer
 
-from gala import resources, spec
+from gala import spec
 from gala.errors import Problem, SpecError
 from gala.experiment import definition, matrix
-from gala.spec import loader
+from gala.placement import resources
+from gala.spec.parsing import loader
 from gala.support import safe_json
 from gala.support.installation import find_missing_modules
 

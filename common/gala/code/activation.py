@@ -19,10 +19,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from gala import code_file
 from gala.code import bundle, modules, packing, requirements
 from gala.code.bundle import Bundle
 from gala.errors import SpecError, UsageError
+from gala.pickled import code_file
 from gala.spec import GalaRun, RunSpec
 from gala.spec import code as code_spec
 from gala.spec.code import Code

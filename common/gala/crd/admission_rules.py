@@ -1,4 +1,4 @@
-"""CEL rules for those checks of `gala.spec.admission` that CEL can express within the cost budget of Kubernetes 1.29.
+"""CEL rules for those checks of `gala.spec.checks.admission` that fit Kubernetes 1.29's cost budget.
 
 An API server evaluates every rule on every write, status updates included, and 1.29 has no validation ratcheting. A
 plain rule would therefore freeze a stored run that breaks it. Each check becomes two rules at the root instead: one for
@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from gala import names
-from gala.spec import admission
 from gala.spec.base import MAX_LABEL_NAME, MAX_LABEL_PREFIX
+from gala.spec.checks import admission
 
 _DNS_PART: Final = "[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 _KEY: Final = f"^({_DNS_PART}([.]{_DNS_PART})*/)?[A-Za-z0-9]([-_.A-Za-z0-9]{{0,{MAX_LABEL_NAME - 2}}}[A-Za-z0-9])?$"

@@ -14,10 +14,11 @@ import yaml
 from gala import names
 from gala.crd import admission_rules, status_schema
 from gala.crd.status_schema import STATES
-from gala.spec import GalaRun, schema
+from gala.spec import GalaRun
 from gala.spec.base import RFC1035_LABEL
+from gala.spec.parsing import schema
+from gala.spec.parsing.schema import Schema
 from gala.spec.run import MAX_GENERATE_NAME
-from gala.spec.schema import Schema
 
 _ORDER: Final = ("description", "type", "nullable", "default", "enum", "required", "minimum", "maximum")
 _COMMON_FIELDS_RULE: Final = {
@@ -46,7 +47,7 @@ _PLACEMENT_RULES: Final = (
         "fieldPath": ".storage",
     },
 )
-"""The rules for `gala.spec.changes.PLACEMENT_FIELDS`, which may be absent. `storage.uri` has its own rule too."""
+"""The rules for `gala.spec.checks.changes.PLACEMENT_FIELDS`, which may be absent. `storage.uri` has a second rule."""
 _PRESERVE: Final = "x-kubernetes-preserve-unknown-fields"
 _HEADER: Final = "# Generated from common/gala/spec/run.py by `gala crd`: edit the models, then run `make manifests`.\n"
 

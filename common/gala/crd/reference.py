@@ -8,9 +8,10 @@ from typing import Final
 
 from gala import names
 from gala.crd import status_schema
-from gala.spec import GalaRun, loader
+from gala.spec import GalaRun
 from gala.spec.base import IMMUTABLE, PATTERN_MESSAGES
-from gala.spec.schema import Schema, plain
+from gala.spec.parsing import loader
+from gala.spec.parsing.schema import Schema, plain
 
 _INTRODUCTION: Final = f"""# {names.KIND}: field reference
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final, Literal, get_args
 
-from gala import names, worker_status
-from gala.spec.schema import Schema
+from gala import names
+from gala.formats import worker_status
+from gala.spec.parsing.schema import Schema
 
 ENDED: Final = ("Succeeded", "Failed")
 """Terminal states."""

@@ -11,6 +11,6 @@
     progress     counts and ETA
     table        terminal output
 
-`gala.experiment_index` defines experiment.json, which the report reads. The cluster backend is
+`gala.formats.experiment_index` defines experiment.json, which the report reads. The cluster backend is
 `gala.remote.experiments`; this package does not import it.
 """

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from gala.experiment.matrix import PlannedRun
-from gala.experiment_index import State
+from gala.formats.experiment_index import State
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -21,9 +21,9 @@ from pydantic import AfterValidator, Field, StringConstraints, ValidationError, 
 from pydantic_core import PydanticCustomError
 
 from gala.errors import SpecError
-from gala.experiment_index import Level
-from gala.spec import problems
+from gala.formats.experiment_index import Level
 from gala.spec.base import RFC1035_LABEL, EnvironmentId, FreeObject, Number, Section
+from gala.spec.parsing import problems
 
 KIND: Final = "GalaExperiment"
 MAX_NAME: Final = 40

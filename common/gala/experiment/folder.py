@@ -1,4 +1,4 @@
-"""runs/<experiment>/: its files, its lock and each run's stored status. `gala.experiment_index` shows the layout."""
+"""runs/<experiment>/: its files, its lock and each run's stored status. See `gala.formats.experiment_index`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from gala import names
 from gala.errors import GalaError, UsageError, summarise_error, translate_read_errors
 from gala.experiment.backend import RunStatus
 from gala.experiment.matrix import PlannedRun
-from gala.experiment_index import DEFINITION_FILE, INDEX_FILE, Index
-from gala.local.changes import changed_fields, describe_changes, with_bundle_of
-from gala.local.rundir import RunDirectory, read_last_train_record
-from gala.spec import GalaRun, loader, parse
-from gala.spec.former_defaults import keep_former_defaults
+from gala.formats.experiment_index import DEFINITION_FILE, INDEX_FILE, Index
+from gala.run_folder.changes import changed_fields, describe_changes, with_bundle_of
+from gala.run_folder.rundir import RunDirectory, read_last_train_record
+from gala.spec import GalaRun, parse
+from gala.spec.checks.former_defaults import keep_former_defaults
+from gala.spec.parsing import loader
 from gala.support import atomic
 from gala.support.safe_json import count, items, json_file, text
 

@@ -11,11 +11,12 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from gala.display.remarks import NETWORK_PREFIX, NOTICE_PREFIX
 from gala.experiment.backend import RunStatus
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import PlannedRun
-from gala.local.display.remarks import NETWORK_PREFIX, NOTICE_PREFIX
-from gala.local.process import WorkerProcess, describe_signal_exit
+from gala.local.process import WorkerProcess
+from gala.processes.guarded import describe_signal_exit
 
 GALA: Final = (sys.executable, "-P", "-m", "gala")
 STOP_EXIT_CODES: Final = (130, 143, 129)

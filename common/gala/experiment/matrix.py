@@ -28,9 +28,9 @@ from gala.experiment.definition import (
 )
 from gala.experiment.draft import Draft
 from gala.experiment.naming import run_names, slug, storage_uri
-from gala.experiment_index import Index, Level, RunEntry
-from gala.spec import loader
-from gala.spec.problems import did_you_mean
+from gala.formats.experiment_index import Index, Level, RunEntry
+from gala.spec.parsing import loader
+from gala.spec.parsing.problems import did_you_mean
 
 SHORT_FORMS: Final[Mapping[str, str]] = {
     "environment": "environment.id",

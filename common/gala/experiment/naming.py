@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from gala.experiment_index import Level
+from gala.formats.experiment_index import Level
 from gala.names import MAX_RUN_NAME
 
 _ABBREVIATIONS: Final = {"seed": "s", "learners": "l", "simulators": "b", "totalSimulators": "n"}

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
-from gala.experiment_index import Index, Level, RunEntry
+from gala.formats.experiment_index import Index, Level, RunEntry
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -15,6 +15,8 @@ from typing import Final
 
 from rich.console import Console
 
+from gala.display import remarks
+from gala.display.console import Display, print_line
 from gala.errors import (
     GalaError,
     LoginError,
@@ -28,11 +30,9 @@ from gala.experiment.backend import Backend, RunStatus
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import Expansion, PlannedRun
 from gala.experiment.table import build_live_view, format_progress_line
-from gala.experiment_index import RunEntry
-from gala.local import completion
-from gala.local.display import remarks
-from gala.local.display.console import Display, print_line
-from gala.local.signals import Interrupts
+from gala.formats.experiment_index import RunEntry
+from gala.processes.signals import Interrupts
+from gala.run_folder import summaries
 from gala.support.safe_json import count, json_file, text
 
 MAX_NAMED: Final = 5
@@ -233,7 +233,7 @@ class _Runner:
     def _report_end(self, run: PlannedRun) -> None:
         card = json_file(self._folder.run_directory(run.name).card_file) if run.entry.state == "finished" else {}
         self._show_remarks(run, remarks.list_remarks(card))
-        unscored = completion.describe_missing_score(card)
+        unscored = summaries.describe_missing_score(card)
         self._display.log(f"{run.name} {_describe_end(run.entry)}" + (f"; {unscored}" if unscored else ""))
 
     def _start_queued(self) -> None:
@@ -287,7 +287,7 @@ class _Runner:
     def _announce_start(self) -> None:
         done = sum(entry.state == "finished" for entry in self._index.runs)
         already_done = f", {done} of them done already" if done else ""
-        where = completion.format_path(self._folder.path)
+        where = summaries.format_path(self._folder.path)
         self._display.log(f"{self._index.name}: {len(self._runs)} runs{already_done}; output goes to {where}")
         unlisted = self._folder.find_unlisted_runs({run.name for run in self._runs})
         if unlisted:
@@ -310,8 +310,8 @@ class _Runner:
             self._display.log(f"{how}; {done} of {len(entries)} runs are done; the same command resumes")
             return self._interrupts.exit_code
         # Write the report even if runs failed: its figures show the others and name the missing ones.
-        page, reason = completion.write_report(self._folder.path)
-        report = f"  {'report':<15} {completion.format_path(page) if page else reason}"
+        page, reason = summaries.write_report(self._folder.path)
+        report = f"  {'report':<15} {summaries.format_path(page) if page else reason}"
         if any(entry.state != "finished" for entry in entries):
             print_line(self._console, report)
         if failed:

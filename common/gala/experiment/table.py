@@ -8,9 +8,9 @@ from typing import Final
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from gala.display.table import build_progress_bar, build_table, format_columns, format_duration
 from gala.experiment.progress import RunGroup, completed_steps, eta_seconds, group_runs, summarize
-from gala.experiment_index import Index, RunEntry
-from gala.local.display.table import build_progress_bar, build_table, format_columns, format_duration
+from gala.formats.experiment_index import Index, RunEntry
 
 MAX_RUNNING: Final = 5
 """The largest number of active runs that are listed individually."""

@@ -1,6 +1,6 @@
 """The local launcher: `gala run` on one machine, with the same plan and the same workers as in a cluster."""
 
 from gala.local.launcher import Commands, LauncherIntervals, start
-from gala.local.supervisor import SupervisorTimeouts
+from gala.processes.supervisor import SupervisorTimeouts
 
 __all__ = ["Commands", "LauncherIntervals", "SupervisorTimeouts", "start"]

@@ -10,7 +10,8 @@ from typing import Final
 
 from gala import names
 from gala.errors import RunError, SpecError, UsageError
-from gala.local.changes import (
+from gala.local.process import kill_orphans
+from gala.run_folder.changes import (
     IMMUTABLE,
     Changes,
     changed_fields,
@@ -19,10 +20,9 @@ from gala.local.changes import (
     non_live_changes,
     with_bundle_of,
 )
-from gala.local.process import kill_orphans
-from gala.local.rundir import RunDirectory, RunRecord
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import GalaRun, RunSpec, add_name_suffix
-from gala.spec.former_defaults import keep_former_defaults
+from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.claims import DEPLOYMENT_FIELDS
 
 TOTAL_STEPS: Final = "spec.totalSteps"

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from gala.errors import SimulatorError
-from gala.local.process import WorkerProcess, describe_signal_exit
-from gala.local.signals import Interrupts
-from gala.local.supervisor import MAX_LAST_LINE
+from gala.local.process import WorkerProcess
+from gala.processes.guarded import describe_signal_exit
+from gala.processes.signals import Interrupts
+from gala.processes.supervisor import MAX_LAST_LINE
 from gala.spec import RunSpec
 from gala.support.safe_json import at, json_file, text
 

@@ -18,30 +18,33 @@ from pathlib import Path
 
 from rich.console import Console
 
-from gala import code, conventions, names
+from gala import code, names
+from gala.display import remarks
+from gala.display.console import Display, create_console, print_line
+from gala.display.table import RunSnapshot
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error, require_extra, translate_read_errors
+from gala.formats import conventions
+from gala.formats.worker_status import best_score
 from gala.local import completion, status
 from gala.local.admission import Admission, admit, amend, foreign_directory_error, with_defaults_of_plan
-from gala.local.changes import describe_changes
 from gala.local.check import check_environment
-from gala.local.display import remarks
-from gala.local.display.console import Display, create_console, print_line
-from gala.local.display.table import RunSnapshot
 from gala.local.energy import EnergyMeter
-from gala.local.ports import PortReservation
 from gala.local.process import WorkerProcess
 from gala.local.reload import LiveDocument
-from gala.local.rundir import RunDirectory, State
-from gala.local.signals import Interrupts
 from gala.local.status import StatusPoller
 from gala.local.stored_run import StoredRun
-from gala.local.supervisor import Outcome, Supervisor, SupervisorTimeouts
+from gala.local.supervisor import Outcome, Supervisor
 from gala.plan import LearnerPlan, RunPlan, early_end, plan
+from gala.processes.ports import PortReservation
+from gala.processes.signals import Interrupts
+from gala.processes.supervisor import SupervisorTimeouts
+from gala.run_folder import summaries
+from gala.run_folder.changes import describe_changes
+from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
 from gala.support import atomic
 from gala.support.cores import available_cores, threads_per_learner
 from gala.support.safe_json import json_file
-from gala.worker_status import best_score
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -428,7 +431,7 @@ class Launcher:
         if not self.directory.plan_file.exists():
             self._supervisor.kill()  # a final checkpoint would recreate the directory with nothing else in it
         raise RunError(
-            f"{completion.format_path(self.directory.path / names.LOCK_FILE)} is gone, so the run has ended: "
+            f"{summaries.format_path(self.directory.path / names.LOCK_FILE)} is gone, so the run has ended: "
             "do not remove or rename the folder of an active run; if it was renamed to NEW, "
             "gala run NEW/galarun.yaml --name NEW resumes from its last checkpoints"
         )
@@ -569,7 +572,7 @@ class Launcher:
         self._display.log(
             f"{self.run.metadata.name} {verb}: {spec.algorithm} on {spec.environment.id}, {size} on "
             f"{self._cores} cores, {spec.total_steps:,} steps in total; "
-            f"output goes to {completion.format_path(self.directory.path)}"
+            f"output goes to {summaries.format_path(self.directory.path)}"
             + ("" if self.stored is None else f" and {self.stored.uri}")
         )
         if self.admission.changes:
@@ -587,14 +590,14 @@ class Launcher:
         self._write_record("failed")
         failure, rest = self._failure or self._supervisor.failure, self._restore_replaced_run()
         if not failure and not rest:
-            log = completion.format_path(self.directory.learner(0) / names.LOG_FILE)
+            log = summaries.format_path(self.directory.learner(0) / names.LOG_FILE)
             rest = f"; learner 0's log is {log}; {self._resume_command} resumes the run"
         raise RunError((failure or f"no learner of {name} is left: {self._supervisor.last_failure}") + rest)
 
     @property
     def _resume_command(self) -> str:
         is_same = not (self.force or self.generated_name or self._was_changed)
-        return completion.build_resume_command(self.directory, self.run, is_same=is_same)
+        return summaries.build_resume_command(self.directory, self.run, is_same=is_same)
 
     def _report_stop(self) -> int:
         self._write_record("stopped")
@@ -631,13 +634,13 @@ class Launcher:
         self._show_remarks(remarks.list_remarks(json_file(self.directory.card_file)))
         self._note = ""
         self._refresh_display(time.monotonic(), always=True)
-        missed = completion.check_min_return(self.directory, self.run.spec.evaluation.min_return, self._resume_command)
+        missed = summaries.check_min_return(self.directory, self.run.spec.evaluation.min_return, self._resume_command)
         self._write_record("failed" if missed else "finished")
-        report = completion.write_report(self.directory.path)
+        report = summaries.write_report(self.directory.path)
         if self.stored is not None and not self._store_results(self.stored):
             return self._interrupts.exit_code
         self._display.close()
-        for line in completion.format_summary(
+        for line in summaries.format_summary(
             self.directory, self.run, self.source, trained_seconds, report, next_steps=self.next_steps
         ):
             print_line(self.console, line)
@@ -660,7 +663,7 @@ class Launcher:
             if not is_stored:
                 self._write_record("stopped")  # a finished run could not be resumed
                 self._display.log(
-                    f"the results are in {completion.format_path(self.directory.path)} but not yet in {stored.uri}; "
+                    f"the results are in {summaries.format_path(self.directory.path)} but not yet in {stored.uri}; "
                     f"{self._resume_command} stores them"
                 )
         self._note = ""

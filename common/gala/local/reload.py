@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from gala import names
 from gala.errors import SpecError
-from gala.local.changes import changed_fields, describe_changes, non_live_changes
-from gala.local.rundir import RunDirectory
+from gala.run_folder.changes import changed_fields, describe_changes, non_live_changes
+from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 
 

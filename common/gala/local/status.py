@@ -10,10 +10,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gala import worker_status
-from gala.local.display.table import ACTIVE_STATES, EXCLUDED_STATES, LearnerRow, RunSnapshot, describe_topology
-from gala.local.supervisor import SupervisedLearner
+from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, LearnerRow, RunSnapshot, describe_topology
+from gala.formats import worker_status
 from gala.plan import LearnerPlan
+from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
 from gala.support.safe_json import count, json_object, number, text
 

@@ -11,11 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from gala import conventions, names, storage
+from gala import names, storage
 from gala.errors import UsageError
+from gala.formats import conventions
 from gala.local.admission import foreign_directory_error
-from gala.local.completion import format_path
-from gala.local.rundir import RunDirectory, RunRecord
+from gala.run_folder.rundir import RunDirectory, RunRecord
+from gala.run_folder.summaries import format_path
 from gala.spec import GalaRun
 from gala.storage import layout
 from gala.storage.claims import suggest_other_name

@@ -9,8 +9,8 @@ from typing import Final
 
 from gala import names
 from gala.crd.status_schema import ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED
+from gala.display.table import format_duration
 from gala.errors import UsageError
-from gala.local.display.table import format_duration
 from gala.remote.client import RemoteCluster
 from gala.remote.view import RunView
 from gala.support.safe_json import count, iso_time, mapping, text

@@ -12,10 +12,11 @@ from typing import Any, Final
 
 import yaml
 
-from gala import code_file, names, spec, storage
+from gala import names, spec, storage
 from gala.code import Bundle, modules, pack_run
 from gala.code.bundle import SIZE_REMEDY, format_size, locate
 from gala.errors import SpecError, UsageError
+from gala.pickled import code_file
 from gala.remote.view import RunView
 from gala.spec.code import MAX_PARTS, list_cluster_problems
 from gala.support.safe_json import mapping

@@ -12,7 +12,7 @@ from typing import Final
 
 from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
-from gala.local.signals import Interrupts
+from gala.processes.signals import Interrupts
 from gala.remote import fetch
 from gala.remote.client import RemoteCluster
 from gala.remote.files import live, stored

@@ -13,15 +13,15 @@ from typing import Final
 
 from rich.console import Console
 
+from gala.display.console import print_line
 from gala.errors import GalaError, RunError, UsageError, summarise_error
-from gala.local.completion import format_path
-from gala.local.display.console import print_line
-from gala.local.rundir import RunDirectory
 from gala.remote import fetch, watch
 from gala.remote.client import RemoteCluster
 from gala.remote.files.destination import check_destination
 from gala.remote.summary import RunSummary, summarise_run
 from gala.remote.view import RunView
+from gala.run_folder.rundir import RunDirectory
+from gala.run_folder.summaries import format_path
 from gala.support.safe_json import text
 
 STDOUT: Final = "-"

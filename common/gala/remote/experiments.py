@@ -20,11 +20,11 @@ from gala.errors import GalaError, LoginError, SpecError, UnreachableError, Usag
 from gala.experiment.backend import RunStatus
 from gala.experiment.folder import ExperimentFolder, describe_result_changes
 from gala.experiment.matrix import PlannedRun
-from gala.local.rundir import RunDirectory
 from gala.remote import code, fetch, submit
 from gala.remote.client import RemoteCluster
 from gala.remote.view import RunView, build_snapshot
-from gala.spec import loader
+from gala.run_folder.rundir import RunDirectory
+from gala.spec.parsing import loader
 from gala.support.safe_json import json_file, mapping, text
 
 CAPACITY_REASONS: Final = {"Unschedulable": "the cluster", "SchedulingGated": "its queue"}

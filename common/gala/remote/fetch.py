@@ -19,12 +19,11 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from gala import conventions, names
+from gala import names
 from gala.crd.status_schema import RESTORING, RESULT_GONE, SERVED
+from gala.display.remarks import list_remarks
 from gala.errors import ClusterError, GalaError, NotFoundError, UsageError
-from gala.local import completion
-from gala.local.display.remarks import list_remarks
-from gala.local.rundir import RunDirectory, RunRecord, State
+from gala.formats import conventions
 from gala.plan import plan
 from gala.remote.archive import MAX_BYTES, extract_archive
 from gala.remote.availability import NO_MODEL, ModelAvailability, check_availability
@@ -35,6 +34,8 @@ from gala.remote.files.pod_http import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECO
 from gala.remote.files.pod_http import connect_to_pod
 from gala.remote.view import RunView
 from gala.report.read import read_run
+from gala.run_folder import summaries
+from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala.support.safe_json import count, json_file, mapping, number, text
 
 MAX_ATTEMPTS: Final = 3
@@ -98,10 +99,10 @@ def fetch_deleted_run(run: RunView, *, output: Path, force: bool, echo: Echo) ->
 
 def suggest_next_steps(path: Path) -> list[str]:
     """Return commands that work on a fetched run, each followed by a line that explains it."""
-    directory, shown = RunDirectory(path), shlex.quote(completion.format_path(path))
+    directory, shown = RunDirectory(path), shlex.quote(summaries.format_path(path))
     if directory.card_file.exists():
         spec = mapping(json_file(directory.card_file), "spec")
-        return completion.suggest_evaluation(
+        return summaries.suggest_evaluation(
             directory, text(spec, "environment", "id"), has_trainer=bool(spec.get("trainer"))
         )
     if (path / names.BEST_DIRECTORY / names.MODEL_FILE).exists():  # without checkpoints, only --best works
@@ -279,10 +280,10 @@ def _build_record(run: RunView) -> RunRecord:
 
 def _report(directory: RunDirectory, echo: Echo) -> Path:
     """Write the report, and say what the folder holds."""
-    report = completion.write_report(directory.path)
+    report = summaries.write_report(directory.path)
     record = directory.read_record()
     if record is not None and record.state == "finished":
-        lines = [*list_remarks(json_file(directory.card_file)), *completion.format_results(directory, report)]
+        lines = [*list_remarks(json_file(directory.card_file)), *summaries.format_results(directory, report)]
     else:
         lines = _format_unfinished(directory, report)
     for line in lines:
@@ -296,11 +297,11 @@ def _format_unfinished(directory: RunDirectory, report: tuple[Path | None, str])
     score, steps = number(record, "evaluation", "meanReturn"), count(record, "globalSteps") or 0
     model = "none; no periodic evaluation has finished (spec.evaluation.everySteps)"
     if score is not None:
-        model = f"score {score:g}, at {steps:,} steps: {completion.format_path(best / names.MODEL_FILE)}"
+        model = f"score {score:g}, at {steps:,} steps: {summaries.format_path(best / names.MODEL_FILE)}"
     return [
         f"  {'progress':<15} {run.global_steps:,} of {run.total_steps:,} steps, {text(run.state, 'state')}",
         f"  {'best model':<15} {model}",
-        f"  {'report':<15} {completion.format_path(report[0]) if report[0] else report[1]}",
+        f"  {'report':<15} {summaries.format_path(report[0]) if report[0] else report[1]}",
     ]
 
 

@@ -14,13 +14,13 @@ from typing import Any, Final, TypeVar
 from gala import names, spec, storage
 from gala.code import Bundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
+from gala.placement.resources import describe_gpu_starvation
 from gala.remote import code
 from gala.remote.availability import check_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.view import RunView
-from gala.resources import describe_gpu_starvation
-from gala.spec import loader
 from gala.spec.code import identify
+from gala.spec.parsing import loader
 from gala.support.safe_json import at, count
 
 T = TypeVar("T")

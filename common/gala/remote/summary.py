@@ -11,7 +11,7 @@ from typing import Final
 
 from pydantic.alias_generators import to_camel
 
-from gala.local.display.table import format_duration, format_score
+from gala.display.table import format_duration, format_score
 from gala.remote.view import RunView, build_snapshot
 from gala.support.safe_json import count, number, text
 

@@ -7,13 +7,12 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from gala import names, worker_status
+from gala import names
 from gala.algorithms import GALA_A2C
-from gala.bottleneck import find_bottleneck
 from gala.crd.status_schema import ENDED, GPU_UNUSED
-from gala.errors import SpecError
-from gala.local.display.remarks import NETWORK_PREFIX, list_remarks
-from gala.local.display.table import (
+from gala.display.bottleneck import find_bottleneck
+from gala.display.remarks import NETWORK_PREFIX, list_remarks
+from gala.display.table import (
     LearnerRow,
     RunSnapshot,
     describe_topology,
@@ -23,6 +22,8 @@ from gala.local.display.table import (
     format_return,
     format_score,
 )
+from gala.errors import SpecError
+from gala.formats import worker_status
 from gala.spec import GalaRun, parse
 from gala.support.safe_json import count as integer
 from gala.support.safe_json import iso_time, items, mapping, number, text

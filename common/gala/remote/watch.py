@@ -13,11 +13,11 @@ from rich.console import Console
 
 from gala import scores, spec
 from gala.crd.status_schema import RESTORING
+from gala.display.console import Display, print_line
+from gala.display.remarks import take_new
+from gala.display.table import format_duration
 from gala.errors import GalaError, NotFoundError, RunError, TimedOutError, UnreachableError, UsageError
-from gala.local.display.console import Display, print_line
-from gala.local.display.remarks import take_new
-from gala.local.display.table import format_duration
-from gala.local.signals import Interrupts
+from gala.processes.signals import Interrupts
 from gala.remote.availability import describe_deadline, format_fetch_command, read_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.submit import list_warnings

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gala.errors import UsageError, describe_installation, translate_read_errors
-from gala.experiment_index import INDEX_FILE
+from gala.formats.experiment_index import INDEX_FILE
 from gala.report.clock import load_run
 from gala.support import atomic
 from gala.support.safe_json import json_file

@@ -1,7 +1,7 @@
 """Reads an experiment directory: experiment.json and the run directories next to it.
 
-`gala.experiment_index` defines the file. The experiment may be in progress and its files may be damaged; as in `read`,
-unreadable data is skipped.
+`gala.formats.experiment_index` defines the file. The experiment may be in progress and its files may be damaged; as in
+`read`, unreadable data is skipped.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from gala.errors import UsageError
-from gala.experiment_index import INDEX_FILE
+from gala.formats.experiment_index import INDEX_FILE
 from gala.report.clock import load_run
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.support.safe_json import items, json_file, mapping, text

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.report.series import build_mean_return
 from gala.scores import atari_title

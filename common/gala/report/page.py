@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from importlib import resources
 
+from gala.formats.worker_status import INFO, SUCCESS_RATE
 from gala.report import experiment_page
 from gala.report.analysis.disagreement_bound import DisagreementBound, compute_disagreement_bound
 from gala.report.experiment import Experiment
@@ -37,7 +38,6 @@ from gala.report.render.markup import escape, render_badge, render_figure, rende
 from gala.report.render.section import FigureSection
 from gala.report.run_figures import compare, plots, tables, time_shares, timeline
 from gala.support.safe_json import text
-from gala.worker_status import INFO, SUCCESS_RATE
 
 CONTENT_SECURITY_POLICY = "default-src 'none'; style-src 'unsafe-inline'; img-src data:"
 """The Content-Security-Policy, with which the browser enforces that the page loads nothing."""

@@ -1,11 +1,12 @@
 """The GalaRun spec: models, defaults, bounds and validation. The top-level models are in `gala.spec.run`."""
 
-from gala.spec.admission import find_cluster_problems, find_local_references, validate
-from gala.spec.advice import list_warnings
-from gala.spec.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
+from gala.spec.checks.admission import find_cluster_problems, find_local_references, validate
+from gala.spec.checks.advice import list_warnings
+from gala.spec.checks.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
 from gala.spec.code import Bundle, Code
 from gala.spec.gossip import Gossip, Topology
 from gala.spec.learning import Diagnostics, Hyperparameters, Policy, Trainer
+from gala.spec.parsing.spellings import check_new_document
 from gala.spec.run import (
     OTHER_METADATA,
     Checkpoint,
@@ -22,7 +23,6 @@ from gala.spec.run import (
     parse,
     with_generated_name,
 )
-from gala.spec.spellings import check_new_document
 from gala.spec.storage import Storage
 
 __all__ = [

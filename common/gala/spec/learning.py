@@ -13,7 +13,7 @@ from pydantic import Field, StringConstraints
 from gala import names
 from gala.algorithms import default_overrides
 from gala.spec.base import CUSTOM_CLASS, NETWORK, FreeObject, Integer, Number, Section, Switch
-from gala.spec.schema import BY_ALGORITHM
+from gala.spec.parsing.schema import BY_ALGORITHM
 
 
 def algorithm_dependent_field(name: str, default: Any, description: str) -> Any:

@@ -18,9 +18,8 @@ from pydantic.alias_generators import to_camel
 
 from gala import names
 from gala.algorithms import A2C, ALGORITHMS, GALA, GALA_A2C, GALA_PPO
-from gala.conventions import CURRENT
 from gala.errors import Problem, SpecError
-from gala.spec import loader, problems
+from gala.formats.conventions import CURRENT
 from gala.spec.base import (
     CUSTOM_CLASS,
     EMPTY_MEANS_UNSET,
@@ -44,8 +43,9 @@ from gala.spec.base import (
 from gala.spec.code import Code
 from gala.spec.gossip import Gossip, Topology
 from gala.spec.learning import Diagnostics, Hyperparameters, Policy, Trainer
+from gala.spec.parsing import loader, problems
+from gala.spec.pod.worker import CheckpointVolume, Worker
 from gala.spec.storage import Storage
-from gala.spec.worker import CheckpointVolume, Worker
 from gala.support import safe_json
 
 OTHER_METADATA: Final = frozenset(
@@ -134,7 +134,7 @@ class Environment(Section):
 
     @property
     def conventions(self) -> int:
-        """The run's version of `gala.conventions`. It is not in the document: a worker sets it on opening the plan."""
+        """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
         return self._conventions
 
     def with_conventions(self, version: int) -> Environment:
@@ -497,7 +497,7 @@ def parse(data: Mapping[str, Any], *, unknown: Literal["forbid", "ignore"] = "fo
         raise SpecError(found + problems.translate_errors(GalaRun, data, error)) from error
     if found:
         raise SpecError(found)
-    # `fill_defaults` makes these look set, but `gala.spec.former_defaults` must know whether the document sets them.
+    # `fill_defaults` makes these look set, but `checks.former_defaults` must know whether the document sets them.
     for name in ALGORITHMS[run.spec.algorithm].former_defaults:
         if safe_json.at(data, "spec", "hyperparameters", to_camel(name)) is None:
             run.spec.hyperparameters.model_fields_set.discard(name)

@@ -15,10 +15,11 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gala import conventions, names
+from gala import names
 from gala.errors import SpecError
+from gala.formats import conventions
 from gala.spec import GalaRun, RunSpec, add_name_suffix, immutable_fields, parse
-from gala.spec.changes import changed_immutable_fields
+from gala.spec.checks.changes import changed_immutable_fields
 from gala.storage import layout
 from gala.storage.errors import StorageRefusedError
 from gala.storage.store import Store
@@ -44,7 +45,7 @@ class Claim:
     uids: tuple[str, ...]
     """The uids that the run has had, the present one last."""
     conventions: int
-    """The conventions that the run started with; see `gala.conventions`."""
+    """The conventions that the run started with; see `gala.formats.conventions`."""
     spec: RunSpec
     """The immutable fields are the run's; others may be defaults."""
 

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Self
 
-from gala.conventions import CURRENT
+from gala.formats.conventions import CURRENT
 from gala.spec import RunSpec, add_name_suffix
 from gala.storage.claims import CLAIMS, Claim, check_takeover, claim_path, list_differences, read_claim
 from gala.storage.errors import LeaseLostError, StorageError, StorageRefusedError, pause

@@ -16,8 +16,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-from gala import diagnostics, names
+from gala import names
 from gala.errors import GalaError, describe_exception
+from gala.formats import diagnostics
 from gala.storage import layout
 from gala.storage.errors import MAX_BACKOFF_SECONDS, LeaseLostError, backoff_seconds
 from gala.storage.lease import Lease

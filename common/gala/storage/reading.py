@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from gala import code_file, diagnostics, names
+from gala import names
 from gala.errors import RunError, describe_io_error
+from gala.formats import diagnostics
+from gala.pickled import code_file
 from gala.storage import layout
 from gala.storage.download import download_model, download_run
 from gala.storage.errors import StorageRefusedError

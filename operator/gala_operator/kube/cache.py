@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
-from gala import pod_status
+from gala.formats import pod_status
 from gala.support.safe_json import text
 from gala_operator.kinds import POD, RUN, WATCHED_KINDS
 from gala_operator.kube import parse

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, cast, get_args
 
-from gala import names, pod_status
+from gala import names
+from gala.formats import pod_status
 from gala.support.safe_json import iso_time, items, mapping, text
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
 from gala_operator.observed import ChildKind, ObservedChild, ObservedPod, PodPhase, RunObject

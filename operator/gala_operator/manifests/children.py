@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final
 
-from gala import conventions, names, pods
+from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.errors import Problem, SpecError
+from gala.formats import conventions
+from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun
-from gala.spec.former_defaults import has_former_defaults
+from gala.spec.checks.former_defaults import has_former_defaults
 from gala_operator.actions import Manifest
 from gala_operator.kinds import UNHEALTHY_POLICY
 from gala_operator.manifests.metadata import (

@@ -13,11 +13,12 @@ from typing import Any, Final
 
 from pydantic.main import IncEx
 
-from gala import conventions, names
+from gala import names
 from gala.algorithms import A2C, IMPALA
+from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
-from gala.spec.changes import read_placement
+from gala.spec.checks.changes import read_placement
 from gala_operator.actions import Manifest
 from gala_operator.observed import RunObject
 

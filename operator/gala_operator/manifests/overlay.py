@@ -1,7 +1,7 @@
 """Translation of `spec.worker` and `spec.checkpoint.volume` into parts of a pod manifest.
 
-`gala.spec.worker` defines the allowed fields. Apart from the image and its pull policy, those fields reach a pod only
-through this module.
+`gala.spec.pod.worker` defines the allowed fields. Apart from the image and its pull policy, those fields reach a pod
+only through this module.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from gala import names
 from gala.spec.base import Section
-from gala.spec.quantity import parse_quantity
-from gala.spec.worker import GPU_RESOURCE, CheckpointVolume, PodTemplate, Worker
+from gala.spec.pod.quantity import parse_quantity
+from gala.spec.pod.worker import GPU_RESOURCE, CheckpointVolume, PodTemplate, Worker
 from gala_operator.manifests.metadata import build_learner_selector
 from gala_operator.observed import RunObject
 

@@ -12,10 +12,12 @@ from datetime import datetime
 from posixpath import join
 from typing import Any, Final
 
-from gala import names, pod_status, pods, resources
+from gala import names
+from gala.formats import pod_status
+from gala.placement import pods, resources
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
-from gala.spec.worker import CheckpointVolume, Worker
+from gala.spec.pod.worker import CheckpointVolume, Worker
 from gala.support.installation import installed_version
 from gala_operator.actions import Manifest
 from gala_operator.manifests import overlay
@@ -53,7 +55,7 @@ def build_learner_pod(
     """Build the pod whose first learner is `rank`.
 
     `attempt` counts its failed predecessors, and `created` gives its incarnation. `failures` tells the supervisor of a
-    shared pod about its learners' earlier failures, in the format of `gala.pod_status`.
+    shared pod about its learners' earlier failures, in the format of `gala.formats.pod_status`.
     """
     worker, tls_secret = _size_worker(run.spec, rank, settings), run.spec.gossip.tls.secret_name
     capacity, gpus = pods.pod_capacity(run.spec), pods.pod_gpus(run.spec, rank)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from gala import conventions, names
+from gala import names
+from gala.formats import conventions
+from gala.formats.worker_status import Score
 from gala.plan import RunPlan, early_end, plan
 from gala.spec import GalaRun
-from gala.spec.former_defaults import with_former_defaults
+from gala.spec.checks.former_defaults import with_former_defaults
 from gala.support.safe_json import count, number
-from gala.worker_status import Score
 from gala_operator import manifests
 from gala_operator.actions import Manifest
 from gala_operator.observed import Observed, ObservedChild, RunObject

@@ -7,7 +7,9 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
-from gala import names, pod_status, pods
+from gala import names
+from gala.formats import pod_status
+from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec
 from gala.support.safe_json import items, text

@@ -17,8 +17,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from gala import names, pods
+from gala import names
 from gala.errors import SpecError
+from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
 from gala_operator import manifests, times
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions

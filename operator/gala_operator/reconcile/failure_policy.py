@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala import names, pod_status
+from gala import names
+from gala.formats import pod_status
 from gala.support.safe_json import count, iso_time, mapping, text
 from gala_operator import times
 from gala_operator.observed import ObservedPod

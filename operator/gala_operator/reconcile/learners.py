@@ -11,8 +11,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala import pods
 from gala.crd.status_schema import LEARNER_STATES
+from gala.placement import pods
 from gala.support.safe_json import mapping
 from gala_operator.observed import LearnerProgress, ObservedPod
 from gala_operator.reconcile import conditions, failure_policy, pod_diagnosis

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala.support.safe_json import count, iso_time, text
 from gala_operator import times
 from gala_operator.observed import LearnerProgress

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
-from gala import names, pod_status, worker_status
+from gala import names
+from gala.formats import pod_status, worker_status
 from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, WorkerRequest, plan_deletions

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from gala import pods
+from gala.placement import pods
 from gala.support.safe_json import iso_time
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile import conditions

@@ -12,7 +12,9 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from gala import names, pod_status, pods
+from gala import names
+from gala.formats import pod_status
+from gala.placement import pods
 from gala_operator.actions import DeletePod, WorkerRequest, plan_deletions
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile import failure_policy, learners, pod_diagnosis

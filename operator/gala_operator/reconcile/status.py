@@ -6,9 +6,11 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala import conventions, names, pods
+from gala import names
 from gala.crd.status_schema import ENDED, GPU_STARVED, GPU_UNUSED
-from gala.resources import describe_gpu_starvation
+from gala.formats import conventions
+from gala.placement import pods
+from gala.placement.resources import describe_gpu_starvation
 from gala.support.safe_json import iso_time, text
 from gala_operator import times
 from gala_operator.reconcile import conditions, pod_diagnosis, ring, storage

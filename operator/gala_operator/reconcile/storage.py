@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from gala import names
 from gala.crd.status_schema import STORAGE_UNAVAILABLE
+from gala.formats.worker_status import StorageStatus
 from gala.spec import GalaRun, RunSpec, Storage
 from gala.support.safe_json import mapping, text
-from gala.worker_status import StorageStatus
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile import children, conditions
 from gala_operator.reconcile.conditions import Conditions

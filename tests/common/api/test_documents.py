@@ -13,10 +13,11 @@ import pytest
 from gymnasium.envs.classic_control import CartPoleEnv
 
 import gala
-from gala import code_file, names, spec
+from gala import names, spec
 from gala.api.documents import build_document
 from gala.errors import SimulatorError, SpecError, UsageError
-from gala.local.rundir import RunDirectory
+from gala.pickled import code_file
+from gala.run_folder.rundir import RunDirectory
 
 HEAD = "apiVersion: gala.dev/v1alpha1\nkind: GalaRun\nmetadata: {name: stored}\n"
 

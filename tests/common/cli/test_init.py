@@ -8,7 +8,7 @@ import pytest
 from gala import spec
 from gala.cli.init import find_templates, init
 from gala.errors import UsageError
-from gala.spec import loader
+from gala.spec.parsing import loader
 
 EXAMPLES = sorted(file.stem for file in (Path(__file__).parents[3] / "examples").glob("*.yaml"))
 

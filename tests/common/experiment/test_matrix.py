@@ -14,10 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import experiment_harness
-from gala import experiment_index, names, spec
+from gala import names, spec
 from gala.errors import SpecError
 from gala.experiment import definition, matrix, naming
 from gala.experiment.matrix import Expansion
+from gala.formats import experiment_index
 
 RFC1035 = re.compile(r"[a-z]([-a-z0-9]*[a-z0-9])?")
 

@@ -18,8 +18,8 @@ from gala.experiment.folder import ExperimentFolder, read_steps
 from gala.experiment.progress import eta_seconds, group_runs
 from gala.experiment.runner import load_statuses
 from gala.experiment.table import build_live_view, format_listing, format_progress_line
-from gala.experiment_index import Index, RunEntry
-from gala.local.rundir import RunRecord
+from gala.formats.experiment_index import Index, RunEntry
+from gala.run_folder.rundir import RunRecord
 
 PAPER = Path(__file__).parents[3] / "benchmarks" / "paper"
 

@@ -20,8 +20,8 @@ import yaml
 
 import waiting
 from gala.experiment import machine
-from gala.local.rundir import RunDirectory
-from gala.local.signals import DUPLICATE_SECONDS
+from gala.processes.signals import DUPLICATE_SECONDS
+from gala.run_folder.rundir import RunDirectory
 from local_machine import FAKE_GALA, alive, kill_all
 from remote_cluster import Gala
 

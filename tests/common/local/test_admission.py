@@ -12,7 +12,7 @@ import pytest
 
 from gala.errors import UsageError
 from gala.local.admission import amend
-from gala.local.rundir import RunDirectory, RunRecord
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import load
 from local_machine import DOCUMENT, Machine, ignores_sigterm
 from waiting import eventually

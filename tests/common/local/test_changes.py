@@ -12,11 +12,11 @@ import pytest
 
 from gala.errors import RunError
 from gala.local.admission import amend
-from gala.local.changes import IMMUTABLE, changed_fields, describe_changes
-from gala.local.rundir import RunDirectory, RunRecord
 from gala.plan import plan
+from gala.run_folder.changes import IMMUTABLE, changed_fields, describe_changes
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import RunSpec
-from gala.spec import schema as spec_schema
+from gala.spec.parsing import schema as spec_schema
 from local_run import a_run
 
 

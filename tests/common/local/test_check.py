@@ -12,9 +12,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from gala import conventions, local, names
+from gala import local, names
+from gala.display.table import RunSnapshot
 from gala.errors import SimulatorError
-from gala.local.display.table import RunSnapshot
+from gala.formats import conventions
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
 from waiting import eventually

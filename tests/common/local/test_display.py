@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from gala.local.display.console import BestEffortFile, Display
-from gala.local.display.table import LearnerRow, RunSnapshot, describe_topology, format_duration, format_progress_line
+from gala.display.console import BestEffortFile, Display
+from gala.display.table import LearnerRow, RunSnapshot, describe_topology, format_duration, format_progress_line
 
 SNAPSHOT = RunSnapshot(
     name="pong",

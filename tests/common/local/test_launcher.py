@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from gala.local.signals import DUPLICATE_SECONDS
+from gala.processes.signals import DUPLICATE_SECONDS
 from local_machine import Machine, alive, ignores_sigterm
 from waiting import eventually
 

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from gala.local.ports import PortReservation
 from gala.local.process import WorkerProcess, kill_orphans
 from gala.local.status import StatusPoller, fetch_status
 from gala.plan import Address, plan
+from gala.processes.ports import PortReservation
 from local_machine import alive
 from local_run import a_run
 from waiting import eventually

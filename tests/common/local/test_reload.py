@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gala.local.reload import LiveDocument
-from gala.local.rundir import RunDirectory
+from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun, parse
 
 

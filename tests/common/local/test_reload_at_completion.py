@@ -11,8 +11,8 @@ from gala import local
 from gala.errors import UsageError
 from gala.local import completion
 from gala.local.admission import amend
-from gala.local.rundir import RunDirectory, RunRecord
 from gala.plan import plan
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import RunSpec
 from local_machine import Machine
 from local_run import a_run

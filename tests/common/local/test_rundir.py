@@ -16,8 +16,8 @@ import pytest
 from gala.errors import GalaError, RunError, UsageError
 from gala.local.admission import admit
 from gala.local.process import kill_orphans
-from gala.local.rundir import RunDirectory, RunRecord
 from gala.plan import plan
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from local_run import a_run
 
 

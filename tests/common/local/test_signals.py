@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from gala.local import signals
 from gala.local.completion import finalize
-from gala.local.rundir import RunDirectory
-from gala.local.signals import Interrupts
+from gala.processes import signals
+from gala.processes.signals import Interrupts
+from gala.run_folder.rundir import RunDirectory
 
 
 def send(*numbers: signal.Signals) -> None:

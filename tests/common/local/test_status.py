@@ -9,12 +9,13 @@ from typing import Any
 
 import pytest
 
+from gala.display.table import RunSnapshot, format_progress_line
 from gala.local import completion
-from gala.local.display.table import RunSnapshot, format_progress_line
-from gala.local.rundir import RunDirectory
 from gala.local.status import PolledStatus, build_snapshot
-from gala.local.supervisor import Phase, SupervisedLearner
 from gala.plan import plan
+from gala.processes.supervisor import Phase, SupervisedLearner
+from gala.run_folder import summaries
+from gala.run_folder.rundir import RunDirectory
 from local_machine import Machine
 from local_run import a_run
 from waiting import eventually
@@ -34,7 +35,7 @@ def summary(folder: Path, card: dict[str, Any], learners: int = 2) -> str:
     directory = RunDirectory(folder / "pole")
     directory.card_file.parent.mkdir(parents=True)
     directory.card_file.write_text(json.dumps(card))
-    return "\n".join(completion.format_summary(directory, a_run(learners=learners), Path("pole.yaml"), 1, (None, "")))
+    return "\n".join(summaries.format_summary(directory, a_run(learners=learners), Path("pole.yaml"), 1, (None, "")))
 
 
 @pytest.mark.parametrize("previous", [0, 4500])

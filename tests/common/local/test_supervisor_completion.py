@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala.local import status
 from gala.local.status import PolledStatus
 from supervised_ring import Ring

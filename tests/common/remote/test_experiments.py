@@ -18,11 +18,11 @@ from gala import cli
 from gala.errors import ClusterError, GalaError, RunError, UnreachableError, UsageError
 from gala.experiment import definition, matrix
 from gala.experiment.folder import ExperimentFolder
-from gala.local.rundir import RunDirectory, RunRecord
 from gala.remote import fetch as fetch_module
 from gala.remote.api_errors import translate_error
 from gala.remote.client import RemoteCluster
 from gala.remote.experiments import MAX_STARTING, ClusterBackend
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from remote_cluster import Gala
 
 STUCK = {"conditions": [{"type": "PodsReady", "status": "False", "reason": "Unschedulable"}]}

@@ -17,9 +17,9 @@ import pytest
 from gala import names
 from gala.errors import ClusterError
 from gala.local import completion
-from gala.local.rundir import RunDirectory, RunRecord
 from gala.remote import fetch
 from gala.remote.archive import extract_archive
+from gala.run_folder.rundir import RunDirectory, RunRecord
 from remote_cluster import SPEC, Gala
 
 MODEL = b"a model's bytes" * 10_000

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from gala import conventions, live_files
+from gala.formats import conventions, live_files
 from gala.local import completion
-from gala.local.rundir import RunDirectory
 from gala.remote.files import live
+from gala.run_folder.rundir import RunDirectory
 from remote_cluster import Gala
 from serving_learners import ServingLearners
 

@@ -13,8 +13,8 @@ import pytest
 
 from gala import ClusterRun, storage
 from gala.local import completion
-from gala.local.rundir import RunDirectory
 from gala.remote import logs
+from gala.run_folder.rundir import RunDirectory
 from gala.storage.claims import claim_path
 from remote_cluster import Gala
 from serving_learners import ServingLearners

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from gala.display.table import build_live_view
 from gala.errors import RunError, UnreachableError
-from gala.local.display.table import build_live_view
 from gala.remote.client import RemoteCluster
 from gala.remote.view import RunView, build_snapshot, format_details, format_list
 from gala.remote.watch import WatchIntervals, watch_run

@@ -2,9 +2,9 @@
 
 import json
 
+from gala.formats.worker_status import TimeShares
 from gala.report.clock import load_run
 from gala.report.run_figures.time_shares import render_time_shares
-from gala.worker_status import TimeShares
 from report_page import assert_self_contained, write
 from synthetic_run import SyntheticRun
 

@@ -16,8 +16,8 @@ from bare_api_server import ApiNamespace, BareApiServer
 from gala import spec
 from gala.cli import app
 from gala.errors import Problem, SpecError
-from gala.local.rundir import RunDirectory
 from gala.plan import RunPlan, plan
+from gala.run_folder.rundir import RunDirectory
 from run_documents import MINIMAL, with_spec
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

@@ -9,7 +9,7 @@ from gala import spec
 from gala.cli.validation import check_files
 from gala.errors import SpecError
 from gala.plan import RunPlan, plan
-from gala.spec import loader
+from gala.spec.parsing import loader
 
 HEAD = "apiVersion: gala.dev/v1alpha1\nkind: GalaRun\nmetadata: {name: a}\nspec:\n"
 EXPERIMENT = "apiVersion: gala.dev/v1alpha1\nkind: GalaExperiment\nmetadata: {name: a}\nspec:\n  matrix: {seed: [1]}\n"

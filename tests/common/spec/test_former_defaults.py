@@ -3,7 +3,7 @@
 import pytest
 
 from gala.spec import parse
-from gala.spec.former_defaults import keep_former_defaults
+from gala.spec.checks.former_defaults import keep_former_defaults
 
 
 def make_run(algorithm="A3C", **hyperparameters):

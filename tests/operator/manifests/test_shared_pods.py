@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from gala import names, pod_status
+from gala import names
+from gala.formats import pod_status
 from gala.plan import plan
 from gala_operator import manifests
 from pod_manifests import (

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
-from gala.worker_status import Score
+from gala.formats.worker_status import Score
 from gala_operator.actions import Actions
 
 

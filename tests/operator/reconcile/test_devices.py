@@ -1,6 +1,6 @@
 """Each learner's device in the status, and the condition GPUsInUse."""
 
-from gala.worker_status import TimeShares
+from gala.formats.worker_status import TimeShares
 from simulated_cluster import STATUS, check
 
 PROBLEM = "the driver supports CUDA 12.2, and this torch needs 13.0"

@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 
 from action_names import deleted, made
-from gala import pod_status
-from gala.pod_status import LearnerState
+from gala.formats import pod_status
+from gala.formats.pod_status import LearnerState
 from gala_operator.observed import ResultsProgress
 from gala_operator.reconcile.status import with_problem
 from simulated_cluster import STATUS, check, idle

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from gala.pod_status import FAILED, RUNNING, STARTING
+from gala.formats.pod_status import FAILED, RUNNING, STARTING
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile.decide import decide
 from simulated_shared_cluster import SharedCluster

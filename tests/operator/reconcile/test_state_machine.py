@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from gala.algorithms import ALGORITHMS
-from gala.worker_status import Score
+from gala.formats.worker_status import Score
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.decide import decide
 from simulated_cluster import SimulatedCluster

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from action_names import deleted, made
-from gala.worker_status import StorageStatus
+from gala.formats.worker_status import StorageStatus
 from gala_operator.observed import ResultsProgress
 from gala_operator.reconcile.status import with_problem
 from gala_operator.settings import OperatorSettings

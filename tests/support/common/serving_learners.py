@@ -7,9 +7,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from gala import names, pods, spec
-from gala.local.rundir import RunDirectory, RunRecord, State
+from gala import names, spec
+from gala.placement import pods
 from gala.plan import plan
+from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.tensorboard import EventFile

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from gala.local.supervisor import Supervisor, SupervisorTimeouts
+from gala.local.supervisor import Supervisor
 from gala.names import CLEAN_EXIT_MESSAGE
 from gala.plan import LearnerPlan, plan
+from gala.processes.supervisor import SupervisorTimeouts
 from local_run import a_run
 
 

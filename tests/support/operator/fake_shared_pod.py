@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from gala import names
-from gala.pod_status import LearnerState
+from gala.formats.pod_status import LearnerState
 
 
 class FakeSharedPod:

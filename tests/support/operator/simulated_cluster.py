@@ -14,7 +14,7 @@ from api_objects import START, run_object
 from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.crd import status_schema
-from gala.worker_status import Score
+from gala.formats.worker_status import Score
 from gala_operator.actions import Actions
 from gala_operator.observed import LearnerProgress, Observed, ObservedChild, ObservedPod, ResultsProgress
 from gala_operator.reconcile.decide import decide

@@ -6,8 +6,10 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
-from gala import names, pod_status, pods
-from gala.pod_status import BACKOFF, FAILED, FINISHED, RUNNING, STARTING, STOPPED, LearnerState
+from gala import names
+from gala.formats import pod_status
+from gala.formats.pod_status import BACKOFF, FAILED, FINISHED, RUNNING, STARTING, STOPPED, LearnerState
+from gala.placement import pods
 from gala_operator.actions import Actions
 from gala_operator.observed import LearnerProgress, Observed, ObservedPod, SupervisorReport
 from simulated_cluster import SimulatedCluster

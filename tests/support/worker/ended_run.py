@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from gala import conventions
+from gala.formats import conventions
 from gala.plan import RunPlan, plan
 from gala.spec import parse
 from gala_worker.checkpointing import best_model, checkpoint, model_file

@@ -12,10 +12,11 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from gala import conventions, names, pod_status
-from gala.local.ports import PortReservation
+from gala import names
+from gala.formats import conventions, pod_status
 from gala.local.status import fetch_status
 from gala.plan import plan
+from gala.processes.ports import PortReservation
 from gala.spec import GalaRun
 from gala.support import atomic
 from ports import hold_port

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gala import worker_status
+from gala.formats import worker_status
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
 from run_documents import lasting
 

@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from gala import names, pod_status, worker_status
+from gala import names
+from gala.formats import pod_status, worker_status
 from gala.spec import parse
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
 from live_cluster import wait_for

@@ -10,8 +10,8 @@ import pytest
 
 import awkward_simulators
 from ended_run import Run, make_plan
-from gala import worker_status
 from gala.errors import SimulatorError
+from gala.formats import worker_status
 from gala.spec import Environment
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file

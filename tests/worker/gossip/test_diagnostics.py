@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 import torch
 
-from gala import diagnostics as names
+from gala.formats import diagnostics as names
 from gala.report.analysis.traces import MixedMessage, read_traces
 from gala.report.read import read_run
 from gala.spec import parse

@@ -12,7 +12,7 @@ import pytest
 import torch
 
 from gala import names
-from gala.diagnostics import DIRECTORY
+from gala.formats.diagnostics import DIRECTORY
 from gala.report.analysis.propagation import UpdateWeights, propagate
 from gala.report.analysis.radius import EpsilonBall, compute_epsilon_ball
 from gala.report.analysis.traces import index_snapshots, read_traces

@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from gala import live_files
+from gala.formats import live_files
 from gala.support import atomic
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer

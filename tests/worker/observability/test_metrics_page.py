@@ -10,7 +10,7 @@ import pytest
 import torch
 
 import gala_worker
-from gala import worker_status
+from gala.formats import worker_status
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.custom import CustomUpdate

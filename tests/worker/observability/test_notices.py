@@ -4,7 +4,7 @@ import logging
 
 import pytest
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala_worker.checkpointing import checkpoint
 from gala_worker.environments import Episode
 from gala_worker.rollout import Collector

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from gala import names, pod_status
+from gala import names
+from gala.formats import pod_status
 from local_pods import LocalPods
 from local_run import a_run
 from waiting import eventually

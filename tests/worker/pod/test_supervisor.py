@@ -2,8 +2,8 @@
 
 import pytest
 
+from gala.formats.pod_status import LearnerState
 from gala.plan import plan
-from gala.pod_status import LearnerState
 from gala_worker.pod.supervisor import START_SECONDS, UNHEALTHY_SECONDS, PodSupervisor
 from local_run import a_run
 from supervised_ring import FakeProcess

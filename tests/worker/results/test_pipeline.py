@@ -22,10 +22,10 @@ import pytest
 import torch
 
 from finished_learners import Run, finished_run
-from gala import conventions
 from gala.errors import UsageError
-from gala.local.rundir import RunDirectory
+from gala.formats import conventions
 from gala.report.read import read_run
+from gala.run_folder.rundir import RunDirectory
 from gala_worker import evaluate
 from gala_worker.results import pipeline
 from gala_worker.results.archive import Archive

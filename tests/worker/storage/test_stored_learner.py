@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 
-from gala import conventions, storage
+from gala import storage
 from gala.errors import UsageError
-from gala.local.rundir import RunDirectory
+from gala.formats import conventions
+from gala.run_folder.rundir import RunDirectory
 from gala_worker import worker as worker_module
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import ACTION_GENERATOR

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system import device
 from gala_worker.system.device import choose_compute_type, choose_device, choose_threads

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 import torch
 
-from gala import names, worker_status
+from gala import names
 from gala.errors import CheckpointError, UsageError
+from gala.formats import worker_status
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import Counters
 from gala_worker.evaluation import background

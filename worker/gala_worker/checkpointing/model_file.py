@@ -25,8 +25,9 @@ import safetensors.torch
 import torch
 from torch import Tensor
 
-from gala import conventions, names
+from gala import names
 from gala.errors import CheckpointError, UsageError
+from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import atomic, safe_json
@@ -57,7 +58,7 @@ class Model:
     record: dict[str, Any]
     """JSON: `run`, `globalSteps` and other fields that depend on the writer."""
     conventions: int = 1
-    """The version of `gala.conventions` that it was trained with."""
+    """The version of `gala.formats.conventions` that it was trained with."""
     description: ModelDescription | None = None
     """None in gala-model/1."""
 

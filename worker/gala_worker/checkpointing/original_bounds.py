@@ -14,7 +14,7 @@ from typing import Any, Final
 import gymnasium
 from pydantic import ValidationError
 
-from gala import conventions
+from gala.formats import conventions
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.flat import ModelDescription

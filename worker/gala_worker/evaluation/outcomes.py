@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from gala import worker_status
 from gala.errors import GalaError, RunError, describe_exception
+from gala.formats import worker_status
 from gala.support.safe_json import number
 from gala_worker.environments import Episode
 

@@ -1,7 +1,7 @@
 """Recording of gossip diagnostics: update norms, mixings, and periodic snapshots of parameters and gradients.
 
-`gala.diagnostics` defines the file formats, and `gala.report` computes the epsilon-ball and gradient correlations from
-them. Usage in an algorithm (`open_diagnostics` returns None if the run has diagnostics disabled):
+`gala.formats.diagnostics` defines the file formats, and `gala.report` computes the epsilon-ball and gradient
+correlations from them. Usage in an algorithm (`open_diagnostics` returns None if the run has diagnostics disabled):
 
     diagnostics = open_diagnostics(spec, learner_dir, rank=..., incarnation=..., num_parameters=P)
     if diagnostics: diagnostics.start(counters.updates, flat.trainable)       # once, in begin(), before any update
@@ -42,7 +42,7 @@ import safetensors.torch
 import torch
 from torch import Tensor
 
-from gala import diagnostics as names
+from gala.formats import diagnostics as names
 from gala.spec import RunSpec
 from gala.support import atomic
 

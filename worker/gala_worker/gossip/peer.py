@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from gala import pods
+from gala.placement import pods
 from gala.plan import RunPlan
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers

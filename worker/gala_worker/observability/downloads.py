@@ -11,7 +11,8 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any, Final
 
-from gala import live_files, names
+from gala import names
+from gala.formats import live_files
 
 SERVED: Final = (
     names.METRICS_FILE,

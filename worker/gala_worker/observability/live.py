@@ -1,4 +1,4 @@
-"""Reading of the files that a learner serves while it still writes them. `gala.live_files` describes the routes.
+"""Reading of the files that a learner serves while it still writes them. `gala.formats.live_files` has the routes.
 
 The functions read the disk, so the server calls them on another thread.
 """
@@ -14,7 +14,8 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-from gala import live_files, names
+from gala import names
+from gala.formats import live_files
 from gala_worker.observability.downloads import list_event_files
 from gala_worker.observability.metrics import MAX_PARTIAL_LINE
 

@@ -26,7 +26,8 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import numpy as np
 import torch
 
-from gala import names, worker_status
+from gala import names
+from gala.formats import worker_status
 from gala.support import safe_json
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.telemetry import Telemetry
 

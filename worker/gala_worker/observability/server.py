@@ -6,7 +6,7 @@ The server shares the asyncio thread with gossip and only reads values that the 
     /readyz         200 while training or holding; else 503
     /metrics        Prometheus text
     /status         JSON; docs/metrics.md lists the keys
-    /live           the metrics, TensorBoard events and best model so far; see `gala.live_files`
+    /live           the metrics, TensorBoard events and best model so far; see `gala.formats.live_files`
     /files          while holding: a JSON list of {path, bytes, sha256}; else 409
     /files/<path>   one of these files
     /release        POST while holding: 204, and the worker exits; else 409
@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 
 from aiohttp import web
 
-from gala import live_files, worker_status
+from gala.formats import live_files, worker_status
 from gala_worker.observability import live
 from gala_worker.observability.downloads import Downloads, read_chunks
 from gala_worker.observability.health import LearnerHeartbeat

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from gala import worker_status
+from gala.formats import worker_status
+from gala.formats.worker_status import Score, TimeShares
 from gala.support.safe_json import number
-from gala.worker_status import Score, TimeShares
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
 from gala_worker.environments import Episode

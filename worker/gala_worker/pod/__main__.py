@@ -1,6 +1,6 @@
 """Entry point of `python -m gala_worker.pod`, the first process of a pod with several learners.
 
-It takes a worker's `GALA_*` variables, for the whole pod. `gala.pod_status` lists its exit codes.
+It takes a worker's `GALA_*` variables, for the whole pod. `gala.formats.pod_status` lists its exit codes.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from gala import names, pod_status
+from gala import names
 from gala.errors import GalaError
+from gala.formats import pod_status
 from gala_worker.system.slow_imports import exit_now
 
 TERMINATION_LOG: Final = Path("/dev/termination-log")

@@ -8,7 +8,7 @@ from typing import Final
 
 import aiohttp
 
-from gala.local.ports import LOOPBACK
+from gala.processes.ports import LOOPBACK
 from gala_worker.pod.supervisor import PodLearner, PodSupervisor
 from gala_worker.system import address as addresses
 

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Collection, Mapping, Sequence
 from typing import BinaryIO, Final
 
-from gala.local.process import LOG_TAIL, GuardedProcess
+from gala.processes.guarded import LOG_TAIL, GuardedProcess
 
 MAX_LINE: Final = 8192
 """Bytes after which a line without an end is broken, so that a progress bar cannot fill the memory."""

@@ -15,10 +15,12 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from gala import names, pod_status, pods
+from gala import names
 from gala.errors import GalaError, UsageError
+from gala.formats import pod_status
+from gala.placement import pods
 from gala.plan import LearnerPlan, RunPlan
-from gala.spec.worker import PodTemplate
+from gala.spec.pod.worker import PodTemplate
 from gala.support.cores import threads_per_learner
 from gala_worker.config import WorkerConfig
 from gala_worker.pod.probes import probe_forever

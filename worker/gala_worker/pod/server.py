@@ -1,4 +1,4 @@
-"""The supervisor's HTTP endpoints, for the kubelet and the operator. `gala.pod_status` defines the bodies.
+"""The supervisor's HTTP endpoints, for the kubelet and the operator. `gala.formats.pod_status` defines the bodies.
 
 /healthz                       200 while the supervisor's event loop runs
 /readyz                        200 if at least one learner is ready; else 503
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import web
 
-from gala import pod_status
+from gala.formats import pod_status
 from gala.plan import RunPlan
 from gala_worker.pod.supervisor import PodSupervisor
 from gala_worker.system.http_server import WorkerServer

@@ -14,9 +14,13 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from gala import names, pod_status, pods
-from gala.local.process import GuardedProcess
-from gala.local.supervisor import (
+from gala import names
+from gala.formats import pod_status
+from gala.formats.pod_status import LearnerState
+from gala.placement import pods
+from gala.plan import LearnerPlan, RunPlan
+from gala.processes.guarded import GuardedProcess
+from gala.processes.supervisor import (
     EXIT_FINISHED,
     EXIT_USAGE_ERROR,
     Phase,
@@ -25,8 +29,6 @@ from gala.local.supervisor import (
     describe_crash,
     logged_cause,
 )
-from gala.plan import LearnerPlan, RunPlan
-from gala.pod_status import LearnerState
 
 START_SECONDS: Final = 600.0
 """Time for a new process to answer /healthz, as in the startup probe of a pod with one learner."""

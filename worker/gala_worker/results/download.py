@@ -22,8 +22,9 @@ from typing import Any, Final
 
 import aiohttp
 
-from gala import live_files, names
+from gala import names
 from gala.errors import RunError
+from gala.formats import live_files
 from gala.plan import LearnerPlan, RunPlan
 from gala.support.safe_json import json_file
 from gala_worker.checkpointing import best_model

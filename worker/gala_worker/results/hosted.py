@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Mapping
 from pathlib import Path
 from typing import Any
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.storage import StorageRefusedError
 from gala_worker.results.server import ResultsStatus

@@ -12,11 +12,12 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from gala import conventions, names, worker_status
+from gala import names
 from gala.errors import GalaError, RunError
-from gala.local.rundir import RunDirectory, RunRecord, State
+from gala.formats import conventions, worker_status
 from gala.plan import RunPlan
 from gala.report.read import read_lines
+from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala.support.safe_json import count, json_file, json_object, number
 from gala_worker import plan_file
 from gala_worker.checkpointing import model_file

@@ -17,7 +17,8 @@ from typing import Any, Literal
 
 from aiohttp import web
 
-from gala import names, worker_status
+from gala import names
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala_worker.observability.metrics import to_json
 from gala_worker.results.archive import Archive

@@ -15,8 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from gala import names, report, storage, worker_status
+from gala import names, report, storage
 from gala.errors import describe_exception
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.support.safe_json import at, count, json_file
 from gala_worker.checkpointing import best_model

@@ -18,9 +18,10 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Final
 
-from gala import names, storage, worker_status
+from gala import names, storage
 from gala.algorithms import ALGORITHMS
 from gala.errors import GalaError, RunError, describe_exception
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.support.safe_json import count, json_file
 from gala_worker.checkpointing import best_model

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import aiohttp
 
-from gala import worker_status
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.support.safe_json import json_object
 

@@ -12,11 +12,13 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from gala import conventions, names
+from gala import names
 from gala.errors import CheckpointError
-from gala.local.rundir import RunRecord
+from gala.formats import conventions
 from gala.plan import RunPlan
-from gala.spec import GalaRun, loader, parse
+from gala.run_folder.rundir import RunRecord
+from gala.spec import GalaRun, parse
+from gala.spec.parsing import loader
 from gala.storage import Store
 from gala.support.safe_json import count, json_file, json_object, number
 from gala_worker.checkpointing import best_model, model_file

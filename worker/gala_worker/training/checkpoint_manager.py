@@ -19,8 +19,8 @@ from torch import Tensor
 
 from gala import names
 from gala.errors import CheckpointError, RunError, UsageError
+from gala.formats.worker_status import Score
 from gala.plan import RunPlan
-from gala.worker_status import Score
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions

@@ -15,8 +15,8 @@ from typing import Final
 
 from gala import names
 from gala.errors import RunError, UsageError, translate_read_errors
-from gala.local.completion import format_path
-from gala.local.rundir import RunDirectory, RunRecord
+from gala.run_folder.rundir import RunDirectory, RunRecord
+from gala.run_folder.summaries import format_path
 from gala.support.safe_json import json_file, mapping
 
 CHECKSUMS_FILE: Final = ".fetched.json"

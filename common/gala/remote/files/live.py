@@ -1,6 +1,6 @@
 """Downloads of the files that running learners serve: metrics, TensorBoard events and best models.
 
-`gala.live_files` describes the routes.
+`gala.formats.live_files` describes the routes.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from pathlib import Path
 from typing import IO, Any, Final
 from urllib.parse import quote, urlencode
 
-from gala import live_files, names, pods
+from gala import names
 from gala.errors import ClusterError, NotFoundError, RunError, UsageError
+from gala.formats import live_files
+from gala.placement import pods
 from gala.remote.archive import MAX_BYTES
 from gala.remote.client import RemoteCluster
 from gala.remote.files.pod_http import PodConnection, PodResponseError, connect_to_pod

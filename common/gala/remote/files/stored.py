@@ -9,8 +9,8 @@ from typing import Final
 
 from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
-from gala.local.rundir import RunRecord
 from gala.remote.view import RunView
+from gala.run_folder.rundir import RunRecord
 from gala.storage.uri import parse_uri
 from gala.support.safe_json import json_file, json_object, text
 

@@ -1,4 +1,4 @@
-"""Reads the gossip traces and snapshots that learners record; `gala.diagnostics` defines the format.
+"""Reads the gossip traces and snapshots that learners record; `gala.formats.diagnostics` defines the format.
 
 `radius` and `correlation` compute bounds and statistics from them. So, unlike the rest of the report, this module
 rejects damaged files. Only an incomplete last line, which is still being written, is skipped.
@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from gala import diagnostics
+from gala.formats import diagnostics
 from gala.names import learner_directory
 from gala.report.read import Run
 

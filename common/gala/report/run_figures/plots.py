@@ -15,6 +15,7 @@ from matplotlib.axes import Axes
 from matplotlib.ticker import NullLocator
 
 from gala.algorithms import A3C, IMPALA
+from gala.formats.worker_status import INFO, SUCCESS_RATE
 from gala.report.analysis.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
@@ -23,7 +24,6 @@ from gala.report.render.formats import format_compact, format_plural
 from gala.report.run_figures import ring
 from gala.report.series import EMPTY, Array, Curve, aggregate_curves, build_curve, downsample, smooth_curve
 from gala.support.safe_json import mapping, text
-from gala.worker_status import INFO, SUCCESS_RATE
 
 MAX_THIN_LINES = 32
 """With more learners, only every k-th gets a line. The mean and the band always cover all learners."""

@@ -6,12 +6,12 @@ import math
 from statistics import fmean
 from typing import Any, Final
 
-from gala import worker_status
-from gala.bottleneck import find_bottleneck
+from gala.display.bottleneck import find_bottleneck
+from gala.formats import worker_status
+from gala.formats.worker_status import TimeShares
 from gala.report.read import LearnerRecords, Run
 from gala.report.render.formats import format_percent
 from gala.report.render.markup import escape, render_note, render_swatch
-from gala.worker_status import TimeShares
 
 _NOTE: Final = (
     "Shares of the learner thread's wall time, as means over the run. Gossip includes waiting for other ranks; other "

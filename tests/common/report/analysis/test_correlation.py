@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 import yaml
 
-from gala import diagnostics
+from gala.formats import diagnostics
 from gala.report.analysis.correlation import average_correlations, compute_correlation, compute_cosines
 from gala.report.analysis.radius import compute_epsilon_ball
 from gala.report.analysis.traces import TraceError, read_tensor, read_traces

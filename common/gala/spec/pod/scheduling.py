@@ -57,7 +57,7 @@ class Toleration(Section):
 
 
 class Affinity(Section):
-    """Affinity of the pods. Its three parts are stored as free-form JSON; `gala.spec.affinity` validates them."""
+    """Affinity of the pods. Its three parts are stored as free-form JSON; `gala.spec.pod.affinity` validates them."""
 
     node_affinity: FreeObject | None = Field(default=None, description="Node affinity, as in a Pod's spec.")
     pod_affinity: FreeObject | None = Field(

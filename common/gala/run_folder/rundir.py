@@ -21,7 +21,7 @@ from typing import IO, Any, Final, Literal
 from gala import names, spec
 from gala.errors import MAX_SHOWN_VALUE, RunError, SpecError, UsageError
 from gala.plan import RunPlan
-from gala.spec import loader
+from gala.spec.parsing import loader
 from gala.support import atomic, safe_json
 
 State = Literal["running", "suspended", "stopped", "finished", "failed"]

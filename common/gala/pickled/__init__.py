@@ -1,9 +1,9 @@
 """The module behind ids such as `gala.pickled:MyEnv`. Its attributes are the objects in the run's code.pkl.
 
-It defines no public name, because that would hide a user's class of the same name.
+Its only public name is the submodule `code_file`, because any other would hide a user's class of the same name.
 """
 
-from gala import code_file as _code_file
+from gala.pickled import code_file as _code_file
 
 
 def __getattr__(name: str) -> object:

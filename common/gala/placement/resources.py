@@ -10,11 +10,12 @@ from dataclasses import dataclass
 from fractions import Fraction
 from typing import Final
 
-from gala import pods, scores
+from gala import scores
 from gala.algorithms import ALGORITHMS
+from gala.placement import pods
 from gala.spec import RunSpec
-from gala.spec.quantity import parse_quantity
-from gala.spec.worker import Resources
+from gala.spec.pod.quantity import parse_quantity
+from gala.spec.pod.worker import Resources
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

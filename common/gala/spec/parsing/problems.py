@@ -18,7 +18,7 @@ from pydantic_core import ErrorDetails
 
 from gala.errors import MISSING, Problem
 from gala.spec.base import PATTERN_MESSAGES, Rule, Section, is_nullable
-from gala.spec.schema import Schema, at, plain
+from gala.spec.parsing.schema import Schema, at, plain
 
 FORBIDDEN_POD_FIELDS: Final = {
     **dict.fromkeys(

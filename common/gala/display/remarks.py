@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from gala import worker_status
+from gala.formats import worker_status
 
 NETWORK_PREFIX: Final = "network: "
 NOTICE_PREFIX: Final = "notice: "

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, Final
 
-from gala import worker_status
-from gala.worker_status import TimeShares
+from gala.formats import worker_status
+from gala.formats.worker_status import TimeShares
 
 BUSY_GPU: Final = 0.8
 """The utilisation from which more learners on a GPU gain little."""

@@ -28,8 +28,8 @@ from gala.spec.base import (
     Switch,
     unique_by,
 )
-from gala.spec.scheduling import Affinity, SpreadConstraint, Toleration
-from gala.spec.volumes import ClaimMetadata, Volume, VolumeMount
+from gala.spec.pod.scheduling import Affinity, SpreadConstraint, Toleration
+from gala.spec.pod.volumes import ClaimMetadata, Volume, VolumeMount
 
 GPU_RESOURCE: Final = "nvidia.com/gpu"
 RESERVED_PREFIX: Final = "GALA_"

@@ -19,7 +19,7 @@ from typing import Any, Final, NoReturn
 import yaml
 
 from gala.errors import MAX_SHOWN_VALUE, MISSING, Problem, SpecError
-from gala.spec import spellings
+from gala.spec.parsing import spellings
 
 MAX_BYTES: Final = 256 * 1024
 """Maximum size of a file. The examples have about 1 KiB."""

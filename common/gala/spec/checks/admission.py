@@ -18,15 +18,16 @@ from pydantic import ValidationError
 
 from gala import names
 from gala.errors import MISSING, Problem, SpecError
-from gala.spec import code, problems
-from gala.spec.affinity import PodSpecAffinity
+from gala.spec import code
 from gala.spec.base import LABEL_KEY, LABEL_VALUE, PATTERN_MESSAGES, QUANTITY, is_dns_subdomain, is_qualified_name
-from gala.spec.quantity import parse_quantity
+from gala.spec.parsing import problems
+from gala.spec.parsing.spellings import find_python_spellings
+from gala.spec.pod.affinity import PodSpecAffinity
+from gala.spec.pod.quantity import parse_quantity
+from gala.spec.pod.volumes import Volume
+from gala.spec.pod.worker import PodSpec, Resources, Worker, is_extended_resource
 from gala.spec.run import GalaRun, RunSpec, parse
-from gala.spec.spellings import find_python_spellings
 from gala.spec.storage import find_credential_problems
-from gala.spec.volumes import Volume
-from gala.spec.worker import PodSpec, Resources, Worker, is_extended_resource
 
 MAX_ANNOTATION_BYTES: Final = 256 * 1024
 """The API server's limit on the keys and values of one object's annotations together."""

@@ -1,7 +1,7 @@
 """Strict models of a pod's `affinity`, with the API server's rules for a Pod.
 
-`spec.worker.affinity` is stored and passed to the pods as free-form JSON. `gala.spec.admission` checks it against these
-models, so that a misspelt field is an error instead of being dropped.
+`spec.worker.affinity` is stored and passed to the pods as free-form JSON. `gala.spec.checks.admission` checks it
+against these models, so that a misspelt field is an error instead of being dropped.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Annotated, Any, ClassVar, Literal
 from pydantic import Field
 
 from gala.spec.base import DnsLabel, Integer, LabelValue, ObjectName, QualifiedName, Rule, Section
-from gala.spec.scheduling import SelectorExpression
+from gala.spec.pod.scheduling import SelectorExpression
 
 _Weight = Annotated[Integer, Field(ge=1, le=100, description="Weight of the preference, from 1 to 100.")]
 

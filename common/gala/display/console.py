@@ -15,7 +15,7 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.padding import Padding
 
-from gala.local.display.table import RunSnapshot, build_live_view, format_progress_line
+from gala.display.table import RunSnapshot, build_live_view, format_progress_line
 
 LINES_AROUND_ROWS: Final = 8
 """Lines for the title, borders, headings, progress bar and hint. Rich crops the bottom of a view that is too tall."""

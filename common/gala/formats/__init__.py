@@ -1,0 +1,1 @@
+"""The files and HTTP responses that GALA's programs exchange, apart from the plan."""

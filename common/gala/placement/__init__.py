@@ -1,0 +1,1 @@
+"""The pods of a run: the ranks in each, and the CPU and memory that they need."""

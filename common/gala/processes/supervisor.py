@@ -1,0 +1,204 @@
+"""Starts, restarts and stops worker processes. `gala.local.supervisor` and `gala_worker.pod` build on it."""
+
+from __future__ import annotations
+
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from typing import Final, Generic, Literal, TypeVar
+
+from gala import names
+from gala.plan import LearnerPlan
+from gala.processes.guarded import GuardedProcess, describe_signal_exit
+
+EXIT_FINISHED: Final = 0
+EXIT_USAGE_ERROR: Final = 2
+MAX_LAST_LINE: Final = 200
+"""The number of characters of a crashed worker's last log line to show."""
+Phase = Literal["running", "backing off", "given up", "finished", "leaving", "stopped"]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class SupervisorTimeouts:
+    """The supervisor's delays and timeouts, in seconds."""
+
+    backoff_base: float = 1.0
+    """The delay before the first restart. It doubles with each further crash, up to `backoff_max`."""
+    backoff_max: float = 60.0
+    healthy: float = names.HEALTHY_SECONDS
+    """A worker that ran at least this long before crashing has its restart count reset."""
+    stop: float = 60.0
+    """From SIGTERM to SIGKILL. Must be long enough to write a large model's checkpoint."""
+    leave: float = 30.0
+    """From a rank's removal from the plan to SIGTERM."""
+    stragglers: float = 120.0
+    """From the first learner's finish to SIGTERM for those still running."""
+    check: float = 120.0
+    """From the start of the environment check until the learners start without its result."""
+
+
+@dataclass(kw_only=True, slots=True)
+class SupervisedLearner:
+    """One rank's process and history."""
+
+    plan: LearnerPlan
+    phase: Phase = "running"
+    process: GuardedProcess | None = None
+    started: float = 0.0
+    retry_at: float = 0.0
+    """The time at which `backing off` ends."""
+    restarts: int = 0
+    """Restarts that count towards the backoff limit; see `SupervisorTimeouts.healthy`."""
+    total_restarts: int = 0
+    terminated_at: float | None = None
+    """The time at which SIGTERM was sent to the current process."""
+    leaving_since: float = 0.0
+    rejoins: bool = False
+    """Whether a leaving rank is back in the plan, so that a new process starts when the old one exits."""
+    total_raised_at: float | None = None
+    """The last time at which the total steps were raised while the current process was running."""
+    is_done: bool = False
+    """Whether it exited, or was not restarted, because the total steps were reached. Raising them restarts it."""
+
+
+_Learner = TypeVar("_Learner", bound=SupervisedLearner)
+
+
+@dataclass(kw_only=True)
+class ProcessSupervisor(ABC, Generic[_Learner]):
+    """Restarts, removes and stops learners' processes. Subclasses decide which ranks run and what an exit means.
+
+    Callers pass in `time.monotonic` values, so tests control the clock.
+    """
+
+    spawn: Callable[[LearnerPlan], GuardedProcess]
+    report: Callable[[str], None]
+    """Receives one line for the user per event."""
+    timeouts: SupervisorTimeouts = field(default_factory=SupervisorTimeouts)
+    learners: dict[int, _Learner] = field(default_factory=dict)
+    _backoff_limit: int = 0
+    _stopping: bool = False
+
+    def poll(self, now: float) -> None:
+        """Handle exited processes, start due restarts and enforce the timeouts."""
+        for learner in list(self.learners.values()):
+            if learner.process is not None:
+                code = learner.process.exit_code()
+                if code is not None:
+                    self._on_exit(learner, learner.process, code, now)
+                else:
+                    self._enforce_timeouts(learner, now)
+            elif learner.phase == "backing off" and now >= learner.retry_at:
+                self._start_or_back_off(learner, now)
+
+    def stop(self, now: float) -> None:
+        """Ask every worker to write a checkpoint and exit, and cancel pending restarts."""
+        self._stopping = True
+        for learner in self.learners.values():
+            if learner.process is not None:
+                self._terminate(learner, now)
+            elif learner.phase == "backing off":
+                learner.phase = "stopped"
+
+    def kill(self) -> None:
+        """Kill every worker immediately."""
+        self._stopping = True
+        for learner in self.learners.values():
+            if learner.process is not None:
+                learner.process.kill()
+
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of the running workers."""
+        return [learner.process.pid for learner in self.learners.values() if learner.process is not None]
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a worker is running or waiting for a restart."""
+        return any(learner.process is not None or learner.phase == "backing off" for learner in self.learners.values())
+
+    @abstractmethod
+    def _on_exit(self, learner: _Learner, process: GuardedProcess, code: int, now: float) -> None:
+        """Clear `learner.process` and choose the learner's next phase; call `_on_crash` for a failure."""
+
+    def _remove_unplanned(self, ranks: Collection[int], now: float) -> None:
+        """Forget the learners that are not in `ranks`, or let them leave if they are running."""
+        for rank in [rank for rank in self.learners if rank not in ranks]:
+            learner = self.learners[rank]
+            learner.rejoins = False
+            if learner.process is None:
+                del self.learners[rank]
+            elif learner.phase != "leaving":
+                learner.phase = "leaving"
+                learner.leaving_since = now
+
+    def _start(self, learner: _Learner, now: float) -> None:
+        learner.process = self.spawn(learner.plan)
+        learner.phase = "running"
+        learner.started = now
+        learner.terminated_at = None
+        learner.rejoins = False
+        learner.total_raised_at = None
+
+    def _start_or_back_off(self, learner: _Learner, now: float) -> None:
+        try:
+            self._start(learner, now)
+        except OSError as error:  # the process or open-file limit may be reached only temporarily
+            self._back_off_or_give_up(learner, f"cannot be started ({error.strerror})", now)
+
+    def _on_crash(self, learner: _Learner, cause: str, now: float) -> None:
+        if now - learner.started >= self.timeouts.healthy:
+            learner.restarts = 0
+        self._back_off_or_give_up(learner, cause, now)
+
+    def _back_off_or_give_up(self, learner: _Learner, cause: str, now: float) -> None:
+        """Schedule a restart, or give the learner up if it has reached the backoff limit."""
+        rank, limit = learner.plan.rank, self._backoff_limit
+        if learner.restarts < limit:
+            delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0**learner.restarts)
+            learner.restarts += 1
+            learner.total_restarts += 1
+            learner.phase = "backing off"
+            learner.retry_at = now + delay
+            rest = self._describe_wait(rank)
+            self.report(f"learner {rank} {cause}; restart {learner.restarts} of {limit} in {delay:.3g} s{rest}")
+        else:
+            learner.phase = "given up"
+            self._on_given_up(rank, f"learner {rank} {cause} and is given up after {limit} restarts", now)
+
+    def _describe_wait(self, rank: int) -> str:
+        """Return the end of the line that announces a restart."""
+        return ""
+
+    def _on_given_up(self, rank: int, description: str, now: float) -> None:
+        self.report(description)
+
+    def _enforce_timeouts(self, learner: _Learner, now: float) -> None:
+        if learner.terminated_at is not None:
+            if now - learner.terminated_at >= self.timeouts.stop and learner.process is not None:
+                self.report(f"learner {learner.plan.rank} did not stop within {self.timeouts.stop:.3g} s and is killed")
+                learner.process.kill()
+                learner.terminated_at = now
+        elif learner.phase == "leaving" and now - learner.leaving_since >= self.timeouts.leave:
+            self._terminate(learner, now)
+
+    def _terminate(self, learner: _Learner, now: float) -> None:
+        if learner.process is not None and learner.terminated_at is None:
+            learner.process.terminate()
+            learner.terminated_at = now
+
+
+def logged_cause(process: GuardedProcess, code: int) -> str:
+    """Return a crashed worker's last log line if that may name the cause, which it does not after a kill."""
+    logs_cause = code > 0 or code == -signal.SIGABRT  # SIGABRT: for example an assertion in a native simulator
+    return process.last_line() if logs_cause else ""
+
+
+def describe_crash(process: GuardedProcess, code: int) -> str:
+    """Describe an unexpected exit in words that follow `learner N`."""
+    if code == EXIT_FINISHED:
+        return "exited with code 0 before the end of training"
+    cause = describe_signal_exit(code) if code < 0 else f"crashed with exit code {code}"
+    last_line = logged_cause(process, code)
+    return f"{cause} ({last_line[:MAX_LAST_LINE]})" if last_line else cause

@@ -1,0 +1,1 @@
+"""Reading YAML, and turning validation errors into messages. Independent of the GalaRun model."""

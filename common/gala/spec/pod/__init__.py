@@ -1,0 +1,1 @@
+"""Models of the pod settings in `spec.worker`."""
