@@ -238,12 +238,12 @@ spec:
               message: 'must name roles of the algorithm: actor for IMPALA, server for A3C; remove it; to train without GPUs,
                 set spec.worker.gpus to 0'
               fieldPath: .worker.cpuRoles
-            - rule: self.algorithm != 'A2C' || !has(self.gossip.tls.secretName)
+            - rule: '!(self.algorithm in [''A2C'']) || !has(self.gossip.tls.secretName)'
               message: 'must be unset for algorithm A2C; encrypt the network itself, or use another algorithm: torch.distributed
                 has no TLS'
               fieldPath: .gossip.tls.secretName
-            - rule: self.algorithm != 'GALA-PPO' || !has(self.environment) || !has(self.hyperparameters.rolloutLength) ||
-                self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators
+            - rule: '!(self.algorithm in [''GALA-PPO'']) || !has(self.environment) || !has(self.hyperparameters.rolloutLength)
+                || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators'
               message: 'must be at most rolloutLength x simulators; lower it: a minibatch needs at least one step'
               fieldPath: .hyperparameters.minibatches
             - rule: '!has(self.evaluation.stopAtReturn) || (has(self.evaluation.everySteps) && self.evaluation.everySteps

@@ -6,10 +6,10 @@ implementations are in `gala_worker.algorithms`, and the sources in docs/algorit
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from gala import names
 
@@ -29,10 +29,16 @@ class AlgorithmTraits:
     """Role of every rank, except a central rank 0."""
     server_role: str | None = None
     """Role of rank 0 if all others depend on it; it then has no simulators. None if no rank is special."""
+    update: Literal["A2C", "PPO", "V-trace"] | None = None
+    """The rule by which a learner updates its parameters; None if a custom trainer does."""
     gossips: bool = False
     """Whether learners exchange parameters with the neighbours that spec.topology gives them."""
     opens_ports: bool = False
     """Whether ranks also listen on dynamically chosen ports, as torch.distributed does."""
+    supports_tls: bool = True
+    """Whether `spec.gossip.tls` can encrypt the traffic between the ranks."""
+    shares_hyperparameters: bool = False
+    """Whether all ranks must have the same hyperparameters and precision, so that a running run cannot change them."""
     defaults: Mapping[str, Any] = field(default_factory=dict)
     """The hyperparameter defaults that differ from GALA-A2C's, by their Python names."""
     former_defaults: Mapping[str, Any] = field(default_factory=dict)
@@ -59,9 +65,10 @@ class AlgorithmTraits:
 
 ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
     {
-        GALA_A2C: AlgorithmTraits(default_role=names.ROLE_ACTOR_LEARNER, gossips=True),
+        GALA_A2C: AlgorithmTraits(default_role=names.ROLE_ACTOR_LEARNER, update="A2C", gossips=True),
         GALA_PPO: AlgorithmTraits(
             default_role=names.ROLE_ACTOR_LEARNER,
+            update="PPO",
             gossips=True,
             defaults={
                 "learning_rate": 2.5e-4,
@@ -72,10 +79,17 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             },
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
-        A2C: AlgorithmTraits(default_role=names.ROLE_ACTOR_LEARNER, opens_ports=True),
+        A2C: AlgorithmTraits(
+            default_role=names.ROLE_ACTOR_LEARNER,
+            update="A2C",
+            opens_ports=True,
+            supports_tls=False,
+            shares_hyperparameters=True,  # all apply the same update to the same gradients
+        ),
         A3C: AlgorithmTraits(
             default_role=names.ROLE_ACTOR_LEARNER,
             server_role=names.ROLE_SERVER,
+            update="A2C",
             defaults={
                 "learning_rate_schedule": "linear",
                 "max_gradient_norm": 40.0,
@@ -87,6 +101,8 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
         IMPALA: AlgorithmTraits(
             default_role=names.ROLE_ACTOR,
             server_role=names.ROLE_LEARNER,
+            update="V-trace",
+            shares_hyperparameters=True,  # the learner takes rollouts of one length
             defaults={
                 "learning_rate": 6e-4,
                 "learning_rate_schedule": "linear",
@@ -102,6 +118,11 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
 
 UNKNOWN: Final = AlgorithmTraits(default_role="", gossips=True)
 """The properties assumed for an algorithm that only another version of GALA knows."""
+
+
+def select_algorithms(has_trait: Callable[[AlgorithmTraits], object]) -> list[str]:
+    """Return the names of the algorithms with a trait. Formatted as text, the list is valid CEL."""
+    return [name for name, traits in ALGORITHMS.items() if has_trait(traits)]
 
 
 def default_overrides(hyperparameter: str) -> dict[str, Any]:

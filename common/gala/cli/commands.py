@@ -325,7 +325,7 @@ def _format_plan(run_plan: RunPlan) -> str:
     if ALGORITHMS[spec.algorithm].gossips:
         describe_topology = f"{spec.topology.type} of {size}: beta = {beta(spec.topology, size):.4f}"
     head = [
-        f"{run_plan.run_name}: {spec.algorithm} on {spec.environment.id}, {spec.total_steps:,} {spec.unit}",
+        f"{run_plan.run_name}: {spec.algorithm} on {spec.environment.id}, {spec.total_steps:,} steps",
         f"{describe_topology}, parameters from seed {run_plan.seed}",
         "",
     ]

@@ -12,6 +12,7 @@ from typing import Any, Final
 import yaml
 
 from gala import names
+from gala.algorithms import select_algorithms
 from gala.crd import admission_rules, status_schema
 from gala.crd.status_schema import STATES
 from gala.spec import GalaRun
@@ -21,11 +22,12 @@ from gala.spec.parsing.schema import Schema
 from gala.spec.run import MAX_GENERATE_NAME
 
 _ORDER: Final = ("description", "type", "nullable", "default", "enum", "required", "minimum", "maximum")
+_SHARING: Final = select_algorithms(lambda traits: traits.shares_hyperparameters)
 _COMMON_FIELDS_RULE: Final = {
-    "rule": "!(self.algorithm in ['A2C', 'IMPALA']) || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
+    "rule": f"!(self.algorithm in {_SHARING}) || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
     " || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)",
-    "message": "all workers of A2C and IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,"
-    " wait until the run is Suspended, change them, and resume it",
+    "message": f"all workers of {' and '.join(_SHARING)} must have the same hyperparameters and precision: set"
+    " runPolicy.suspend, wait until the run is Suspended, change them, and resume it",
 }
 """A restarted worker reads the current spec, so a change in a running run would make the workers differ."""
 _ENVIRONMENT_PRESENCE_RULE: Final = {

@@ -63,6 +63,7 @@ class RunSnapshot:
     total_steps: int
     wall_seconds: float
     unit: str = "steps"
+    """Unused; it is a released name."""
     """The label for step counts."""
     note: str = ""
     """The launcher's current activity, if it is not training."""
@@ -117,7 +118,7 @@ def build_live_view(snapshot: RunSnapshot, max_rows: int = 1024) -> RenderableTy
     table = build_table(f"{snapshot.name}: {snapshot.environment}, {snapshot.topology}")
     table.add_column("learner", justify="right")
     table.add_column("state", min_width=11)
-    for heading in (snapshot.unit, "per second", "return", "staleness", "disagreement", "restarts"):
+    for heading in ("steps", "per second", "return", "staleness", "disagreement", "restarts"):
         table.add_column(heading, justify="right")
     rows = list(snapshot.learners)
     hidden = rows[max(1, max_rows - 1) :] if len(rows) > max_rows else []
@@ -137,11 +138,11 @@ def build_live_view(snapshot: RunSnapshot, max_rows: int = 1024) -> RenderableTy
         table.add_row("...", f"{active} of {len(hidden)} more active")
     bar = build_progress_bar(
         snapshot.share,
-        Text(f"{format_count(snapshot.steps_per_second)} {snapshot.unit}/s", style="cyan"),
+        Text(f"{format_count(snapshot.steps_per_second)} steps/s", style="cyan"),
         Text(format_return(snapshot), style="magenta"),
         Text(f"ETA {format_duration(snapshot.eta_seconds)}"),
     )
-    so_far = f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} {snapshot.unit}"
+    so_far = f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} steps"
     hint = snapshot.note or snapshot.hint
     footer = Text(f"{so_far} in {format_duration(snapshot.wall_seconds)}; ").append(
         hint, "yellow" if snapshot.note else "dim"
@@ -169,7 +170,7 @@ def build_progress_bar(share: float, *labels: Text) -> Table:
 def format_progress_line(snapshot: RunSnapshot) -> str:
     """Return the run's progress as one line, for logs and pipes."""
     return snapshot.evaluation or (
-        f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} {snapshot.unit} "
+        f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} steps "
         f"({snapshot.share:.1%}), {format_count(snapshot.steps_per_second)}/s, "
         f"{format_return(snapshot)}, "
         f"{snapshot.num_active} of {len(snapshot.learners)} learners, ETA {format_duration(snapshot.eta_seconds)}"

@@ -77,7 +77,7 @@ class RunView:
 
     @property
     def unit(self) -> str:
-        """The unit of `totalSteps` in messages."""
+        """The unit of `totalSteps`. Unused; it is a released name."""
         return "steps"
 
     @property
@@ -240,7 +240,6 @@ def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
         global_steps=steps,
         total_steps=max(ends_at, steps) if ends_at else integer(run.spec, "totalSteps") or 0,
         wall_seconds=run.wall_seconds(now),
-        unit=run.unit,
         note="" if run.state == "Running" else run.summary,
         hint=HINT,
         run_return=number(run.status, "meanReturn"),
@@ -290,7 +289,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         availability: replaces the plain `gala fetch` after the final model's scores; see `ModelAvailability.describe`.
     """
     shown = build_snapshot(run, now)
-    total = f"{shown.global_steps:,} of {shown.total_steps:,} {run.unit}"
+    total = f"{shown.global_steps:,} of {shown.total_steps:,} steps"
     setup = shown.topology if shown.topology.startswith(run.algorithm) else f"{run.algorithm}, {shown.topology}"
     lines = [
         f"{run.name}: {run.state}" + (f", {run.message}" if run.message else ""),

@@ -123,7 +123,7 @@ def report_outcome(run: RunView, console: Console, cli_flags: str, *, next_steps
     shown = build_snapshot(run, now)
     steps = max(shown.global_steps, int(run.final_model.get("globalSteps") or 0))
     progress = f"{steps:,} of {shown.total_steps:,}" if steps < shown.total_steps else f"{steps:,}"
-    lines = [f"{run.name} has succeeded: {progress} {run.unit} in {format_duration(shown.wall_seconds)}."]
+    lines = [f"{run.name} has succeeded: {progress} steps in {format_duration(shown.wall_seconds)}."]
     for mode, key in (("greedy", "meanReturn"), ("sampled", "sampledMeanReturn")):
         if isinstance(format_score := run.final_model.get(key), int | float):
             label, value = f"{mode} policy", f"mean return {scores.format_score(format_score)}"

@@ -17,7 +17,7 @@ from pydantic import Field, PrivateAttr, StringConstraints, ValidationError, mod
 from pydantic.alias_generators import to_camel
 
 from gala import names
-from gala.algorithms import A2C, ALGORITHMS, GALA, GALA_A2C, GALA_PPO
+from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, select_algorithms
 from gala.errors import Problem, SpecError
 from gala.formats.conventions import CURRENT
 from gala.spec.base import (
@@ -62,6 +62,9 @@ _SUFFIX_LENGTH: Final = 5
 MAX_GENERATE_NAME: Final = names.MAX_RUN_NAME - _SUFFIX_LENGTH
 MAX_WRAPPERS: Final = 16
 MAX_INFO_KEYS: Final = 16
+_WITH_SERVER: Final = select_algorithms(lambda traits: traits.server_role)
+_WITHOUT_TLS: Final = select_algorithms(lambda traits: not traits.supports_tls)
+_WITH_PPO: Final = select_algorithms(lambda traits: traits.update == "PPO")
 
 
 def add_name_suffix(name: str, suffix: str) -> str:
@@ -279,7 +282,7 @@ class RunSpec(Section):
 
     @property
     def unit(self) -> str:
-        """The unit of `total_steps` in messages. A custom trainer defines what one step is."""
+        """The unit of `total_steps`. Unused; it is a released name."""
         return "steps"
 
     @property
@@ -355,8 +358,8 @@ class RunSpec(Section):
         ),
         Rule(
             path="learners",
-            holds=lambda spec: ALGORITHMS[spec.algorithm].server_role is None or spec.learners >= 2,
-            cel="!(self.algorithm in ['A3C', 'IMPALA']) || self.learners >= 2",
+            holds=lambda spec: spec.algorithm not in _WITH_SERVER or spec.learners >= 2,
+            cel=f"!(self.algorithm in {_WITH_SERVER}) || self.learners >= 2",
             message="must be at least 2 for this algorithm",
             remedy="rank 0 is the server or learner and has no simulators: count it and at least one more",
         ),
@@ -372,18 +375,19 @@ class RunSpec(Section):
         ),
         Rule(
             path="gossip.tls.secretName",
-            holds=lambda spec: spec.algorithm != A2C or spec.gossip.tls.secret_name is None,
-            cel="self.algorithm != 'A2C' || !has(self.gossip.tls.secretName)",
-            message="must be unset for algorithm A2C",
+            holds=lambda spec: spec.algorithm not in _WITHOUT_TLS or spec.gossip.tls.secret_name is None,
+            cel=f"!(self.algorithm in {_WITHOUT_TLS}) || !has(self.gossip.tls.secretName)",
+            message=f"must be unset for algorithm {' and '.join(_WITHOUT_TLS)}",
             remedy="encrypt the network itself, or use another algorithm: torch.distributed has no TLS",
         ),
         Rule(
             path="hyperparameters.minibatches",
             holds=lambda spec: (
-                spec.algorithm != GALA_PPO
+                spec.algorithm not in _WITH_PPO
                 or spec.hyperparameters.minibatches <= spec.hyperparameters.rollout_length * spec.environment.simulators
             ),
-            cel="self.algorithm != 'GALA-PPO' || !has(self.environment) || !has(self.hyperparameters.rolloutLength)"
+            cel=f"!(self.algorithm in {_WITH_PPO}) || !has(self.environment)"
+            " || !has(self.hyperparameters.rolloutLength)"
             " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators",
             message="must be at most rolloutLength x simulators",
             remedy="lower it: a minibatch needs at least one step",

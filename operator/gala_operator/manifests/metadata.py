@@ -14,7 +14,7 @@ from typing import Any, Final
 from pydantic.main import IncEx
 
 from gala import names
-from gala.algorithms import A2C, IMPALA
+from gala.algorithms import ALGORITHMS
 from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
@@ -130,10 +130,9 @@ def hash_immutable_fields(run: GalaRun) -> str:
 def hash_common_fields(run: GalaRun) -> str:
     """Hash the fields that workers read at their start and that must be equal among them.
 
-    A2C's workers apply the same update to the same gradients, and IMPALA's learner takes rollouts of one length. The
-    workers of every algorithm run the same code.
+    They are the code, and for some algorithms the hyperparameters and the precision.
     """
-    is_common = run.spec.algorithm in (A2C, IMPALA)
+    is_common = ALGORITHMS[run.spec.algorithm].shares_hyperparameters
     common = _dump_non_defaults(run.spec, include={"hyperparameters", "precision"}) if is_common else {}
     identity = code.identify(run.spec.code)
     return hash_json(common | ({"code": identity} if any(identity) else {}))

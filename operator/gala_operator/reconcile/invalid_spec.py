@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from gala import names
-from gala.algorithms import A2C, IMPALA
+from gala.algorithms import ALGORITHMS
 from gala.errors import SpecError
 from gala.spec import GalaRun, cluster_immutable_fields
 from gala_operator import manifests
@@ -40,8 +40,8 @@ def reject_immutable_change(run: RunObject, document: GalaRun, observed: Observe
         and not document.spec.run_policy.suspend
     ):
         # A restarted worker would read different values from the others.
-        is_synchronous = document.spec.algorithm in (A2C, IMPALA)
-        fields = "hyperparameters and precision, and the same code" if is_synchronous else "code"
+        is_shared = ALGORITHMS[document.spec.algorithm].shares_hyperparameters
+        fields = "hyperparameters and precision, and the same code" if is_shared else "code"
         message = (
             f"all workers of {document.spec.algorithm} must have the same {fields}; undo the change, or set"
             " runPolicy.suspend, wait until the run is Suspended, make the change, and resume it."

@@ -433,7 +433,7 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
     if least is not None and (greedy is None or greedy < least):
         return RunOutcome(succeeded=False, reason="ScoreTooLow", message=message, final_model=model)
     if ctx.plan.ends_at is not None:
-        reached = f"The model of {ctx.plan.ends_at:,} {ctx.spec.unit}"
+        reached = f"The model of {ctx.plan.ends_at:,} steps"
         message = f"{reached} has reached evaluation.stopAtReturn. {message}"
     return RunOutcome(succeeded=True, reason="Completed", message=message, final_model=model)
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 import logging
 import time
 from abc import abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, Final
 
 from torch import Tensor
 
-from gala.algorithms import GALA_PPO
+from gala.algorithms import ALGORITHMS
 from gala.plan import RunPlan
 from gala_worker.algorithms import momentum
 from gala_worker.algorithms.a2c import A2C
@@ -200,21 +200,28 @@ class GossipAlgorithm(Algorithm):
             self._diagnostics.close()
 
 
+def _make_a2c(setup: Setup, acting: PolicySetup) -> A2C:
+    learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters)
+    if momentum.is_enabled(setup.plan.spec):
+        learner.optimizer.momentum = momentum.SlowMomentum(setup.flat.trainable)
+    return learner
+
+
+def _make_ppo(setup: Setup, acting: PolicySetup) -> PPO:
+    hyperparameters = setup.plan.spec.hyperparameters
+    return PPO(acting.policy, setup.flat, hyperparameters, compute_type=acting.compute_type, seed=setup.me.seed)
+
+
+_LEARNERS: Final[Mapping[str | None, Callable[[Setup, PolicySetup], A2C | PPO]]] = {"A2C": _make_a2c, "PPO": _make_ppo}
+"""The local learner for each `AlgorithmTraits.update`."""
+
+
 class Gala(GossipAlgorithm):
     """A gossip actor-learner that trains with A2C or PPO on its simulators."""
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         super().__init__(setup)
-        spec = setup.plan.spec
-        self._learner: A2C | PPO
-        if spec.algorithm == GALA_PPO:
-            self._learner = PPO(
-                acting.policy, setup.flat, spec.hyperparameters, compute_type=acting.compute_type, seed=setup.me.seed
-            )
-        else:
-            self._learner = A2C(acting.policy, setup.flat, spec.hyperparameters)
-            if momentum.is_enabled(spec):
-                self._learner.optimizer.momentum = momentum.SlowMomentum(setup.flat.trainable)
+        self._learner = _LEARNERS[ALGORITHMS[setup.plan.spec.algorithm].update](setup, acting)
 
     @property
     def _momentum(self) -> momentum.SlowMomentum | None:
@@ -222,7 +229,7 @@ class Gala(GossipAlgorithm):
 
     @property
     def records(self) -> bool:
-        return self.plan.spec.algorithm == GALA_PPO
+        return isinstance(self._learner, PPO)
 
     @property
     def optimizer_state(self) -> Mapping[str, Tensor]:

@@ -12,7 +12,7 @@ import numpy as np
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
-from gala.algorithms import GALA_PPO
+from gala.algorithms import ALGORITHMS, UNKNOWN
 from gala.report.analysis import statistics
 from gala.report.analysis.correlation import Correlation, average_correlations, compute_correlation
 from gala.report.analysis.statistics import Estimate
@@ -120,7 +120,7 @@ def _draw_section(environment: str, drawn: Sequence[_LineCorrelation], problems:
 
 
 def _describe_minibatches(drawn: Sequence[_LineCorrelation]) -> str:
-    is_there = any(measured.line.algorithm == GALA_PPO for measured in drawn)
+    is_there = any(ALGORITHMS.get(measured.line.algorithm, UNKNOWN).update == "PPO" for measured in drawn)
     return "GALA-PPO: the last minibatch of an update. " if is_there else ""
 
 

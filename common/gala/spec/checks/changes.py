@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from gala.algorithms import A2C, IMPALA
+from gala.algorithms import ALGORITHMS
 from gala.spec import code
 from gala.spec.run import GalaRun, RunSpec, immutable_fields
 
@@ -44,7 +44,7 @@ def changed_common_fields(old: GalaRun, new: GalaRun) -> list[str]:
     They are the code, and for A2C and IMPALA also the hyperparameters and the precision. The operator accepts such a
     change only while the run is suspended or has no learner pods.
     """
-    paths = ("hyperparameters", "precision") if new.spec.algorithm in (A2C, IMPALA) else ()
+    paths = ("hyperparameters", "precision") if ALGORITHMS[new.spec.algorithm].shares_hyperparameters else ()
     is_same_code = code.identify(old.spec.code) == code.identify(new.spec.code)
     return _changed_fields(old, new, paths) + ([] if is_same_code else ["spec.code"])
 
