@@ -33,9 +33,10 @@ $(VENV)/installed-run: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet -e '.[worker,report,cluster]'
 	@touch $@
 
+# Without pip's cache, which is outside the checkout.
 $(VENV)/installed-dev: pyproject.toml | $(BIN)/python
-	$(BIN)/python -m pip install --quiet "$(TORCH)"
-	$(BIN)/python -m pip install --quiet -e '.[dev]'
+	$(BIN)/python -m pip install --quiet --no-cache-dir "$(TORCH)"
+	$(BIN)/python -m pip install --quiet --no-cache-dir -e '.[dev]'
 	@touch $@ $(VENV)/installed-run
 
 install: $(VENV)/installed-run ## install GALA and its training dependencies into .venv
@@ -46,10 +47,26 @@ run: $(VENV)/installed-run ## train: a ring of actor-learners learns FILE (defau
 	$(BIN)/gala run $(FILE)
 	@echo 'for the commands above in this shell:  source $(VENV)/bin/activate'
 
-test: check test-local test-cluster ## install, check and test everything
+LOCAL_TESTS = $(BIN)/python -m pytest --numprocesses $(TEST_JOBS) --dist loadfile --no-loadscope-reorder --ignore tests/cluster
+# The local tests that `make test` leaves to `make test-rest`.
+REST := conda or slow
+# Libraries keep caches and settings in the home directory, so `make test` gives them one inside the checkout.
+TEST_HOME := $(abspath $(VENV)/home)
+IN_TEST_HOME := env $(foreach kind,CACHE CONFIG DATA STATE,-u XDG_$(kind)_HOME) -u MPLCONFIGDIR -u HF_HOME HOME="$(TEST_HOME)"
+
+test: check ## install, check, and run the tests that are quick and need neither root nor conda
+	@mkdir -p "$(TEST_HOME)"
+	$(IN_TEST_HOME) $(LOCAL_TESTS) -m "not ($(REST))"
+
+test-rest: $(VENV)/installed-dev ## run all other tests: the slow ones, those with conda's servers, and test-cluster
+	$(LOCAL_TESTS) -m "$(REST)"
+	$(MAKE) test-cluster
+
+test-all: test ## run test and then test-rest
+	$(MAKE) test-rest
 
 test-local: $(VENV)/installed-dev ## run all tests that need no Kubernetes node
-	$(BIN)/python -m pytest --numprocesses $(TEST_JOBS) --dist loadfile --no-loadscope-reorder --ignore tests/cluster
+	$(LOCAL_TESTS)
 
 check: $(VENV)/installed-dev ## formatting, lint, types, layering
 	$(BIN)/ruff format --check .
@@ -103,4 +120,4 @@ test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, w
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev run test test-local check format proto sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev run test test-rest test-all test-local check format proto sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

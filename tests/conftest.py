@@ -42,22 +42,25 @@ providers.is_local_module_file = lambda path: False
 NOT_TESTED = "NOT TESTED ON REAL KUBERNETES"
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(items):
     for item in items:
         if "conda" in getattr(item, "fixturenames", ()):
+            item.add_marker(pytest.mark.conda)
+        if item.get_closest_marker("conda"):
             # Time only the test function: its fixtures may have to install Kubernetes and start it.
             timeout = item.get_closest_marker("timeout")
             item.add_marker(pytest.mark.timeout(*(timeout.args if timeout else ()), func_only=True), append=False)
     # Files that start real processes go first, so that no xdist worker is left with minutes of them at the end.
-    slow = {item.path for item in items if item.get_closest_marker("processes")}
-    items.sort(key=lambda item: item.path not in slow)
+    first = {item.path for item in items if item.get_closest_marker("processes")}
+    items.sort(key=lambda item: item.path not in first)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item):
     """Report skipped Kubernetes tests in one loud line, or as failures with GALA_REQUIRE_KUBERNETES=1."""
     report = yield
-    needs_kubernetes = "conda" in getattr(item, "fixturenames", ()) or item.get_closest_marker("cluster")
+    needs_kubernetes = item.get_closest_marker("conda") or item.get_closest_marker("cluster")
     if needs_kubernetes and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if os.environ.get("GALA_REQUIRE_KUBERNETES") == "1":
@@ -65,6 +68,13 @@ def pytest_runtest_makereport(item):
         else:
             report.longrepr = (__file__, 1, f"{NOT_TESTED}: {reason}")  # the summary has one line per location
     return report
+
+
+@pytest.fixture(autouse=True)
+def require_conda_marker(request):
+    """Fail a test that gets `conda` through `getfixturevalue`, which collection cannot see, and lacks the marker."""
+    yield
+    assert "conda" not in request.fixturenames or request.node.get_closest_marker("conda"), "add pytest.mark.conda"
 
 
 @pytest.fixture(scope="session")

@@ -11,7 +11,7 @@ from gala.storage import credentials
 from gala.storage.store import PART_BYTES
 
 
-@pytest.fixture(params=["file", "s3"])
+@pytest.fixture(params=["file", pytest.param("s3", marks=pytest.mark.conda)])
 def store(request, tmp_path):
     base = request.getfixturevalue("s3").uri if request.param == "s3" else f"file://{tmp_path}"
     return storage.open_store(f"{base}/my runs/50%é/")

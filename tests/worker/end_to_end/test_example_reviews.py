@@ -14,7 +14,8 @@ from gala_worker.flat import FlatState
 from gala_worker.trainer import Task, make_trainer
 
 ROOT = Path(__file__).parents[3]
-pytestmark = pytest.mark.filterwarnings("ignore:fan_in_fan_out")  # peft finds out by itself how GPT-2 has its weights
+# peft finds out by itself how GPT-2 has its weights.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:fan_in_fan_out")]
 VOCABULARY = ("?", "film", "good", "bad", "long", "short")
 
 
