@@ -15,12 +15,12 @@ from safetensors.torch import save_file
 
 from gala import names
 from gala.errors import UsageError
-from gala_worker import worker as module
+from gala_worker import learner
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import load_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters
 from gala_worker.environments import Simulators, Transition, make_simulators
-from gala_worker.observability import server
+from gala_worker.observability import monitor, server
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.rollout import Collector
 from gala_worker.training import agent, checkpoint_manager
@@ -64,7 +64,7 @@ def test_the_first_event_has_the_run_uid(harness):
 
 def test_a_restarted_actor_logs_no_train_record_before_it_knows_its_step_count(harness, monkeypatch):
     """TensorBoard treats a lower step as a restart and discards its history."""
-    monkeypatch.setattr(module, "TICK_SECONDS", 0.0)
+    monkeypatch.setattr(learner, "TICK_SECONDS", 0.0)
     heard = iter([0, 500])
 
     def act(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
@@ -226,7 +226,7 @@ def test_the_thread_count_depends_on_the_network(harness, environment, expected)
 
 
 def test_a_worker_that_a_newer_plan_leaves_out_keeps_its_state_and_leaves_no_model(harness, monkeypatch):
-    monkeypatch.setattr(module, "TICK_SECONDS", 0.0)  # poll the plan after every step
+    monkeypatch.setattr(learner, "TICK_SECONDS", 0.0)  # poll the plan after every step
     harness.write_plan()
 
     def after_step(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
@@ -241,7 +241,7 @@ def test_a_worker_that_a_newer_plan_leaves_out_keeps_its_state_and_leaves_no_mod
 
 
 def test_a_learner_that_missed_a_plan_epoch_waits_for_a_newer_state(harness, monkeypatch):
-    monkeypatch.setattr(module, "TICK_SECONDS", 0.0)  # poll the plan after every step
+    monkeypatch.setattr(learner, "TICK_SECONDS", 0.0)  # poll the plan after every step
     harness.write_plan()
     assert harness.run(over_after(1), rank=1)
     for epoch in (1, 2):
@@ -280,7 +280,7 @@ def test_a_slow_rollout_beats_and_stops_between_steps(harness, monkeypatch):
         monkeypatch.setattr(simulators, "step", watched)
         return simulators
 
-    monkeypatch.setattr(module, "LearnerHeartbeat", CountingHeartbeat)
+    monkeypatch.setattr(monitor, "LearnerHeartbeat", CountingHeartbeat)
     monkeypatch.setattr(agent, "make_simulators", make)
     harness.write_plan(hyperparameters={"rolloutLength": 100})
     assert not harness.run(lambda algorithm, counters: algorithm.collector.collect())

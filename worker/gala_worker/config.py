@@ -54,6 +54,11 @@ class WorkerConfig:
         )
 
     @property
+    def is_in_cluster(self) -> bool:
+        """Whether the operator has started this worker. Only it sets a hold."""
+        return self.hold_seconds > 0
+
+    @property
     def learner_dir(self) -> Path:
         """The folder of this learner's metrics, checkpoints and final model."""
         return self.output_dir / names.learner_directory(self.rank)

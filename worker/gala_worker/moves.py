@@ -346,6 +346,14 @@ MOVES: Final = Moves(
         },
         "gala_worker.user_modules": {"import_for": "import_user_module", "named": "import_object"},
         "gala_worker.watching": {"Tally": "EvaluationProgress", "Watch": "ProgressCallback", "every": "throttle"},
+        "gala_worker.worker": {
+            "HOLD_POLL_SECONDS": "gala_worker.results.hold:HOLD_POLL_SECONDS",
+            "JOIN_SECONDS": "gala_worker.startup:JOIN_SECONDS",
+            "MEASURE_EVERY_UPDATES": "gala_worker.learner:MEASURE_EVERY_UPDATES",
+            "RECORD_SECONDS": "gala_worker.learner:RECORD_SECONDS",
+            "TICK_SECONDS": "gala_worker.learner:TICK_SECONDS",
+            "log": "gala_worker.learner:log",
+        },
     },
     members={
         "gala_worker.algorithms.allreduce.a2c": {

@@ -154,7 +154,7 @@ def test_training_says_so_if_no_episode_ends_and_there_is_no_time_limit(tmp_path
     harness = WorkerHarness(tmp_path, monkeypatch)
     harness.write_plan(learners=1, environment=environment(length=-1, **kwargs))
     assert harness.run(over_after(2))
-    notices = worker_status.notices(harness.worker._status())
+    notices = worker_status.notices(harness.worker.learner.monitor.status())
     assert ["max_episode_steps" in notice for notice in notices] == [True] * is_endless
     assert finalize.read_notices(harness.learner() / "metrics.jsonl") == list(notices)
 
@@ -164,7 +164,9 @@ def test_a_periodic_evaluation_runs_in_another_process_that_ends_with_the_traini
     def wait_for_scores(algorithm, counters):
         if counters.updates == 2:
             before = awkward_simulators.WORLD["time"] = 123
-            eventually(lambda: (harness.worker._status()["evaluation"] or {}).get("mode") == "sampled", 100)
+            eventually(
+                lambda: (harness.worker.learner.monitor.status()["evaluation"] or {}).get("mode") == "sampled", 100
+            )
             assert awkward_simulators.WORLD["time"] == before
             algorithm.over = True
 
@@ -183,7 +185,7 @@ def test_a_periodic_evaluation_runs_in_another_process_that_ends_with_the_traini
 def test_a_learner_with_the_only_licence_skips_evaluations_and_releases_it_before_it_holds(tmp_path, monkeypatch):
     def wait_for_notice(algorithm, counters):
         if counters.updates == 2:
-            eventually(lambda: harness.worker._status()["notices"], 100)
+            eventually(lambda: harness.worker.learner.monitor.status()["notices"], 100)
             algorithm.over = True
 
     def finalize_in_place_of_holding(worker):
@@ -195,7 +197,7 @@ def test_a_learner_with_the_only_licence_skips_evaluations_and_releases_it_befor
     plan = harness.write_plan(learners=1, environment=licensed, evaluation={"everySteps": STEPS_PER_UPDATE})
     monkeypatch.setattr(Worker, "_hold_result", finalize_in_place_of_holding)
     assert harness.run(wait_for_notice)
-    status = harness.worker._status()
+    status = harness.worker.learner.monitor.status()
     assert status["complaint"] == ""
     assert all(part in status["notices"][0] for part in ("periodic evaluations are skipped", "the licence is in use"))
     assert cards[0]["evaluation"]["greedy"]["meanReturn"] == 5.0

@@ -58,7 +58,7 @@ def learner(tmp_path_factory):
         assert worker.run()
     return [
         json.loads(line) for line in (folder / "learner-0/metrics.jsonl").read_text().splitlines()
-    ], worker._status()
+    ], worker.learner.monitor.status()
 
 
 def test_record_keys_are_documented(learner):

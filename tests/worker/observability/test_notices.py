@@ -21,9 +21,9 @@ def harness(tmp_path, monkeypatch):
 def test_the_network_is_logged_and_published_at_the_start(harness, caplog):
     caplog.set_level(logging.INFO)
     assert harness.run(over_after(1))
-    line = worker_status.network(harness.worker._status())
+    line = worker_status.network(harness.worker.learner.monitor.status())
     assert line.startswith("mlp")
-    assert f"{len(harness.worker._flat.trainable):,} parameters" in line
+    assert f"{len(harness.worker.learner._agent.flat.trainable):,} parameters" in line
     assert line in caplog.text
     assert [event["format"] for event in harness.events() if event["event"] == "network"] == [2]
 
@@ -34,16 +34,16 @@ def test_a_warning_about_the_environment_becomes_one_notice(harness):
         algorithm.over = counters.updates == 3
 
     assert harness.run(warn)
-    assert harness.worker._status()["notices"] == ["mission is left out"]
+    assert harness.worker.learner.monitor.status()["notices"] == ["mission is left out"]
 
 
 def test_a_fall_back_to_an_older_checkpoint_is_a_notice(harness):
     for updates in (1, 2):
         assert harness.run(over_after(updates))
-        assert harness.worker._status()["notices"] == []
+        assert harness.worker.learner.monitor.status()["notices"] == []
     (checkpoint.list_checkpoints(harness.learner() / "checkpoints")[0] / "state.safetensors").write_bytes(b"")
     assert harness.run(over_after(2))
-    (notice,) = harness.worker._status()["notices"]
+    (notice,) = harness.worker.learner.monitor.status()["notices"]
     assert f"older checkpoint, at {STEPS_PER_UPDATE} steps" in notice
 
 
@@ -51,13 +51,15 @@ def test_episodes_are_published_with_their_steps_successes_and_info(harness, mon
     episodes = [Episode(1.0, 5, True, {"distance": 2.0}), Episode(3.0, 5, False, {"distance": 4.0}), Episode(5.0, 5)]
     monkeypatch.setattr(Collector, "pop_episodes", lambda collector: [episodes.pop(0)])
     assert harness.run(over_after(3))
-    status, record = harness.worker._status(), harness.records("train")[-1]
+    status, record = harness.worker.learner.monitor.status(), harness.records("train")[-1]
     assert status["recentReturns"] == [[10, 1.0], [20, 3.0], [30, 5.0]]
     for each in (status, record):
         assert (each["successRate"], each["info"]) == (0.5, {"distance": 3.0})
     assert record["format"] == 3  # it has time shares too
-    assert b'gala_info_mean{key="distance",rank="0",run="led"} 3.0' in harness.worker._metrics.exposition()
+    assert (
+        b'gala_info_mean{key="distance",rank="0",run="led"} 3.0' in harness.worker.learner.monitor.metrics.exposition()
+    )
 
     episodes.append(Episode(7.0, 5))
     assert harness.run(over_after(4))
-    assert harness.worker._status()["recentReturns"] == [[10, 1.0], [20, 3.0], [30, 5.0], [40, 7.0]]
+    assert harness.worker.learner.monitor.status()["recentReturns"] == [[10, 1.0], [20, 3.0], [30, 5.0], [40, 7.0]]

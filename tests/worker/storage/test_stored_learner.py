@@ -15,7 +15,7 @@ from gala import storage
 from gala.errors import UsageError
 from gala.formats import conventions
 from gala.run_folder.rundir import RunDirectory
-from gala_worker import worker as worker_module
+from gala_worker import startup
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.observability.health import LearnerHeartbeat
@@ -190,7 +190,7 @@ def test_a_pod_that_starts_in_an_outage_trains_from_a_peer_and_keeps_the_stored_
     del state.tensors[ACTION_GENERATOR]
     answers = iter([None, None, checkpoint.dumps(state)])
     monkeypatch.setattr(ScriptedAlgorithm, "fetch_state", lambda *_, **__: next(answers))
-    monkeypatch.setattr(worker_module, "OUTAGE_POLL_SECONDS", 0.0)
+    monkeypatch.setattr(startup, "OUTAGE_POLL_SECONDS", 0.0)
 
     def finish(algorithm, counters):
         save_best(algorithm, 3.0)

@@ -194,8 +194,40 @@ def test_periodic_evaluations_share_a_seed_that_differs_from_the_final_one(harne
     seeds = set()
     for rank in (0, 1):
         assert harness.run(over_after(1), rank=rank)
-        seeds.add(harness.worker._checkpoint_manager._evaluator._seed)
+        seeds.add(harness.worker.learner._checkpoints._evaluator._seed)
     assert seeds == {evaluation_seed(made) + MAX_PARALLEL_EPISODES}
+
+
+@pytest.mark.parametrize(
+    ("share", "evaluated"), [(None, [1, 2, 36]), (0.25, [1, 2, 12, 18, 24, 30, 36]), (1, list(range(1, 37)))]
+)
+def test_evaluations_are_postponed_to_keep_their_share_of_the_time(harness, monkeypatch, share, evaluated):
+    """An update takes 10 s and an evaluation 20 s, and one is due after every update."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(background, "time", clock)
+    submit, updates = background.BackgroundEvaluator.submit, []
+
+    def evaluate(evaluator, vector, global_steps):
+        clock.now += 20.0
+        updates.append(global_steps // STEPS_PER_UPDATE)
+
+    def submit_and_wait(evaluator, vector, *, global_steps):
+        submit(evaluator, vector, global_steps=global_steps)
+        eventually(
+            lambda: evaluator._time_spent == (20.0 * len(updates), None) and updates[-1:] == [global_steps // 10]
+        )
+
+    def update(algorithm, counters):
+        clock.now += 10.0
+        algorithm.over = counters.updates == 36
+
+    monkeypatch.setattr(background.BackgroundEvaluator, "_evaluate", evaluate)
+    monkeypatch.setattr(background.BackgroundEvaluator, "submit", submit_and_wait)
+    harness.write_plan(learners=1, evaluation={"everySteps": STEPS_PER_UPDATE, "maxTimeShare": share})
+    assert harness.run(update)
+    assert updates == evaluated
+    notices = [event["text"] for event in harness.events() if event["event"] == "notice"]
+    assert ["spec.evaluation.maxTimeShare" in text for text in notices] == ([] if share == 1 else [True])
 
 
 def test_checkpoints_are_also_written_by_elapsed_time(harness, monkeypatch):
@@ -240,7 +272,7 @@ def test_a_failed_write_of_the_best_model_stops_neither_training_nor_evaluation(
 
     def poll_status(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
         if counters.updates == 2:
-            statuses.append(harness.worker._telemetry.status()["complaint"])
+            statuses.append(harness.worker.learner.monitor.telemetry.status()["complaint"])
         algorithm.over = counters.updates == 2
 
     monkeypatch.setattr(best_model, "save_with_record", full)
@@ -256,7 +288,7 @@ def test_a_successful_checkpoint_does_not_clear_an_evaluation_error(harness, mon
         raise KeyError("validation")
 
     def is_reported() -> bool:
-        return "KeyError: 'validation'" in harness.worker._telemetry.status()["complaint"]
+        return "KeyError: 'validation'" in harness.worker.learner.monitor.telemetry.status()["complaint"]
 
     def save_later(*arguments: Any) -> Path:
         eventually(is_reported)

@@ -1,6 +1,6 @@
 """The policy and simulators that the built-in algorithms train.
 
-`worker` creates an `Agent` at its start, asks it for the algorithm, and collects rollouts with it from `begin` on.
+`worker` creates an `Agent` at its start. `learner` asks it for the algorithm, and calls `begin` to collect rollouts.
 """
 
 from __future__ import annotations

@@ -1,0 +1,305 @@
+"""A learner's main loop, to be read from top to bottom.
+
+    restore a state -> call `Algorithm.step` until the run is complete -> write a checkpoint and the final model
+
+For GALA, one `Algorithm.step` is one rollout, one update and one exchange of parameters with the peers.
+
+All of this runs on the learner thread. The network and HTTP run on an asyncio thread (`system.loop_thread`), and
+periodic evaluations on a third thread with a child process (`evaluation.background`). `CheckpointManager` decides what
+is saved, and when.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import torch
+from torch import Tensor
+
+from gala.formats import worker_status
+from gala.plan import RunPlan
+from gala_worker.algorithms.base import Setup
+from gala_worker.checkpointing import checkpoint
+from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore
+from gala_worker.config import WorkerConfig
+from gala_worker.observability.monitor import Monitor
+from gala_worker.observability.notices import WarningCollector
+from gala_worker.observability.telemetry import describe_network
+from gala_worker.plan_file import PlanFile, describe_conventions
+from gala_worker.rollout import Collector, RolloutInterrupted
+from gala_worker.startup import fetch_other_states
+from gala_worker.storage.learner import LearnerStorage
+from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.stop_flag import StopFlag
+from gala_worker.training.agent import Agent
+from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
+from gala_worker.training.custom import CustomAgent
+from gala_worker.training.endless_episodes import EndlessEpisodes
+from gala_worker.training.skipped_updates import SkippedUpdates
+from gala_worker.transport.grpc.tls import MutualTls
+
+log = logging.getLogger(__name__)
+
+TICK_SECONDS = 1.0
+"""Interval at which the plan file is polled and /status is refreshed."""
+RECORD_SECONDS = 5.0
+"""Interval between `train` records in metrics.jsonl."""
+MEASURE_EVERY_UPDATES = 20
+"""Interval at which the update norm is measured; measuring costs a pass over the parameters."""
+
+
+class Learner:
+    """Trains one rank's agent."""
+
+    def __init__(
+        self,
+        config: WorkerConfig,
+        plan_file: PlanFile,
+        agent: Agent | CustomAgent,
+        *,
+        stop: StopFlag,
+        loop: LoopThread,
+        tls: MutualTls | None,
+        storage: LearnerStorage | None,
+        warnings: WarningCollector,
+        start_directory: Path,
+    ) -> None:
+        """Build the rank's algorithm, its monitor and its checkpoint manager. Opens no connection.
+
+        Args:
+            start_directory: the working directory before an environment could change it.
+        """
+        self._plan_file, self._agent, self._stop = plan_file, agent, stop
+        self._storage, self._warnings = storage, warnings
+        precision = plan_file.plan.spec.gossip.precision
+        if agent.needs_float32 and precision != "float32":
+            log.info("sending messages as float32: observation statistics lose too much precision in %s", precision)
+        plan = self._plan = self._adapt_plan(plan_file.plan)
+        self._me = plan.learner(config.rank)
+        self.is_removed = False
+        """Whether the plan no longer has this rank."""
+        self._counters = Counters(epoch=plan.epoch)
+        self._collector: Collector | None = None
+        """None on ranks that do not act, and until training starts."""
+        self._generator = torch.Generator()
+        """The action RNG; replaced by the collector's on ranks that act."""
+        self._endless: EndlessEpisodes | None = None
+        """None unless this rank has simulators without a time limit."""
+        self._next_record = 0.0
+        self._algorithm = agent.make_algorithm(
+            Setup(
+                plan=plan,
+                me=self._me,
+                incarnation=config.incarnation,
+                flat=agent.flat,
+                device=agent.flat.vector.device,
+                loop=loop,
+                learner_dir=config.learner_dir,
+                stopping=stop.is_set,
+                make_state=self._serialize_state,
+                tls=tls,
+            )
+        )
+        monitor = self.monitor = Monitor(
+            config,
+            plan,
+            is_waiting=lambda: self._algorithm.is_waiting,
+            storage_status=storage.status if storage else None,
+        )
+        monitor.telemetry.network = describe_network(agent.flat.schema)
+        if storage:
+            storage.keep_trying(monitor.metrics.paused)
+        self._checkpoints: CheckpointManager | None = None
+        """None on ranks whose parameters belong to another rank."""
+        if config.rank in plan.stateful_ranks:
+            self._checkpoints = CheckpointManager(
+                plan,
+                config.rank,
+                config.learner_dir,
+                flat=agent.flat,
+                algorithm=self._algorithm,
+                metrics=monitor.metrics,
+                telemetry=monitor.telemetry,
+                notices=monitor.notices,
+                directory=start_directory,
+                on_saved=storage.on_saved if storage else lambda: None,
+            )
+
+    def run(self) -> bool:
+        """Train until the run is complete, this rank is removed from the plan, or a stop is requested.
+
+        Returns: False if it was stopped before training began; there is then nothing to save.
+        """
+        with ExitStack() as training:
+            generator_state = None
+            with suppress(RolloutInterrupted):
+                generator_state = self._open_and_restore(training)
+            if self._stop.is_set():
+                return False
+            self._start_training(training, generator_state)
+            with suppress(RolloutInterrupted):
+                self._train()
+            self._finish()
+        return True
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the run has reached its total steps."""
+        return self._algorithm.is_run_complete(self._counters)
+
+    def _open_and_restore(self, training: ExitStack) -> Tensor | None:
+        """Accept connections from other ranks, and restore the most advanced state; without any, initialise.
+
+        Returns: the state of the action RNG, if this rank resumes from its own checkpoint.
+        Raises:
+            UsageError: initialising would discard existing checkpoints, or the pretrained model is unusable.
+            RolloutInterrupted: a stop was requested during calibration, or while waiting for the storage.
+        """
+        algorithm, checkpoints, flat = self._algorithm, self._checkpoints, self._agent.flat
+        local = checkpoints.load_latest() if checkpoints else None
+        algorithm.open(resumes=local is not None)
+        training.callback(algorithm.close)
+        storage = self._storage if checkpoints else None
+        of_peer, stored = fetch_other_states(algorithm, local, storage, self.monitor.heartbeat, self._between_steps)
+        found, event = None, "seeded"
+        if start := restore((local, of_peer, stored), self._me.rank, flat, algorithm.optimizer_state):
+            found, self._counters = start
+            algorithm.resume(found.tensors)
+            self._counters.epoch = self._plan.epoch
+            self.monitor.wall_before = self._counters.wall_seconds
+            event = "joined" if found is of_peer else "resumed"
+        elif checkpoints and (event := checkpoints.initialize_parameters()) == "seeded":
+            self._agent.calibrate(self._between_steps)
+        steps, local_steps = self._counters.global_steps, self._counters.steps
+        uid, device = self._plan.run_uid, str(flat.vector.device)
+        self.monitor.metrics.event(event, uid=uid, globalSteps=steps, steps=local_steps, device=device)
+        log.info("%s at %s global steps, %s by this learner", event, f"{steps:,}", f"{local_steps:,}")
+        if checkpoints is None or local is None or found is not local:
+            return None
+        checkpoints.report_fallback(local)
+        return local.tensors.get(ACTION_GENERATOR)
+
+    def _start_training(self, training: ExitStack, generator_state: Tensor | None) -> None:
+        """Start the simulators and join the other ranks."""
+        # A rank without checkpoints cannot tell a restart from a first start by its counters.
+        seed_offset = self._counters.updates if self._checkpoints else self._algorithm.setup.incarnation
+        self._collector = self._agent.begin(
+            self._algorithm, self._counters, seed_offset=seed_offset, between_steps=self._between_steps
+        )
+        if self._collector is not None:
+            self._generator = self._collector.generator
+            if self._collector.max_episode_steps is None:
+                self._endless = EndlessEpisodes(self._plan.spec.environment, self._counters, self.monitor.notices)
+            if generator_state is not None:
+                self._collector.restore_rng_state(generator_state)
+        if self._checkpoints:
+            training.callback(self._checkpoints.close)
+            training.enter_context(self._checkpoints.saving_on_error(self._counters, self._generator))
+        self.monitor.training_since = time.monotonic()
+        self._algorithm.begin(self._collector, self._counters)
+        self.monitor.telemetry.publish(self._counters, self._algorithm.stats())
+        self._announce_setup()
+        self.monitor.telemetry.state = "training"
+        self.monitor.metrics.event(
+            "started", epoch=self._plan.epoch, role=self._me.role, precision=self._agent.precision
+        )
+
+    def _announce_setup(self) -> None:
+        """Log the network, and publish the notices on the treatment of the environment."""
+        if (network := self.monitor.telemetry.network) is not None:
+            log.info("network: %s", worker_status.network({worker_status.NETWORK: network}))
+            self.monitor.metrics.event("network", **network)
+        self.monitor.notices.add(describe_conventions(self._plan))
+        self._warnings.publish(self.monitor.notices)
+
+    def _between_steps(self) -> None:
+        """Beat and check the stop flag. With slow simulators, a rollout can outlast the hang and stop timeouts."""
+        self.monitor.heartbeat.beat()
+        if self._stop.is_set():
+            raise RolloutInterrupted
+
+    def _train(self) -> None:
+        """Step the algorithm until the run is complete, this rank is removed from the plan, or a stop is requested."""
+        counters, algorithm = self._counters, self._algorithm
+        skipped = SkippedUpdates(
+            self._plan.spec.environment.id, self._me, self.monitor.metrics, must_learn=algorithm.must_learn
+        )
+        next_tick = 0.0
+        if self._checkpoints:
+            self._checkpoints.set_plan(self._plan, counters)
+        while not (self._stop.is_set() or self.is_removed or self.is_complete):
+            update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
+            skipped.check_update(update, self._collector, counters)
+            episodes = self._collector.pop_episodes() if self._collector else algorithm.pop_episodes()
+            self.monitor.telemetry.on_update(update, episodes, counters)
+            algorithm.answer_state_requests()
+            counters.wall_seconds = self.monitor.wall_seconds()
+            if self._checkpoints:
+                self._checkpoints.on_update(counters, self._generator)
+            self.monitor.heartbeat.beat()
+            if (now := time.monotonic()) >= next_tick:
+                next_tick = now + TICK_SECONDS
+                if self._storage:
+                    self._storage.check()
+                self._poll_plan()
+                self._tick(now)
+
+    def _finish(self) -> None:
+        """Write a checkpoint and, if the run is complete, the final model."""
+        is_complete = self.is_complete
+        self.monitor.telemetry.state = "finished" if is_complete else "stopping"
+        with self.monitor.heartbeat.paused("saving", seconds=60.0 + DISK_FULL_SECONDS):
+            if self._checkpoints and is_complete:
+                self._checkpoints.finish(self._counters, self._generator, give_up=self._stop.is_set)
+            elif self._checkpoints:
+                self._checkpoints.save(self._counters, self._generator)
+            if self._endless and is_complete:
+                self._endless.check(self._counters, is_last=True)
+            self._tick(math.inf)
+            self.monitor.metrics.event(
+                "finished" if is_complete else "stopped", globalSteps=self._counters.global_steps
+            )
+        self._algorithm.on_saved()
+
+    def _tick(self, now: float) -> None:
+        """Log the algorithm's events, refresh /status, and write a `train` record if one is due."""
+        for event in self._algorithm.events():
+            self.monitor.metrics.event(**event)
+        self._warnings.publish(self.monitor.notices)
+        if self._endless:
+            self._endless.check(self._counters)
+        stats = self._algorithm.stats()
+        self.monitor.telemetry.publish(self._counters, stats)
+        # A restarted actor learns its step count only with its first update; until then it would record zero.
+        if now >= self._next_record and self._counters.updates:
+            self._next_record = now + RECORD_SECONDS
+            self.monitor.metrics.train(self.monitor.telemetry.record(self._counters, stats, self._agent.flat.trainable))
+
+    def _poll_plan(self) -> None:
+        """Apply a new plan epoch, which may change the topology and the total steps."""
+        plan = self._plan_file.poll()
+        if plan is None:
+            return
+        if self._storage:
+            self._storage.set_plan(plan)
+        plan = self._plan = self._adapt_plan(plan)
+        self.monitor.telemetry.total_steps, self.monitor.telemetry.num_acting = plan.total_steps, plan.num_acting
+        if self._checkpoints:
+            self._checkpoints.set_plan(plan, self._counters)
+        self.is_removed = self._me.rank not in plan.ranks
+        if not self.is_removed:
+            self._counters.epoch = plan.epoch
+            self._algorithm.set_plan(plan)
+        details = {"learners": len(plan.ranks), "left": self.is_removed, "totalSteps": plan.total_steps}
+        self.monitor.metrics.event("ring", epoch=plan.epoch, **details)
+
+    def _adapt_plan(self, plan: RunPlan) -> RunPlan:
+        """Return the plan with float32 messages, if the agent needs them."""
+        return plan.with_gossip_precision("float32") if self._agent.needs_float32 else plan
+
+    def _serialize_state(self) -> bytes:
+        return checkpoint.dumps(capture(self._agent.flat, self._algorithm.checkpoint_tensors(), self._counters))

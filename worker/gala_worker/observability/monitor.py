@@ -1,0 +1,77 @@
+"""The services that report on one learner: its metrics, notices, heartbeat and HTTP server."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+
+from gala.formats import worker_status
+from gala.plan import RunPlan
+from gala_worker.config import WorkerConfig
+from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, exit_on_hang
+from gala_worker.observability.metrics import MetricsWriter
+from gala_worker.observability.notices import Notices
+from gala_worker.observability.server import StatusServer
+from gala_worker.observability.telemetry import Telemetry
+from gala_worker.system.loop_thread import LoopThread
+
+
+class Monitor:
+    """One learner's metrics writer, telemetry, notices, heartbeat and HTTP server. Use it inside `running`."""
+
+    def __init__(
+        self,
+        config: WorkerConfig,
+        plan: RunPlan,
+        *,
+        is_waiting: Callable[[], bool],
+        storage_status: Callable[[], dict[str, Any]] | None,
+    ) -> None:
+        """Open the metrics file. `is_waiting` and `storage_status` are called on the asyncio thread, for /status."""
+        self._is_waiting, self._storage_status = is_waiting, storage_status
+        self.wall_before = 0.0
+        """The training time before this process."""
+        self.training_since: float | None = None
+        """The `time.monotonic` at which this process began to train."""
+        identity: dict[str, Any] = {"run": plan.run_name, "rank": config.rank, "incarnation": config.incarnation}
+        self.telemetry = Telemetry(
+            **identity, uid=plan.run_uid, total_steps=plan.total_steps, num_acting=plan.num_acting
+        )
+        # Waiting for peers because of the staleness bound is not a hang.
+        self.heartbeat = LearnerHeartbeat(HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds)
+        self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds)
+        self.notices = Notices(self.metrics, self.telemetry)
+        self.server = StatusServer(
+            plan.learner(config.rank).address.http,
+            status=self.status,
+            exposition=self.metrics.exposition,
+            heartbeat=self.heartbeat,
+            learner_dir=config.learner_dir,
+        )
+
+    @contextmanager
+    def running(self, loop: LoopThread) -> Iterator[None]:
+        """Run the watchdog and the HTTP server inside the context, and close the metrics after it."""
+        with exit_on_hang(self.heartbeat), closing(self.metrics):
+            loop.run(self.server.start())
+            try:
+                yield
+            finally:
+                loop.run(self.server.stop(), timeout_seconds=5.0)
+
+    def status(self) -> dict[str, Any]:
+        """Return the body of /status. Runs on the asyncio thread."""
+        status = self.telemetry.status()
+        if status[worker_status.STATE] == "training" and self._is_waiting():
+            status[worker_status.STATE] = "waiting"
+        if self._storage_status:
+            status[worker_status.STORAGE] = self._storage_status()
+        return status
+
+    def wall_seconds(self) -> float:
+        """Return the training time since the run's first start, across restarts and without downtime."""
+        if self.training_since is None:
+            return self.wall_before
+        return self.wall_before + time.monotonic() - self.training_since
