@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal
 
@@ -20,20 +20,27 @@ from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
 from gala.formats.worker_status import Score
 from gala.placement import pods
 from gala.spec import GalaRun, RunSpec, Topology, parse
-from gala.support.safe_json import count
+from gala.support.safe_json import at, count
 
 log = logging.getLogger(__name__)
 
 FORMAT: Final = 1
-"""Format version of a plan.json that uses none of the fields of `EXTENDED_FORMAT`."""
-EXTENDED_FORMAT: Final = 2
-"""Format version of a plan.json with `environment.wrappers`, `environment.infoKeys` or `evaluation.kwargs`. A worker
-that does not know them refuses the plan, where it would otherwise ignore them."""
-CLUSTER_FORMAT: Final = 3
-"""Format version of a plan.json with `storage`, `code`, `worker.cpuRoles` or `worker.learnersPerPod` above 1. A worker
-that ignored them would store nothing, or run other code."""
-MOMENTUM_FORMAT: Final = 4
-"""Format version of a plan.json with `hyperparameters.momentumWeight`."""
+"""Format version of a plan.json that uses none of `FEATURES`."""
+FEATURES_FORMAT: Final = 5
+"""Format version of a plan.json that lists the features it uses, in `features`. A new feature needs no new version."""
+FEATURES: Final[Mapping[str, int]] = {
+    "environment.wrappers": 2,
+    "environment.infoKeys": 2,
+    "evaluation.kwargs": 2,
+    "storage": 3,
+    "code": 3,
+    "worker.cpuRoles": 3,
+    "worker.learnersPerPod": 3,
+    "hyperparameters.momentumWeight": 4,
+    "evaluation.maxTimeShare": FEATURES_FORMAT,
+}
+"""The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
+oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""
 
 SEEDS_PER_LEARNER: Final = 2 * names.MAX_SIMULATORS
 """Width of a learner's seed range. Its simulators take consecutive seeds from the start of the range. All evaluations
@@ -145,7 +152,7 @@ class RunPlan:
 
     def to_json(self) -> str:
         document = {
-            "format": _oldest_format(self.spec),
+            **_describe_format(self.spec),
             "runName": self.run_name,
             "runUid": self.run_uid,
             "epoch": self.epoch,
@@ -166,8 +173,7 @@ class RunPlan:
         """
         try:
             document = json.loads(text)
-            if document["format"] not in (FORMAT, EXTENDED_FORMAT, CLUSTER_FORMAT, MOMENTUM_FORMAT):
-                raise _plan_error(f"is of format {document['format']!r}, this GALA reads {FORMAT} to {MOMENTUM_FORMAT}")
+            _check_format(document)
             if not document["learners"]:
                 raise _plan_error("has no learners")
             run = _parse_run(document["runName"], document["spec"])
@@ -270,15 +276,23 @@ def simulator_seed(run_seed: int, rank: int) -> int:
     return (run_seed * names.MAX_LEARNERS + rank) % _SEED_RANGES * SEEDS_PER_LEARNER
 
 
-def _oldest_format(spec: RunSpec) -> int:
-    """Return the oldest format that can hold the spec, so that older workers read every plan that they can follow."""
-    if spec.hyperparameters.momentum_weight is not None:
-        return MOMENTUM_FORMAT
-    if spec.storage or spec.code or spec.worker.cpu_roles or pods.pod_capacity(spec) > 1:
-        return CLUSTER_FORMAT
-    if spec.environment.wrappers or spec.environment.info_keys or spec.evaluation.kwargs:
-        return EXTENDED_FORMAT
-    return FORMAT
+def _describe_format(spec: RunSpec) -> dict[str, Any]:
+    """Return the keys `format` and, from `FEATURES_FORMAT` on, `features` of a plan with this spec."""
+    fields = spec.model_dump(mode="json", by_alias=True)
+    if pods.pod_capacity(spec) == 1:
+        fields["worker"].pop("learnersPerPod", None)
+    used = [path for path in FEATURES if at(fields, *path.split(".")) is not None]
+    version = max((FEATURES[path] for path in used), default=FORMAT)
+    return {"format": version, "features": used} if version == FEATURES_FORMAT else {"format": version}
+
+
+def _check_format(document: Mapping[str, Any]) -> None:
+    """Raise SpecError if the plan has a format or a feature that this version does not know."""
+    if document["format"] not in range(FORMAT, FEATURES_FORMAT + 1):
+        raise _plan_error(f"is of format {document['format']!r}, this GALA reads {FORMAT} to {FEATURES_FORMAT}")
+    if unknown := [str(path) for path in document.get("features", ()) if path not in FEATURES]:
+        listed = ", ".join(unknown)[:MAX_SHOWN_VALUE]
+        raise _plan_error(f"uses {listed}, which this GALA does not know; upgrade it, or the workers' image")
 
 
 def _parse_run(name: Any, spec: Any) -> GalaRun:

@@ -125,6 +125,33 @@ def test_a_damaged_plan_is_refused(damage: Any) -> None:
         RunPlan.from_json(json.dumps(document))
 
 
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"worker": {"learnersPerPod": 1}}, {"format": 1}),
+        ({"evaluation": {"kwargs": {"level": 2}}}, {"format": 2}),
+        ({"worker": {"learnersPerPod": 2}}, {"format": 3}),
+        ({"hyperparameters": {"momentumWeight": 0}}, {"format": 4}),
+        (
+            {"evaluation": {"maxTimeShare": 1}, "storage": {"uri": "s3://bucket"}},
+            {"format": 5, "features": ["storage", "evaluation.maxTimeShare"]},
+        ),
+    ],
+)
+def test_a_plan_has_the_oldest_format_that_holds_its_features(fields, expected) -> None:
+    made = plan(a_run(**fields))
+    assert {
+        key: value for key, value in json.loads(made.to_json()).items() if key in ("format", "features")
+    } == expected
+    assert RunPlan.from_json(made.to_json()) == made
+
+
+def test_a_plan_with_an_unknown_feature_is_refused_by_its_name() -> None:
+    document = json.loads(plan(a_run()).to_json()) | {"format": 5, "features": ["storage", "orchestra.size"]}
+    with pytest.raises(SpecError, match=r"uses orchestra\.size, which .* upgrade"):
+        RunPlan.from_json(json.dumps(document))
+
+
 def test_a_plan_with_fields_of_another_version_is_read_without_them_and_the_log_names_them(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -105,7 +105,7 @@ def _evaluate(options: argparse.Namespace) -> None:
         with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
             on_progress = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))
             result = evaluator.evaluate(mode=mode, seed=seed, on_progress=on_progress)
-        sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems())
+        sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems().values())
         if not math.isfinite(result.mean_return):
             if plan.spec.trainer is not None:
                 raise RunError(f"{plan.run_name} has no score: its trainer's evaluate() returned a non-finite number")

@@ -142,7 +142,7 @@ def _add_scores(
         if (result := evaluate_model("final model", mode, tensors)) is not None:
             results[mode] = result
             card["evaluation"][mode] = result.document()
-            notices += result.describe_problems()
+            notices += result.describe_problems().values()
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)

@@ -31,6 +31,7 @@ from gala.spec.base import (
     EnvironmentId,
     FreeObject,
     Integer,
+    Number,
     ObjectAnnotations,
     ObjectLabels,
     Positive,
@@ -62,6 +63,7 @@ _SUFFIX_LENGTH: Final = 5
 MAX_GENERATE_NAME: Final = names.MAX_RUN_NAME - _SUFFIX_LENGTH
 MAX_WRAPPERS: Final = 16
 MAX_INFO_KEYS: Final = 16
+DEFAULT_EVALUATION_SHARE: Final = 0.1
 _WITH_SERVER: Final = select_algorithms(lambda traits: traits.server_role)
 _WITHOUT_TLS: Final = select_algorithms(lambda traits: not traits.supports_tls)
 _WITH_PPO: Final = select_algorithms(lambda traits: traits.update == "PPO")
@@ -176,6 +178,12 @@ class Evaluation(Section):
         " same, but client-side kubectl apply drops it.",
     )
     episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(default=10, description="Episodes per evaluation.")
+    max_time_share: Annotated[Number, Field(gt=0, le=1)] | None = Field(
+        default=None,
+        description="Largest share of a learner's time during which its periodic evaluations run, once they have taken"
+        " 30 s. An evaluation that is due waits until the share allows it. 1 = no limit. Unset ="
+        f" {DEFAULT_EVALUATION_SHARE}.",
+    )
     min_return: Return | None = Field(
         default=None,
         description="Mean greedy return (raw score) that the final model must reach for the run to succeed; below it"

@@ -14,7 +14,8 @@ from torch import nn
 
 from gala import scores
 from gala.spec import Environment
-from gala_worker.environments import make_simulators
+from gala_worker.environments import Transition, make_simulators
+from gala_worker.evaluation import loops
 from gala_worker.evaluation.episodes import CACHE_STEPS, EvaluationInterrupted, EvaluationResult, evaluate
 from gala_worker.evaluation.progress import EvaluationProgress
 from gala_worker.model.cache.convolution import ConvolutionCache
@@ -236,3 +237,49 @@ def test_evaluation_leaves_no_gradients_and_no_changed_statistics() -> None:
 def test_human_normalised_scores(environment_id: str, score: float, expected: float | None) -> None:
     normalised = scores.human_normalised(environment_id, score)
     assert normalised == (None if expected is None else pytest.approx(expected))
+
+
+def score_idle_breakout(mode="greedy", **kwargs):
+    """Score two episodes of a policy that does nothing. Without FIRE the ball is never served."""
+    kwargs = {"use_fire_reset": False, **kwargs}
+    with closing(
+        make_simulators(Environment(id="ALE/Breakout-v5", kwargs=kwargs), 1, for_evaluation=True)
+    ) as simulators:
+        policy = policy_for(simulators)
+        policy.actions.to_environment = lambda actions: np.zeros(1, np.int64)
+        return evaluate(policy, simulators, environment_id="X-v0", episodes=2, mode=mode, seed=0, with_info=True)
+
+
+@pytest.mark.parametrize("kwargs", [{}, {"difficulty": 0}], ids=["native", "python"])
+def test_a_stuck_greedy_episode_is_cut_and_reported_and_the_next_one_starts_afresh(monkeypatch, kwargs) -> None:
+    monkeypatch.setattr(loops, "LOOP_STEPS", 100)
+    # The time limit is 200 steps. Without a reset, the second episode would reach it.
+    result = score_idle_breakout(max_num_frames_per_episode=800, **kwargs)
+    assert result.episode_steps == pytest.approx((110, 110), abs=10)
+    assert (result.returns, result.document()["cutEpisodes"]) == ((0.0, 0.0), 2)
+    assert "2 of 2 greedy evaluation episodes were stuck" in result.describe_problems()["stuck episodes"]
+
+
+def test_a_sampled_episode_may_leave_a_loop_and_is_not_cut(monkeypatch) -> None:
+    monkeypatch.setattr(loops, "LOOP_STEPS", 20)
+    result = score_idle_breakout("sampled", max_num_frames_per_episode=400)
+    assert min(result.episode_steps) > 80
+    assert "cutEpisodes" not in result.document()
+
+
+@pytest.mark.parametrize(
+    ("observe", "reward", "stuck_at"),
+    [
+        pytest.param(lambda step: step % 7, lambda step: 0, 7 + loops.LOOP_STEPS - 1, id="a loop"),
+        pytest.param(lambda step: step % 7, lambda step: step % 900 == 0, None, id="a loop that scores"),
+        pytest.param(lambda step: step // 900, lambda step: 0, None, id="long pauses"),
+    ],
+)
+def test_only_a_loop_without_reward_counts_as_stuck(observe, reward, stuck_at) -> None:
+    detector, no = loops.LoopDetector(1), np.zeros(1, np.bool_)
+
+    def is_stuck(step):
+        transition = Transition(np.array([[observe(step)]]), np.float32([reward(step)]), no, no, ~no, starts=no)
+        return detector.update(transition, ~no)[0]
+
+    assert next(filter(is_stuck, range(3 * loops.LOOP_STEPS)), None) == stuck_at

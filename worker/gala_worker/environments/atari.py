@@ -160,6 +160,18 @@ class AtariSimulators:
         if isinstance(self._env, EmulatorPool):
             self._env.deactivate(which)
 
+    def truncate(self, which: Flags, transition: Transition) -> None:
+        """End the episodes in the mask [B] as if `transition`, the last step, had reached their time limit.
+
+        Only for simulators that were created for evaluation.
+        """
+        assert isinstance(self._env, EmulatorPool)
+        self._env.restart(which)
+        self._log.finish(which)
+        transition.truncated = transition.truncated | which
+        self._forced, self._starting = self._forced | which, self._starting | which
+        self._lives[which] = 0
+
     def pop_episodes(self) -> list[Episode]:
         """Return the full episodes that ended since the last call."""
         return self._log.pop()

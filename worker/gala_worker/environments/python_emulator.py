@@ -70,11 +70,12 @@ class PythonEmulator:
         """Return the console's action for each index of the action space."""
         return list(self._actions)
 
-    def reset(self, *, seed: npt.NDArray[Any]) -> tuple[npt.NDArray[np.uint8], dict[str, Any]]:
-        """Start an episode with the seed [1]."""
-        self._rng = np.random.default_rng(int(seed[0]))
-        self._ale.setInt("random_seed", int(seed[0]))
-        self._load()  # the seed takes effect when the ROM is loaded
+    def reset(self, *, seed: npt.NDArray[Any] | None = None) -> tuple[npt.NDArray[np.uint8], dict[str, Any]]:
+        """Start an episode, with the seed [1] if one is given."""
+        if seed is not None:
+            self._rng = np.random.default_rng(int(seed[0]))
+            self._ale.setInt("random_seed", int(seed[0]))
+            self._load()  # the seed takes effect when the ROM is loaded
         self._start_episode()
         return self._stack[None].copy(), self._get_info()
 

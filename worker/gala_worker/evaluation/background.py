@@ -11,6 +11,7 @@ import contextlib
 import logging
 import queue
 import threading
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -33,6 +34,8 @@ log = logging.getLogger(__name__)
 
 CLOSE_SECONDS: Final = 3.0
 """Time for the child process to close its simulator before it is killed."""
+FREE_SECONDS: Final = 30.0
+"""Evaluation time that a learner always has, so that short runs keep all of their evaluations."""
 
 
 class BackgroundEvaluator:
@@ -89,6 +92,17 @@ class BackgroundEvaluator:
         """At most one snapshot, followed by None after `close`."""
         self._thread: threading.Thread | None = None
         self._evaluator: Evaluator | None = None
+        self._created_at = time.monotonic()
+        self._time_spent: tuple[float, float | None] = (0.0, None)
+        """The seconds of finished evaluations, and the start of the running one; a pair, to be replaced atomically."""
+
+    def is_within_share(self, share: float) -> bool:
+        """Return whether evaluations, a running one included, have taken at most this share of the time so far.
+
+        This is wall-clock time, which also covers emulator threads, a simulator's server and a trainer's GPU.
+        """
+        (seconds, since), now = self._time_spent, time.monotonic()
+        return seconds + (0.0 if since is None else now - since) <= max(FREE_SECONDS, share * (now - self._created_at))
 
     def submit(self, vector: Tensor, *, global_steps: int) -> None:
         """Queue a copy of `vector` [N] for evaluation and return at once."""
@@ -119,6 +133,8 @@ class BackgroundEvaluator:
         for vector, global_steps in iter(self._waiting.get, None):
             if self._stop.is_set():
                 break
+            seconds, since = self._time_spent[0], time.monotonic()
+            self._time_spent = seconds, since
             try:
                 self._evaluate(vector, global_steps)
             except EvaluationInterrupted:
@@ -126,6 +142,7 @@ class BackgroundEvaluator:
             except (Exception, SystemExit) as error:  # no evaluation error may stop the training
                 self._close_evaluator()
                 self._report_failure(error, global_steps)
+            self._time_spent = seconds + time.monotonic() - since, None
         self._close_evaluator()
 
     def _report_failure(self, error: BaseException, global_steps: int) -> None:

@@ -16,6 +16,9 @@ from gala import scores
 from gala.spec import RunSpec
 from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
+from gala_worker.environments.atari import AtariSimulators
+from gala_worker.environments.base import Flags
+from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
@@ -55,6 +58,8 @@ class EvaluationResult:
     """The episodes that failed. They have no part in the scores."""
     cut_episodes: int = 0
     """The number of episodes that had not ended at the evaluation's step limit."""
+    stuck_episodes: int = 0
+    """The number of episodes that were cut because they were stuck in a loop."""
 
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
@@ -68,6 +73,7 @@ class EvaluationResult:
             info_summary=summarise_info(each.episode for each in played),
             failures=tuple(outcome for outcome in outcomes if isinstance(outcome, FailedEpisode)),
             cut_episodes=sum(each.is_cut for each in played),
+            stuck_episodes=sum(each.is_stuck for each in played),
         )
 
     @property
@@ -106,24 +112,29 @@ class EvaluationResult:
             document["failedEpisodes"] = len(self.failures)
             listed = self.failures[:MAX_LISTED_FAILURES]
             document["failures"] = [{"seed": failure.seed, "error": failure.error} for failure in listed]
-        if self.cut_episodes:
-            document["cutEpisodes"] = self.cut_episodes
+        if cut := self.cut_episodes + self.stuck_episodes:
+            document["cutEpisodes"] = cut
         return document
 
-    def describe_problems(self) -> list[str]:
-        """Return a sentence about the failed episodes and one about the cut episodes, if there are any."""
-        problems = []
+    def describe_problems(self) -> dict[str, str]:
+        """Return a sentence, by topic, about the failed, the cut and the stuck episodes, if there are any."""
+        problems = {}
         if self.failures:
             first = self.failures[0]
-            problems.append(
+            problems["failed episodes"] = (
                 f"{len(self.failures):,} of {len(self.failures) + len(self.returns):,} {self.mode} evaluation episodes "
                 f"failed and were retried with other seeds; the score is that of the other {len(self.returns):,}; "
                 f"seed {first.seed} failed with {first.error}"
             )
         if self.cut_episodes:
-            problems.append(
+            problems["cut episodes"] = (
                 f"{self.cut_episodes:,} of {len(self.returns):,} {self.mode} evaluation episodes did not end and were "
                 f"cut after {max(self.episode_steps):,} steps; {ENDLESS_REMEDY}"
+            )
+        if self.stuck_episodes:
+            problems["stuck episodes"] = (
+                f"{self.stuck_episodes:,} of {len(self.returns):,} {self.mode} evaluation episodes were stuck in a "
+                f"loop and were cut after {LOOP_STEPS:,} repeated steps without a reward; their returns count"
             )
         return problems
 
@@ -166,7 +177,7 @@ def evaluate(
     """Run `episodes` complete episodes and return their raw returns.
 
     Each simulator runs a fixed quota of episodes and is then dismissed. Taking the first episodes to end would favour
-    short ones, which in many environments are the bad ones.
+    short ones, which in many environments are the bad ones. A greedy Atari episode that is stuck in a loop is cut.
 
     Args:
         policy: run without gradients; must be in `eval()` mode, on any device.
@@ -194,6 +205,8 @@ def evaluate(
     cache = ActivationCache(policy, CACHE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)
     active: torch.Tensor | None = None
+    loops, stuck = LoopDetector(num), np.zeros(num, np.bool_)
+    atari = simulators if isinstance(simulators, AtariSimulators) and mode == "greedy" else None
     if on_progress is not None:
         on_progress(tracker.progress)
     with torch.inference_mode():
@@ -212,9 +225,11 @@ def evaluate(
             else:
                 actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)[row[0], None]
             transition = simulators.step(policy.actions.to_environment(actions))
+            if atari and (stuck := loops.update(transition, ~tracker.done)).any():
+                atari.truncate(stuck, transition)
             observations = transition.observations
             starts = torch.as_tensor(transition.starts, device=device)
-            if tracker.count(transition, simulators.pop_episodes() if with_info else (), on_episode):
+            if tracker.count(transition, stuck, simulators.pop_episodes() if with_info else (), on_episode):
                 simulators.dismiss(tracker.done)
                 active = torch.as_tensor(np.flatnonzero(~tracker.done), device=device)
             if on_progress is not None:
@@ -238,11 +253,16 @@ class _EpisodeTracker:
         self.progress = EvaluationProgress(0, episodes)
 
     def count(
-        self, transition: Transition, logged: Sequence[Episode], on_episode: Callable[[PlayedEpisode], None] | None
+        self,
+        transition: Transition,
+        stuck: Flags,
+        logged: Sequence[Episode],
+        on_episode: Callable[[PlayedEpisode], None] | None,
     ) -> bool:
         """Add one step of every simulator. Returns whether any simulator completed its quota with it.
 
-        `logged` are the episodes that the simulators report for this step, which carry the `info`.
+        `stuck` [B] marks the truncations of stuck episodes. `logged` are the episodes that the simulators report for
+        this step, which carry the `info`.
         """
         # Do not mask by `valid`: an automatic step (FIRE after a lost life) can score and can end an episode.
         active = ~(self._resetting | self.done)
@@ -257,7 +277,7 @@ class _EpisodeTracker:
             episode = replace(
                 details.get(i, Episode(0.0, 0)), return_=float(self._returns[i]), steps=int(self._lengths[i])
             )
-            self.played[i].append(PlayedEpisode(episode, is_cut=not self._resetting[i]))
+            self.played[i].append(PlayedEpisode(episode, is_cut=not self._resetting[i], is_stuck=bool(stuck[i])))
             self._returns[i] = self._lengths[i] = 0
             self.done[i] = len(self.played[i]) == self._quotas[i]
             if on_episode is not None:

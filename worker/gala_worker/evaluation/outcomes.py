@@ -20,6 +20,8 @@ class PlayedEpisode(NamedTuple):
     episode: Episode
     is_cut: bool = False
     """Whether the evaluation's step limit ended it."""
+    is_stuck: bool = False
+    """Whether it was ended because it was stuck in a loop; see `loops`."""
 
 
 class FailedEpisode(NamedTuple):

@@ -21,12 +21,13 @@ from gala import names
 from gala.errors import CheckpointError, RunError, UsageError
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
+from gala.spec.run import DEFAULT_EVALUATION_SHARE
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation.background import BackgroundEvaluator
-from gala_worker.evaluation.episodes import ENDLESS_REMEDY, MAX_PARALLEL_EPISODES, EvaluationResult
+from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
 from gala_worker.flat import FlatState
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
@@ -74,6 +75,7 @@ class CheckpointManager:
         self._telemetry = telemetry
         self._notices = notices or Notices(metrics, telemetry)
         self._next_checkpoint = self._next_evaluation = math.inf
+        self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
         self._evaluator = BackgroundEvaluator(
@@ -162,8 +164,10 @@ class CheckpointManager:
         """Start an evaluation and write a checkpoint if they are due. Call it after every update."""
         spec, steps = self._plan.spec, counters.global_steps
         if steps >= self._next_evaluation:
-            self._submit_evaluation(self._next_evaluation, steps)
+            self._is_evaluation_due |= self._is_own_turn(self._next_evaluation)
             self._next_evaluation = _next_multiple(spec.evaluation.every_steps, steps)
+        if self._is_evaluation_due:
+            self._submit_evaluation(steps)
         age = time.monotonic() - self._saved_at
         if steps >= self._next_checkpoint or age >= (spec.checkpoint.every_seconds or math.inf):
             self.save(counters, generator)
@@ -252,12 +256,23 @@ class CheckpointManager:
         """Stop any running evaluation."""
         self._evaluator.close()
 
-    def _submit_evaluation(self, milestone: float, steps: int) -> None:
-        """Submit the evaluation if it is this rank's turn. The stateful ranks take turns in round-robin order."""
+    def _is_own_turn(self, milestone: float) -> bool:
+        """Return whether this rank evaluates at these steps. The stateful ranks take turns in round-robin order."""
         ranks = self._plan.stateful_ranks
         number = int(milestone // (self._plan.spec.evaluation.every_steps or milestone))
-        if ranks[number % len(ranks)] == self._rank:
+        return ranks[number % len(ranks)] == self._rank
+
+    def _submit_evaluation(self, steps: int) -> None:
+        """Submit the evaluation that is due, unless evaluations have used up their share of the time."""
+        share = self._plan.spec.evaluation.max_time_share or DEFAULT_EVALUATION_SHARE
+        if self._evaluator.is_within_share(share):
+            self._is_evaluation_due = False
             self._evaluator.submit(self._flat.vector, global_steps=steps)
+        else:
+            self._notices.add(
+                f"periodic evaluations are postponed so that they run for at most {100 * share:g} % of a learner's "
+                "time; raise spec.evaluation.maxTimeShare, or lower spec.evaluation.episodes, to get more of them"
+            )
 
     def _save_if_best(self, result: EvaluationResult, global_steps: int, vector: Tensor) -> None:
         """Save `vector` if it has this learner's best score so far. Runs on the evaluation thread."""
@@ -282,8 +297,7 @@ class CheckpointManager:
         if result.mode == "greedy":
             self._save_if_best(result, global_steps, vector)  # first, so that the model exists once its score is seen
         self._metrics.evaluation(result, global_steps=global_steps)
-        for problem in result.describe_problems():
-            topic = "cut episodes" if problem.endswith(ENDLESS_REMEDY) else "failed episodes"
+        for topic, problem in result.describe_problems().items():
             self._notices.add(f"at {global_steps:,} steps, {problem}", topic)
         self._telemetry.evaluation = {
             "globalSteps": global_steps,

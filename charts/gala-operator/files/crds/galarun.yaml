@@ -1701,6 +1701,13 @@ spec:
                     default: 10
                     minimum: 1
                     maximum: 10000
+                  maxTimeShare:
+                    description: Largest share of a learner's time during which its periodic evaluations run, once they have
+                      taken 30 s. An evaluation that is due waits until the share allows it. 1 = no limit. Unset = 0.1.
+                    type: number
+                    minimum: 0
+                    maximum: 1
+                    exclusiveMinimum: true
                   minReturn:
                     description: Mean greedy return (raw score) that the final model must reach for the run to succeed; below
                       it the run fails, in a cluster with the reason ScoreTooLow. Unset = no minimum.
