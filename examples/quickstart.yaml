@@ -1,4 +1,4 @@
-# Two actor-learners learn Atari Pong by gossip, in about ten minutes on two cores.
+# Two actor-learners learn Atari Pong by gossip until they win, in ten to twenty minutes on two cores.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -8,7 +8,7 @@ spec:
     id: ALE/Pong-v5
     simulators: 8             # per learner
   learners: 2
-  totalSteps: 600000          # environment steps, summed over all learners; one step is 4 frames
+  totalSteps: 2000000         # at most; environment steps, summed over all learners; one step is 4 frames
   seed: 1
   policy:
     normalizeImages: true     # subtracts the static background: docs/results/images.md
@@ -20,4 +20,7 @@ spec:
   worker:
     gpus: 0
   checkpoint: {everySteps: 200000, keep: 2}
-  evaluation: {everySteps: 200000, episodes: 10}
+  evaluation:
+    everySteps: 100000
+    episodes: 5
+    stopAtReturn: 19          # of 21, with greedy actions
