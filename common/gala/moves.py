@@ -206,7 +206,11 @@ MOVES: Final = Moves(
         "gala.remote.logs": {"follow": "follow_logs", "show": "show_logs", "which": "select_pods"},
         "gala.remote.refusals": {"translate": "translate_error"},
         "gala.remote.submitting": {"namespace": "get_namespace", "read": "read_document", "submit": "submit_run"},
-        "gala.remote.unpacking": {"unpack": "extract_archive"},
+        "gala.remote.unpacking": {
+            "CHUNK_BYTES": "gala.support.tar:CHUNK_BYTES",
+            "MAX_HEADER_BYTES": "gala.support.tar:MAX_HEADER_BYTES",
+            "unpack": "extract_archive",
+        },
         "gala.remote.view": {
             "Run": "RunView",
             "details": "format_details",

@@ -24,6 +24,7 @@ import aiohttp
 from gala import names
 from gala.crd.status_schema import MAX_CAUSE, MAX_DEVICE, MAX_URI
 from gala.formats import pod_status, worker_status
+from gala.support import http_client
 from gala.support.safe_json import count, json_object, mapping, number, text
 from gala_operator.actions import WorkerRequest
 from gala_operator.kube.cache import Cache
@@ -141,7 +142,7 @@ class Poller:
     async def _post(self, ip: str, path: str, port: int = names.PORT_HTTP) -> None:
         session = self._open_session()
         try:
-            async with session.post(self._url(ip, port, path), allow_redirects=False):
+            async with http_client.request(session, "POST", self._url(ip, port, path)):
                 pass
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             log.debug("POST %s to %s failed: %s", path, ip, error)
@@ -258,23 +259,19 @@ class Poller:
         return True
 
     async def _fetch(self, ip: str, port: int) -> Mapping[str, Any] | None:
-        session = self._open_session()
+        session, body, answer = self._open_session(), bytearray(), None
         try:
-            async with session.get(self._url(ip, port, "/status"), allow_redirects=False) as response:
-                if response.status != 200:
-                    self._metrics.polls.labels("refused").inc()
-                    return None
-                body = bytearray()
-                async for chunk in response.content.iter_chunked(1 << 16):
-                    body += chunk
-                    if len(body) > MAX_BODY_BYTES:
-                        self._metrics.polls.labels("too-large").inc()
-                        return None
-        except (aiohttp.ClientError, TimeoutError, OSError):
-            self._metrics.polls.labels("no-answer").inc()
-            return None
-        answer = json_object(bytes(body))
-        self._metrics.polls.labels("not-json" if answer is None else "answer").inc()
+            await http_client.get(session, self._url(ip, port, "/status"), body.extend, max_bytes=MAX_BODY_BYTES)
+        except http_client.StatusError:
+            outcome = "refused"
+        except http_client.TooLargeError:
+            outcome = "too-large"
+        except (aiohttp.ClientError, OSError):  # OSError includes TimeoutError
+            outcome = "no-answer"
+        else:
+            answer = json_object(bytes(body))
+            outcome = "not-json" if answer is None else "answer"
+        self._metrics.polls.labels(outcome).inc()
         return answer
 
     def _url(self, ip: str, port: int, path: str) -> str:

@@ -319,7 +319,11 @@ MOVES: Final = Moves(
         "gala_worker.plan_file": {"adopt": "merge_live_fields"},
         "gala_worker.players": {"MOST_CHECKPOINTS_BEHIND": "MAX_CHECKPOINTS_BEHIND", "Source": "ModelSource"},
         "gala_worker.processor": {"has": "has_feature"},
-        "gala_worker.results.collecting": {"Patience": "DownloadTimeouts", "collect": "download_all"},
+        "gala_worker.results.collecting": {
+            "CHUNK_BYTES": "gala.support.http_client:CHUNK_BYTES",
+            "Patience": "DownloadTimeouts",
+            "collect": "download_all",
+        },
         "gala_worker.results.gathering": {"discard_foreign": "discard_earlier_run", "gather": "serve_result"},
         "gala_worker.results.server": {"Board": "ResultsStatus"},
         "gala_worker.rewards": {

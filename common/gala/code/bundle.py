@@ -12,21 +12,20 @@ import io
 import shutil
 import stat
 import tarfile
-import zlib
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
 from gala import names
 from gala.errors import UsageError
+from gala.support import tar
 
 MAX_BYTES: Final = 100 * 2**20
 """Limit on the files' total size before compression. Every pod downloads the bundle, and holds it in memory once."""
 MAX_FILES: Final = 10_000
 SIZE_REMEDY: Final = "list large files in .gitignore or .galaignore, and mount data from a volume"
-_DAMAGE: Final = (tarfile.TarError, EOFError, zlib.error, gzip.BadGzipFile)
 _SHOWN: Final = 8
 """Names that a message lists before it counts the rest."""
 
@@ -136,48 +135,28 @@ def unpack(data: bytes, target: Path) -> None:
     shutil.rmtree(partial, ignore_errors=True)
     partial.mkdir(parents=True)
     try:
-        for member, content in _read_members(data):
-            file = partial / member.name
-            try:
-                file.parent.mkdir(parents=True, exist_ok=True)
-                with file.open("xb") as output:
-                    shutil.copyfileobj(content, output)
-            except (FileExistsError, NotADirectoryError) as error:
-                raise UsageError(f"the code bundle has conflicting entries for {member.name!r}") from error
-            file.chmod(0o755 if member.mode & stat.S_IXUSR else 0o644)
+        with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+            tar.extract(file, partial, max_bytes=MAX_BYTES, max_files=MAX_FILES, keep_executable=True)
         partial.rename(target)
-    except _DAMAGE as error:
-        raise UsageError(f"the code bundle is damaged: {error}") from error
+    except tar.ArchiveError as error:
+        raise UsageError(f"the code bundle {error.problem}") from error
     finally:
         shutil.rmtree(partial, ignore_errors=True)
 
 
 def is_copy(data: bytes, folder: Path) -> bool:
-    """Return whether `folder` has every file of a bundle, with the same content. Raises: UsageError, as `unpack`."""
+    """Return whether the bundle is valid and `folder` has every file of it, with the same content."""
+    matches = []
+
+    def compare(member: tarfile.TarInfo, content: IO[bytes]) -> None:
+        matches.append((folder / member.name).read_bytes() == content.read())
+
     try:
-        return all((folder / member.name).read_bytes() == content.read() for member, content in _read_members(data))
-    except (OSError, *_DAMAGE):
+        with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+            tar.read_files(file, compare, max_bytes=MAX_BYTES, max_files=MAX_FILES)
+    except (OSError, tar.ArchiveError):
         return False
-
-
-def _read_members(data: bytes) -> Iterator[tuple[tarfile.TarInfo, IO[bytes]]]:
-    """Yield the regular files of a bundle, each after checking its name and the limits."""
-    total = 0
-    with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
-        for count, member in enumerate(archive, start=1):
-            if member.name.startswith("/") or ".." in member.name.split("/") or "\0" in member.name:
-                raise UsageError(f"the code bundle has the path {member.name!r}, which leaves its folder")
-            total += member.size
-            if count > MAX_FILES or total > MAX_BYTES:
-                raise UsageError(f"the code bundle must have at most {MAX_FILES:,} files and {format_size(MAX_BYTES)}")
-            if member.isdir():
-                continue
-            content = archive.extractfile(member) if member.isreg() else None
-            if content is None:
-                raise UsageError(
-                    f"the code bundle has {member.name!r}, which is a link or a device, not a regular file"
-                )
-            yield member, content
+    return all(matches)
 
 
 def _list(paths: list[str]) -> str:

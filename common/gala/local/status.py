@@ -15,6 +15,7 @@ from gala.formats import worker_status
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
+from gala.support import http_client
 from gala.support.safe_json import count, json_object, number, text
 
 TIMEOUT_SECONDS: Final = 2.0
@@ -67,13 +68,11 @@ class StatusPoller:
 def fetch_status(address: str, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any] | None:
     """GET a worker's /status. Return None unless it responds with a JSON object in time."""
     # Unlike urllib, http.client ignores proxy environment variables, which must not apply to loopback requests.
-    connection = http.client.HTTPConnection(address, timeout=timeout_seconds)
+    connection, body = http.client.HTTPConnection(address, timeout=timeout_seconds), bytearray()
     try:
-        connection.request("GET", "/status")
-        response = connection.getresponse()
-        body = response.read(MAX_STATUS_BYTES)
-        return json_object(body) if response.status == 200 else None
-    except (OSError, http.client.HTTPException, ValueError):
+        http_client.get_blocking(connection, "/status", body.extend, max_bytes=MAX_STATUS_BYTES)
+        return json_object(bytes(body))
+    except (OSError, http.client.HTTPException, ValueError, http_client.ResponseError):
         return None
     finally:
         connection.close()

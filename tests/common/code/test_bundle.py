@@ -70,6 +70,15 @@ def test_a_bundle_that_unpacks_to_too_much_is_refused(project, monkeypatch):
         bundle.unpack(data, project / "out")
 
 
+def test_a_folder_is_a_copy_only_with_every_file_unchanged(project):
+    write_files(project, {"a": "1", "b": "2", "other": ""})
+    data = bundle.pack({"a": b"1", "b": b"2"})
+    assert bundle.is_copy(data, project)
+    assert not bundle.is_copy(bundle.pack({"a": b"1", "b": b"3"}), project)
+    assert not bundle.is_copy(bundle.pack({"a": b"1", "c": b"2"}), project)
+    assert not bundle.is_copy(data[:30], project)
+
+
 def test_too_large_files_are_named_without_being_read(project):
     with (project / "replays.bin").open("wb") as file:
         file.truncate(2**40)

@@ -16,9 +16,9 @@ import pytest
 
 from gala import names
 from gala.errors import ClusterError
-from gala.local import completion
 from gala.remote import fetch
 from gala.remote.archive import extract_archive
+from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from remote_cluster import SPEC, Gala
 
@@ -81,7 +81,7 @@ def files(folder: Path) -> dict[str, bytes]:
 
 @pytest.fixture(autouse=True)
 def without_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "write_report", lambda directory: (None, "left out of this test"))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "left out of this test"))
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ def test_the_best_intermediate_model_is_reported_if_it_scores_higher(gala: Gala,
 def test_the_report_is_written_over_what_was_fetched(
     gala: Gala, uid: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(completion, "write_report", lambda directory: (directory / names.REPORT_FILE, ""))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (directory / names.REPORT_FILE, ""))
     assert "report          runs/pole/report.html" in gala("fetch", "pole")[1]
 
 

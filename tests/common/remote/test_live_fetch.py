@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from gala.formats import conventions, live_files
-from gala.local import completion
 from gala.remote.files import live
+from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from remote_cluster import Gala
 from serving_learners import ServingLearners
@@ -27,7 +27,7 @@ def learners(cluster: Any, tmp_path: Path) -> Iterator[ServingLearners]:
 
 @pytest.fixture
 def without_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "write_report", lambda directory: (None, "left out of this test"))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "left out of this test"))
 
 
 def learner_files(folder: Path) -> dict[Path, bytes]:

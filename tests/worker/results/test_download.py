@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from canned_server import redirect_away
 from finished_learners import Run, finished_run
 from gala.errors import RunError
 from gala.plan import Address
@@ -174,6 +175,15 @@ def test_a_learner_with_an_invalid_response_is_left_out_and_leaves_no_files(
     assert reason in left_out[0]
     assert not [path for path in run.directory.parent.rglob("*") if "evil" in path.name or "partial" in path.name]
     assert not list(run.directory.glob("learner-0/**/*.*"))
+
+
+def test_a_learner_that_redirects_is_left_out(run: Run, loop: LoopThread) -> None:
+    with redirect_away() as address:
+        run.learners[0].address = Address(gossip="", http=address)
+        run.plan = run.make_plan("uid-1")
+        run.learners[1].hold()
+        run.learners[2].hold()
+        assert run.collect(loop) == {0: "it responded with HTTP 307"}
 
 
 async def closed(server: asyncio.Server) -> None:

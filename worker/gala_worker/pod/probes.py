@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from typing import Final
 
 import aiohttp
 
 from gala.processes.ports import LOOPBACK
+from gala.support import http_client
 from gala_worker.pod.supervisor import PodLearner, PodSupervisor
 from gala_worker.system import address as addresses
 
@@ -44,8 +46,10 @@ async def _probe(session: aiohttp.ClientSession, supervisor: PodSupervisor, lear
 async def _find_error(session: aiohttp.ClientSession, url: str) -> str | None:
     """Return None if the URL answers with 200, else the reason."""
     try:
-        async with session.get(url, allow_redirects=False) as response:
-            body = await response.content.read(MAX_ANSWER_BYTES)
+        with contextlib.suppress(http_client.TooLargeError):  # only the status matters
+            await http_client.get(session, url, lambda chunk: None, max_bytes=MAX_ANSWER_BYTES)
+    except http_client.StatusError as error:
+        return error.text[:MAX_ANSWER_BYTES]
     except (aiohttp.ClientError, OSError):  # OSError includes TimeoutError
         return "no answer"
-    return None if response.status == 200 else " ".join(body.decode(errors="replace").split())
+    return None

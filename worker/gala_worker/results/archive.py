@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import re
-import shutil
 import tarfile
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import IO, Final
 
 from gala import names
+from gala.support import tar
 from gala_worker.observability.downloads import read_chunks
 
+MAX_BYTES: Final = 256 << 30
+"""Limit on an archive that a pod copies from a learner: 256 MiB for each of 1,024 learners, or 64 models of 4 GiB."""
+MAX_FILES: Final = 256 * names.MAX_LEARNERS
+"""A learner contributes a few files, and one event file for each of its starts."""
 _BLOCK: Final = tarfile.BLOCKSIZE
 _END: Final = b"\0" * (2 * _BLOCK)
 _TOP: Final = (names.SPEC_FILE, names.PLAN_FILE, names.CONVENTIONS_FILE, names.RUN_FILE)
@@ -60,23 +64,10 @@ class Archive:
 
 
 def extract(file: IO[bytes], run_dir: Path) -> None:
-    """Extract the tar of an `Archive` into `run_dir`.
-
-    Raises:
-        ValueError: it is not a tar, or holds anything but regular files below `run_dir`.
-    """
-    try:
-        with tarfile.open(fileobj=file, mode="r:") as tar:
-            for member in tar:
-                content = tar.extractfile(member) if member.isreg() else None
-                if content is None or not _MEMBER_NAME.fullmatch(member.name):
-                    raise ValueError(f"unexpected member in the archive: {member.name!r}")
-                target = run_dir / member.name
-                target.parent.mkdir(parents=True, exist_ok=True)
-                with target.open("wb") as output:
-                    shutil.copyfileobj(content, output)
-    except tarfile.TarError as error:
-        raise ValueError(f"damaged archive: {error}") from error
+    """Extract the tar of an `Archive` into `run_dir`, replacing existing files. Raises: ArchiveError, OSError."""
+    tar.extract(
+        file, run_dir, max_bytes=MAX_BYTES, max_files=MAX_FILES, is_expected=_MEMBER_NAME.fullmatch, overwrite=True
+    )
 
 
 def _member(path: Path, name: str) -> tuple[Path, int, bytes]:

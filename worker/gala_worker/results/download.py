@@ -26,16 +26,17 @@ from gala import names
 from gala.errors import RunError
 from gala.formats import live_files
 from gala.plan import LearnerPlan, RunPlan
+from gala.support import http_client
 from gala.support.safe_json import json_file
+from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
 from gala_worker.observability.downloads import SERVED, checksum
-from gala_worker.results.archive import extract
+from gala_worker.results import archive
 
 log = logging.getLogger(__name__)
 
 MAX_FILE_BYTES: Final = 4 << 30
 MAX_LISTING_BYTES: Final = 1 << 20
-CHUNK_BYTES: Final = 1 << 20
 TRANSFER_SECONDS: Final = 900.0
 """The timeout for one file."""
 MAX_TRANSFERS: Final = 8
@@ -99,13 +100,13 @@ async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts
     while True:
         try:
             with tempfile.TemporaryFile(dir=run_dir) as file:
-                async with aiohttp.request("GET", f"http://{address}/archive", timeout=timeout) as response:
-                    _check_status(response)
-                    async for chunk in response.content.iter_chunked(CHUNK_BYTES):
-                        file.write(chunk)
+                async with aiohttp.ClientSession(timeout=timeout) as session:
+                    await _get(
+                        session, f"http://{address}/archive", file.write, archive.MAX_BYTES, "its archive is too large"
+                    )
                 file.seek(0)
-                extract(file, run_dir)
-        except (aiohttp.ClientError, OSError, ValueError, _DownloadError) as error:
+                archive.extract(file, run_dir)
+        except (aiohttp.ClientError, OSError, ValueError, ArchiveError, _DownloadError) as error:
             if time.monotonic() >= deadline:
                 raise RunError(f"cannot copy the result from {address}: {error or type(error).__name__}") from error
             await asyncio.sleep(timeouts.first_retry_seconds)
@@ -196,13 +197,8 @@ class _Downloader:
         return self.run_dir / names.learner_directory(rank)
 
     async def _listing(self, url: str) -> dict[str, dict[str, Any]]:
-        async with self.session.get(url) as response:
-            _check_status(response)
-            content = bytearray()
-            async for chunk in response.content.iter_chunked(CHUNK_BYTES):
-                content += chunk
-                if len(content) > MAX_LISTING_BYTES:
-                    raise _DownloadError("its list of files is too long")
+        content = bytearray()
+        await _get(self.session, url, content.extend, MAX_LISTING_BYTES, "its list of files is too long")
         try:
             entries = json.loads(content)
         except RecursionError as error:
@@ -223,15 +219,9 @@ class _Downloader:
         target.parent.mkdir(parents=True, exist_ok=True)
         partial = target.with_name(f".{target.name}.{os.getpid()}.partial")
         try:
-            async with self.session.get(url) as response:
-                _check_status(response)
-                received = 0
-                with partial.open("wb") as file:
-                    async for chunk in response.content.iter_chunked(CHUNK_BYTES):
-                        received += len(chunk)
-                        if received > size:
-                            raise _DownloadError(f"{target.name} is longer than announced")
-                        file.write(chunk)
+            with partial.open("wb") as file:
+                await _get(self.session, url, file.write, size, f"{target.name} is longer than announced")
+                received = file.tell()
             if not await asyncio.to_thread(_matches, partial, announced):
                 raise _DownloadError(f"size or checksum mismatch in {target.name}: {received:,} of {size:,} bytes")
             partial.replace(target)
@@ -240,11 +230,16 @@ class _Downloader:
                 partial.unlink()
 
 
-def _check_status(response: aiohttp.ClientResponse) -> None:
-    if response.status == 409:
-        raise _DownloadError("it has not finished")
-    if response.status != 200:
-        raise _DownloadError(f"it responded with HTTP {response.status}")
+async def _get(
+    session: aiohttp.ClientSession, url: str, write: Callable[[bytes], object], max_bytes: int, too_large: str
+) -> None:
+    """Pass a response's body to `write`. `too_large` is the error message for more than `max_bytes`."""
+    try:
+        await http_client.get(session, url, write, max_bytes=max_bytes)
+    except http_client.StatusError as error:
+        raise _DownloadError("it has not finished" if error.status == 409 else str(error)) from error
+    except http_client.TooLargeError as error:
+        raise _DownloadError(too_large) from error
 
 
 def _is_known_name(name: object) -> bool:

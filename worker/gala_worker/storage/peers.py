@@ -10,6 +10,7 @@ import aiohttp
 
 from gala.formats import worker_status
 from gala.plan import RunPlan
+from gala.support import http_client
 from gala.support.safe_json import json_object
 
 MAX_STATUS_BYTES: Final = 1 << 20
@@ -21,14 +22,10 @@ def read_statuses(plan: RunPlan, ranks: Collection[int]) -> dict[int, dict[str, 
     """Return the /status of each of `ranks` that answers as a learner of this run. It blocks, and is untrusted."""
 
     async def ask(session: aiohttp.ClientSession, rank: int) -> dict[str, Any]:
-        content = bytearray()
+        url, content = f"http://{plan.learner(rank).address.http}/status", bytearray()
         try:
-            async with session.get(f"http://{plan.learner(rank).address.http}/status") as response:
-                async for chunk in response.content.iter_any():
-                    content += chunk
-                    if len(content) > MAX_STATUS_BYTES:
-                        return {}
-        except (aiohttp.ClientError, OSError):
+            await http_client.get(session, url, content.extend, max_bytes=MAX_STATUS_BYTES)
+        except (aiohttp.ClientError, OSError, http_client.ResponseError):
             return {}
         return json_object(bytes(content)) or {}
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import IO, Final
 
 from gala.errors import ClusterError, RunError
-from gala.remote.archive import CHUNK_BYTES
 from gala.remote.client import RemoteCluster
+from gala.support import http_client
 
 READ_TIMEOUT_SECONDS: Final = 60.0
 """A download fails if the pod sends nothing for this long."""
@@ -37,24 +37,20 @@ class PodConnection:
             ClusterError: the pod refuses, sends more than `max_bytes`, or the connection breaks.
             RunError: `file` cannot be written.
         """
-        self._connection.request("GET", target)
-        with self._connection.getresponse() as response:
-            if response.status != 200:
-                answer = " ".join(response.read(500).decode(errors="replace").split())
-                message = f"pod {self.pod} refused the download ({response.status}): {answer}"
-                raise PodResponseError(message, response.status)
-            size = 0
-            while chunk := response.read(CHUNK_BYTES):
-                size += len(chunk)
-                if size > max_bytes:
-                    raise ClusterError(f"pod {self.pod} sent more than {max_bytes:,} bytes")
-                try:
-                    file.write(chunk)
-                except OSError as error:  # must not be mistaken for a connection error
-                    raise RunError(f"the results cannot be written: {error.strerror}") from error
-            if response.length:  # bytes are still missing, for which http.client raises no error
-                raise ClusterError(f"the connection to pod {self.pod} broke after {size:,} bytes")
-        return size
+
+        def write(chunk: bytes) -> None:
+            try:
+                file.write(chunk)
+            except OSError as error:  # must not be mistaken for a connection error
+                raise RunError(f"the results cannot be written: {error.strerror}") from error
+
+        try:
+            return http_client.get_blocking(self._connection, target, write, max_bytes=max_bytes)
+        except http_client.StatusError as error:
+            message = f"pod {self.pod} refused the download ({error.status}): {error.text}"
+            raise PodResponseError(message, error.status) from error
+        except http_client.ResponseError as error:
+            raise ClusterError(f"the download from pod {self.pod} failed: {error}") from error
 
 
 @contextlib.contextmanager
