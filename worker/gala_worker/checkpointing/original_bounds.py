@@ -6,9 +6,8 @@ The environment is made in a child process, because it may share process-wide st
 from __future__ import annotations
 
 import logging
-import multiprocessing
 from collections.abc import Mapping
-from multiprocessing.connection import Connection
+from functools import partial
 from typing import Any, Final
 
 import gymnasium
@@ -18,6 +17,7 @@ from gala.formats import conventions
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.flat import ModelDescription
+from gala_worker.system.child_process import call_in_child
 
 log = logging.getLogger(__name__)
 
@@ -41,38 +41,27 @@ def find_bounds(stored: Mapping[str, Any], current: Environment) -> ModelDescrip
     if old.wrappers or (is_custom and (module != current.id.partition(":")[0] or name.isidentifier())):
         _warn(f"its environment {old.id} is not from this run's module")
         return None
-    context = multiprocessing.get_context("spawn")
-    receiver, sender = context.Pipe(duplex=False)
-    process = context.Process(target=_send_bounds, args=(old, sender))
-    process.start()
-    sender.close()
     try:
-        found = receiver.recv() if receiver.poll(TIMEOUT_SECONDS) else f"no response in {TIMEOUT_SECONDS:.0f} s"
-    except EOFError:
-        found = "its process ended"
-    finally:
-        receiver.close()
-        process.kill()
-        process.join()
+        found = call_in_child(partial(_read_bounds, old), start_method="spawn", timeout_seconds=TIMEOUT_SECONDS)
+    except ChildProcessError as error:
+        found = str(error)
     if isinstance(found, ModelDescription):
         return found
     _warn(f"its environment {old.id} failed: {found}")
     return None
 
 
-def _send_bounds(environment: Environment, sender: Connection) -> None:
+def _read_bounds(environment: Environment) -> ModelDescription | str:
     try:
         simulators = make_simulators(environment, 1)
         space = simulators.action_space
         simulators.close()
     except Exception as error:  # any error of a user's environment
-        sender.send(str(error))
-        return
+        return str(error)
     if isinstance(space, gymnasium.spaces.Box):
         low, high = (tuple(map(float, bound.flat)) for bound in (space.low, space.high))
-        sender.send(ModelDescription(action_low=low, action_high=high))
-    else:
-        sender.send(ModelDescription())
+        return ModelDescription(action_low=low, action_high=high)
+    return ModelDescription()
 
 
 def _warn(reason: str) -> None:

@@ -12,12 +12,10 @@ from __future__ import annotations
 import argparse
 import json
 import logging
-import multiprocessing
 import os
-import signal
 import sys
 import time
-from multiprocessing.connection import Connection
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -29,6 +27,7 @@ from gala_worker.environments.base import Simulators
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.masks import sample_legal_actions
 from gala_worker.environments.registry import MODE_KEY, prepare_start_method
+from gala_worker.system.child_process import call_in_child
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -106,33 +105,19 @@ def check_in_subprocess(spec: RunSpec) -> None:
     """
     if spec.trainer is not None:
         return
-    context: Any = multiprocessing.get_context(prepare_start_method())
-    receiver, sender = context.Pipe(duplex=False)
-    child = context.Process(target=_check_and_send, args=(spec, sender), name="environment-check")
-    child.start()
-    sender.close()
+    check = partial(_find_error_quietly, spec)
     try:
-        if not receiver.poll(TIMEOUT_SECONDS):
-            raise EOFError
-        error = receiver.recv()
-        child.join(5.0)
-    except EOFError:
+        error = call_in_child(check, start_method=prepare_start_method(), timeout_seconds=TIMEOUT_SECONDS)
+    except ChildProcessError:
         log.warning("the check of %s did not finish; training starts without it", spec.environment.id)
         return
-    finally:
-        child.kill()
-        child.join()
-        receiver.close()
     if error is not None:
         raise SimulatorError(error)
 
 
-def _check_and_send(spec: RunSpec, sender: Connection[Any, Any]) -> None:
-    signal.set_wakeup_fd(-1)  # the parent's handlers and event loop were inherited
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+def _find_error_quietly(spec: RunSpec) -> str | None:
     logging.disable(logging.WARNING)  # the learner's simulators log the same warnings
-    sender.send(_find_error(spec))
-    exit_now(0)
+    return _find_error(spec)
 
 
 def _find_error(spec: RunSpec) -> str | None:
