@@ -132,7 +132,7 @@ def test_the_end_of_a_replaced_stream_does_not_touch_the_newer_one(hub_group):
     eventually(lambda: older.connected)
     replaced = server._registry.actors[1].session
     newer = made.actor(1, incarnation=8)
-    eventually(lambda: newer.connected and replaced not in server._registry._sessions)
+    eventually(lambda: newer.connected and replaced not in server._registry.sessions)
     assert server.stats().in_peers == (1,)
     for number in range(1, 2 * MAX_UNPROCESSED):  # more than it has credit for at a time
         assert made.push(newer, number)

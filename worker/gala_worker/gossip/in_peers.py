@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Literal
 
 from torch import Tensor
@@ -34,10 +35,9 @@ from gala_worker.transport.messages import (
     SharedHandle,
     Welcome,
 )
-from gala_worker.transport.sessions import InboundSession, RemoteRank
+from gala_worker.transport.sessions import Acceptor, InboundSession, RemoteRank
 from gala_worker.transport.shared_memory import SegmentMapper
 from gala_worker.transport.stats import EdgeCounters, EdgeStats
-from gala_worker.transport.timeouts import MAX_PENDING_HANDSHAKES
 
 
 class InEdge(RemoteRank):
@@ -65,6 +65,8 @@ class InEdge(RemoteRank):
 
 class ReceiverSession(InboundSession[Frame]):
     """The receiving end of one gossip stream; a `Session`."""
+
+    _hello_type = Hello
 
     def __init__(self, owner: InPeers, link: Link, now: float) -> None:
         super().__init__(link, now)
@@ -135,13 +137,11 @@ class ReceiverSession(InboundSession[Frame]):
 
     def _receive(self, frame: Frame, now: float) -> None:
         self.last_received_at = now
-        if self.finished or isinstance(self._reply, Refusal):
+        if self.finished or self.rejected:
             return
         edge = self.edge
         if edge is None:
-            if not isinstance(frame, Hello):
-                raise MessageError(f"expected Hello as the first frame, got {type(frame).__name__}")
-            self._on_hello(frame, now)
+            self._handshake(frame, now)
             return
         match frame:
             case Chunk():
@@ -161,21 +161,18 @@ class ReceiverSession(InboundSession[Frame]):
             case _:
                 raise MessageError(f"unexpected {type(frame).__name__} frame from a sender")
 
-    def _on_hello(self, hello: Hello, now: float) -> None:
+    def _answer_hello(self, hello: Hello, now: float) -> Welcome | Refusal:
         verdict = self._owner.admit(self, hello, now)
         if isinstance(verdict, Refusal):
-            self.rejected = True
-            self._reply = verdict
-        else:
-            self.edge = verdict
-            found = self._peer_state.buffers.attach(hello)
-            if found is not None:
-                mailbox, self._mapper = found
-                with self._peer_state.lock:  # a thread may be waiting already, or start to while the stream opens
-                    self._mailbox = mailbox if self._peer_state.uses_mailboxes else None
-                    self.publish_waiting()
-            self._reply = self._owner.make_welcome(verdict, sees_memory=found is not None)
-        self.link.wake()
+            return verdict
+        self.edge = verdict
+        found = self._peer_state.buffers.attach(hello)
+        if found is not None:
+            mailbox, self._mapper = found
+            with self._peer_state.lock:  # a thread may be waiting already, or start to while the stream opens
+                self._mailbox = mailbox if self._peer_state.uses_mailboxes else None
+                self.publish_waiting()
+        return self._owner.make_welcome(verdict, sees_memory=found is not None)
 
     def _on_chunk(self, edge: InEdge, chunk: Chunk, now: float) -> None:
         if not self._reassembler.in_progress:
@@ -283,16 +280,10 @@ class ReceiverSession(InboundSession[Frame]):
                 self.edge.inbox.abandon(self._arriving)
         self._arriving = None
 
-    def reject(self, problem: str) -> None:
-        """Send a `MALFORMED` refusal and close."""
-        if self.finished or self.rejected:
-            return
-        self.rejected = True
+    def _on_malformed(self, problem: str) -> None:
         if self.edge is not None:
             self.edge.counters.refused += 1
         self._owner.on_message_refused(self.edge, Reason.MALFORMED, problem)
-        self._reply = Refusal(Reason.MALFORMED, problem)
-        self.link.wake()
 
     def ended(self, now: float, why: str) -> None:
         """Release any partly received message and notify the owner."""
@@ -301,28 +292,16 @@ class ReceiverSession(InboundSession[Frame]):
         self._owner.on_session_ended(self, now, why)
 
 
-class InPeers:
+class InPeers(Acceptor[ReceiverSession]):
     """All in-edges and inbound streams of a peer."""
 
     def __init__(self, peer_state: PeerState, on_admitted: Callable[[int], None]) -> None:
         """Call `on_admitted` with the rank of each peer that is admitted."""
+        super().__init__(partial(ReceiverSession, self), peer_state.refuse, peer_state.event_log, direction="in")
         self.peer_state = peer_state
         self.edges: dict[int, InEdge] = {}
         """By rank, including disconnected ranks that are still in the plan. Modified under the lock."""
-        self.sessions: set[ReceiverSession] = set()
         self._on_admitted = on_admitted
-
-    def accept(self, link: Link, now: float) -> ReceiverSession | None:
-        """Return a session for an inbound stream, or None if closing or too many handshakes are pending."""
-        if self.peer_state.closing:
-            return None
-        if sum(session.edge is None for session in self.sessions) >= MAX_PENDING_HANDSHAKES:
-            text = f"rejecting connection: {MAX_PENDING_HANDSHAKES} handshakes are already pending"
-            self.peer_state.event_log.record_refusal(Reason.TOO_BUSY.name, None, text, now, direction="in")
-            return None
-        session = ReceiverSession(self, link, now)
-        self.sessions.add(session)
-        return session
 
     def live(self) -> list[ReceiverSession]:
         """Return the sessions of the connected in-peers. Thread-safe."""
@@ -338,9 +317,7 @@ class InPeers:
 
     def tick(self, now: float) -> None:
         """Close timed-out streams."""
-        for session in list(self.sessions):
-            if session.is_silent(now, self.peer_state.membership.timeout, known=session.edge is not None):
-                session.link.abort()
+        self._abort_silent(now, self.peer_state.membership.timeout)
 
     def follow_plan(self) -> None:
         """Apply a newer plan: drop the removed ranks, and stop waiting for the others, whose rounds may change."""
@@ -357,29 +334,15 @@ class InPeers:
                 del self.edges[rank]
                 state.lock.notify_all()
 
-    def leave(self, why: Leaving) -> None:
-        """Close all inbound streams gracefully."""
-        for session in list(self.sessions):
-            session.leave(why)
-
     # ---------------------------------------------------------------- for the sessions
 
     def admit(self, session: ReceiverSession, hello: Hello, now: float) -> InEdge | Refusal:
         """Check a hello, and return the edge that the session now serves or a refusal."""
-        state = self.peer_state
-        reason = state.membership.check_hello(hello)
-        edge = self.edges.get(hello.rank)
-        if reason is None and state.closing:
-            reason = Reason.NOT_MY_PEER
-        if reason is None and edge and edge.is_stale_incarnation(hello.incarnation, now, state.membership.timeout):
-            reason = Reason.STALE_INCARNATION
-        if reason is not None:
-            state.refuse(reason, state.membership.member_rank(hello), f"hello from rank {hello.rank}")
-            return Refusal(reason, reason.text)
+        state, edge = self.peer_state, self.edges.get(hello.rank)
+        if refusal := self._claim_rank(hello, edge, state.membership, now):
+            return refusal
         if edge is None:
             edge = InEdge(hello.rank, state.buffers.new_inbox(exact=state.push_sum))
-        if edge.session is not None:
-            edge.session.supersede()
         if edge.gone_at is not None:
             state.event_log.record("peer-back", peer=edge.rank, direction="in")
         with state.lock:

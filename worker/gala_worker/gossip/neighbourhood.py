@@ -60,8 +60,7 @@ class Neighbourhood:
         for answer in unanswered:
             answer(Reason.TOO_BUSY)
         self.out_peers.leave(why)
-        if why is not None:
-            self.in_peers.leave(why)
+        self.in_peers.leave(why)
 
     # ---------------------------------------------------------------- Endpoint
 

@@ -36,9 +36,9 @@ from gala_worker.transport.base import Link, Transport
 from gala_worker.transport.codec import Reassembler, as_bytes, split
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal, StateRequest
-from gala_worker.transport.sessions import InboundSession, RemoteRank
+from gala_worker.transport.sessions import Acceptor, InboundSession, RemoteRank
 from gala_worker.transport.stats import EdgeCounters, EdgeStats, GossipStats
-from gala_worker.transport.timeouts import MAX_PENDING_HANDSHAKES, StallDetector
+from gala_worker.transport.timeouts import StallDetector
 
 log = logging.getLogger(__name__)
 
@@ -64,6 +64,8 @@ class ActorRecord(RemoteRank):
 
 class ServerSession(InboundSession[HubFrame]):
     """The hub's end of one stream from an actor; a `Session`."""
+
+    _hello_type = HubHello
 
     def __init__(self, owner: ClientRegistry, link: Link, now: float) -> None:
         super().__init__(link, now)
@@ -138,13 +140,11 @@ class ServerSession(InboundSession[HubFrame]):
     def receive(self, frame: HubFrame, now: float) -> None:
         """Handle a frame: first a hello, then contributions, requests, heartbeats and a leave message."""
         self.last_received_at = now
-        if self.finished or isinstance(self._reply, Refusal):
+        if self.finished or self.rejected:
             return
         actor = self.actor
         if actor is None:
-            if not isinstance(frame, HubHello):
-                raise MessageError(f"expected HubHello as the first frame, got {type(frame).__name__}")
-            self._on_hello(frame, now)
+            self._handshake(frame, now)
             return
         match frame:
             case HubChunk(kind=Kind.CONTRIBUTION):
@@ -163,14 +163,11 @@ class ServerSession(InboundSession[HubFrame]):
             case _:
                 raise MessageError(f"unexpected {type(frame).__name__} frame from an actor")
 
-    def _on_hello(self, hello: HubHello, now: float) -> None:
+    def _answer_hello(self, hello: HubHello, now: float) -> HubWelcome | Refusal:
         verdict = self._owner.admit(self, hello, now)
-        if isinstance(verdict, Refusal):
-            self.rejected = True
-        else:
+        if isinstance(verdict, HubWelcome):
             self._reassembler = Reassembler[HubHeader](self._owner.settings.contribution_bytes, verdict.received)
-        self._reply = verdict
-        self.link.wake()
+        return verdict
 
     def _on_chunk(self, actor: ActorRecord, chunk: HubChunk) -> None:
         if not self._reassembler.in_progress:
@@ -216,17 +213,11 @@ class ServerSession(InboundSession[HubFrame]):
             self._owner.release_buffer(self._arriving)
             self._arriving = None
 
-    def reject(self, problem: str) -> None:
-        """Send a `MALFORMED` refusal and close."""
-        if self.finished or self.rejected:
-            return
-        self.rejected = True
+    def _on_malformed(self, problem: str) -> None:
         if self.actor is not None:
             self.actor.contributions.refused += 1
         self._release_snapshot()
         self._owner.record_refusal(Reason.MALFORMED, None if self.actor is None else self.actor.rank, problem)
-        self._reply = Refusal(Reason.MALFORMED, problem)
-        self.link.wake()
 
     def ended(self, now: float, why: str) -> None:
         """Release the session's buffers and notify the owner."""
@@ -236,7 +227,7 @@ class ServerSession(InboundSession[HubFrame]):
         self._owner.on_session_ended(self, now, why)
 
 
-class ClientRegistry:
+class ClientRegistry(Acceptor[ServerSession]):
     """All actors and sessions of the hub; the `Endpoint` of its transport."""
 
     def __init__(
@@ -247,19 +238,17 @@ class ClientRegistry:
         make_buffer: Callable[[], Tensor],
         inspect: Callable[[memoryview], Refusal | None],
     ) -> None:
+        super().__init__(partial(ServerSession, self), self.record_refusal, EventLog(log))
         self.settings = settings
         self.lock = threading.Condition()
         self.queue = ContributionQueue()
         self.publisher = Publisher(make_buffer)
         self.inspect = inspect
-        self.event_log = EventLog(log)
         self.actors: dict[int, ActorRecord] = {}
         self._buffers = BufferPool(settings.contribution_bytes)
         self._buffers.keep = MAX_UNPROCESSED * len(settings.actors)
         self._transport = transport
-        self._sessions: set[ServerSession] = set()
         self._departed: set[int] = set()
-        self._closing = False
         self._stall_detector = StallDetector()
 
     # ---------------------------------------------------------------- commands, on the transport thread
@@ -277,35 +266,14 @@ class ClientRegistry:
         with self.lock:
             self.lock.notify_all()
 
-    def leave(self, why: Leaving | None) -> None:
-        """Stop admitting actors and send a leave message on every stream. With None, send nothing."""
-        self._closing = True
-        if why is not None:
-            for session in list(self._sessions):
-                session.leave(why)
-
     # ---------------------------------------------------------------- Endpoint
-
-    def accept(self, link: Link, now: float) -> ServerSession | None:
-        """Return a session for an inbound stream, or None if closing or too many handshakes are pending."""
-        if self._closing:
-            return None
-        if sum(session.actor is None for session in self._sessions) >= MAX_PENDING_HANDSHAKES:
-            text = f"rejecting connection: {MAX_PENDING_HANDSHAKES} handshakes are already pending"
-            self.event_log.record_refusal(Reason.TOO_BUSY.name, None, text, now)
-            return None
-        session = ServerSession(self, link, now)
-        self._sessions.add(session)
-        return session
 
     def tick(self, now: float) -> None:
         """Close timed-out streams."""
-        was_stalled = self._stall_detector.was_stalled(now, self.settings.timeout)
-        for session in list(self._sessions):
-            if was_stalled:
+        if self._stall_detector.was_stalled(now, self.settings.timeout):
+            for session in self.sessions:
                 session.last_received_at = now
-            if session.is_silent(now, self.settings.timeout, known=session.actor is not None):
-                session.link.abort()
+        self._abort_silent(now, self.settings.timeout)
 
     def state_requested(self, request: StateRequest, answer: Callable[[bytes | Reason], None]) -> None:
         """Refuse the request. The hub serves no state, because actors need only the parameters."""
@@ -315,19 +283,11 @@ class ClientRegistry:
 
     def admit(self, session: ServerSession, hello: HubHello, now: float) -> HubWelcome | Refusal:
         """Check a hello, register the actor if it is valid, and return the reply."""
-        reason = self.settings.check_hello(hello)
         actor = self.actors.get(hello.rank)
-        if reason is None and self._closing:
-            reason = Reason.NOT_MY_PEER
-        if reason is None and actor and actor.is_stale_incarnation(hello.incarnation, now, self.settings.timeout):
-            reason = Reason.STALE_INCARNATION
-        if reason is not None:
-            self.record_refusal(reason, self.settings.member_rank(hello), f"hello from rank {hello.rank}")
-            return Refusal(reason, reason.text)
+        if refusal := self._claim_rank(hello, actor, self.settings, now):
+            return refusal
         if actor is None:
             actor = ActorRecord(hello.rank)
-        if actor.session is not None:
-            actor.session.supersede()
         if actor.gone:
             self.event_log.record("peer-back", peer=actor.rank)
         plan = self.settings.plan
@@ -393,7 +353,7 @@ class ClientRegistry:
 
     def on_session_ended(self, session: ServerSession, now: float, why: str) -> None:
         """Handle the closing of a stream by either side."""
-        self._sessions.discard(session)
+        self.sessions.discard(session)
         actor = session.actor
         if actor is None or actor.session is not session:
             return

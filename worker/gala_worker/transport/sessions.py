@@ -1,16 +1,20 @@
-"""Base classes for the two ends of a stream, shared by gossip and the hub. No I/O."""
+"""Base classes for the two ends of a stream and for accepting streams, shared by gossip and the hub. No I/O."""
 
 from __future__ import annotations
 
 import enum
 from abc import ABC, abstractmethod
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable
+from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
+from gala.errors import MessageError
 from gala_worker.transport.base import Link
-from gala_worker.transport.messages import Leaving, Refusal
-from gala_worker.transport.timeouts import HELLO_SECONDS
+from gala_worker.transport.event_log import EventLog
+from gala_worker.transport.messages import Leaving, Reason, Refusal
+from gala_worker.transport.timeouts import HELLO_SECONDS, MAX_PENDING_HANDSHAKES
 
 F = TypeVar("F")
+S = TypeVar("S", bound="InboundSession[Any]")
 
 
 class SessionState(enum.Enum):
@@ -61,12 +65,16 @@ class OutboundSession:
 class InboundSession(ABC, Generic[F]):
     """The end that accepted the stream. `F` is the protocol's frame type."""
 
+    _hello_type: ClassVar[type]
+
     def __init__(self, link: Link, now: float) -> None:
         self.link = link
         self.began_at = self.last_received_at = self._last_sent_at = now
         self.finished = False
+        self.is_admitted = False
+        """Whether its hello was accepted."""
         self.rejected = False
-        self._reply: F | None = None
+        self._reply: Any = None
         """The welcome or refusal that is waiting to be sent."""
         self._leaving: Leaving | None = None
 
@@ -98,6 +106,34 @@ class InboundSession(ABC, Generic[F]):
             self._last_sent_at = now
         return frame
 
+    def reject(self, problem: str) -> None:
+        """Send a `MALFORMED` refusal and close."""
+        if self.finished or self.rejected:
+            return
+        self.rejected = True
+        self._on_malformed(problem)
+        self._reply = Refusal(Reason.MALFORMED, problem)
+        self.link.wake()
+
+    def _handshake(self, frame: F, now: float) -> None:
+        """Answer the stream's first frame. Raises: MessageError unless it is a hello."""
+        if not isinstance(frame, self._hello_type):
+            raise MessageError(f"expected {self._hello_type.__name__} as the first frame, got {type(frame).__name__}")
+        self._reply = self._answer_hello(frame, now)
+        if isinstance(self._reply, Refusal):
+            self.rejected = True
+        else:
+            self.is_admitted = True
+        self.link.wake()
+
+    @abstractmethod
+    def _answer_hello(self, hello: Any, now: float) -> F:
+        """Return the welcome or the refusal."""
+
+    @abstractmethod
+    def _on_malformed(self, problem: str) -> None:
+        """Count and log the refusal."""
+
     @abstractmethod
     def _next_frame(self, now: float) -> F | None: ...
 
@@ -125,3 +161,68 @@ class RemoteRank:
         if incarnation >= self.incarnation:
             return False
         return self.session is not None or now - self.ended_at < memory_seconds
+
+
+class AdmissionRules(Protocol):
+    """The checks of a hello under the present plan: gossip's `Membership`, or `HubSettings`."""
+
+    timeout: float
+
+    def check_hello(self, hello: Any, /) -> Reason | None: ...
+
+    def member_rank(self, hello: Any, /) -> int | None: ...
+
+
+class Acceptor(Generic[S]):
+    """The inbound streams of a gossip peer or a hub. It decides which of them are accepted and admitted."""
+
+    def __init__(
+        self,
+        make_session: Callable[[Link, float], S],
+        refuse: Callable[[Reason, int | None, str], None],
+        event_log: EventLog,
+        **event_details: str,
+    ) -> None:
+        """`refuse` records a refused hello, given the reason, the rank if it is trusted, and a description."""
+        self.sessions: set[S] = set()
+        self.event_log = event_log
+        self._make_session, self._refuse, self._event_details = make_session, refuse, event_details
+        self._closing = False
+
+    def accept(self, link: Link, now: float) -> S | None:
+        """Return a session for an inbound stream, or None if closing or too many handshakes are pending."""
+        if self._closing:
+            return None
+        if sum(not session.is_admitted for session in self.sessions) >= MAX_PENDING_HANDSHAKES:
+            text = f"rejecting connection: {MAX_PENDING_HANDSHAKES} handshakes are already pending"
+            self.event_log.record_refusal(Reason.TOO_BUSY.name, None, text, now, **self._event_details)
+            return None
+        session = self._make_session(link, now)
+        self.sessions.add(session)
+        return session
+
+    def leave(self, why: Leaving | None) -> None:
+        """Stop admitting, and send a leave message on every stream. With None, send nothing."""
+        self._closing = True
+        if why is not None:
+            for session in list(self.sessions):
+                session.leave(why)
+
+    def _abort_silent(self, now: float, timeout: float) -> None:
+        for session in list(self.sessions):
+            if session.is_silent(now, timeout, known=session.is_admitted):
+                session.link.abort()
+
+    def _claim_rank(self, hello: Any, known: RemoteRank | None, rules: AdmissionRules, now: float) -> Refusal | None:
+        """Refuse a hello, or else end the earlier stream of its rank. `known` is that rank's record, if it has one."""
+        reason = rules.check_hello(hello)
+        if reason is None and self._closing:
+            reason = Reason.NOT_MY_PEER
+        if reason is None and known and known.is_stale_incarnation(hello.incarnation, now, rules.timeout):
+            reason = Reason.STALE_INCARNATION
+        if reason is not None:
+            self._refuse(reason, rules.member_rank(hello), f"hello from rank {hello.rank}")
+            return Refusal(reason, reason.text)
+        if known and known.session is not None:
+            known.session.supersede()
+        return None
