@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import shutil
 from pathlib import Path
+from typing import Any
 from xml.etree import ElementTree
 
 import pytest
+from pydantic.alias_generators import to_snake
 
 from gala import report
 from gala.errors import UsageError
@@ -20,15 +22,31 @@ def test_wrong_types_anywhere_in_the_index_are_left_out(tmp_path: Path, value: s
     made = SyntheticExperiment(
         tmp_path, algorithms=("GALA-A2C",), seeds=1, records=5, figures=("convergence", "scores")
     )
-    good = made.index["runs"][0]
-    runs = [{**good, key: "VALUE"} for key in good] + [{**good, "factors": {"algorithm": "VALUE"}}, "VALUE", good]
-    for damaged in (
-        {**made.index, "runs": runs},
-        {key: one if key in ("runs", "figures") else "VALUE" for key, one in made.index.items()},
-        {**made.index, "figures": ["VALUE"], "runs": "VALUE", "thresholds": {"CartPole-v1": "VALUE"}},
-    ):
-        made.write("experiment.json", json.dumps(damaged).replace('"VALUE"', value))
+    # What remains of the value where a string or a number belongs.
+    text, number = "x" if value == '"x"' else "", -1 if value == "-1" else 0
+
+    def report_on(index: dict[str, Any]) -> experiment.Experiment:
+        made.write("experiment.json", json.dumps(index).replace('"VALUE"', value))
         write(made)
+        return experiment.read_experiment(made.directory)
+
+    good = made.index["runs"][0]
+    keys = [key for key in good if key != "name"]
+    runs = [{**good, key: "VALUE"} for key in keys] + [{**good, "factors": {"algorithm": "VALUE"}}, "VALUE", good]
+    entries = report_on({**made.index, "runs": [*runs, {**good, "name": "VALUE"}]}).entries
+    assert [entry.name for entry in entries] == ["run-0"] * (len(keys) + 2) + ([text] if text else [])
+    damaged = dict(zip(keys, entries, strict=False))
+    for key in ("environment", "algorithm", "topology"):
+        assert (getattr(damaged[key], key), damaged[key].seed) == (text, good["seed"])
+    for key in ("learners", "totalSimulators", "totalSteps", "seed", "sideBySide"):
+        assert (getattr(damaged[key], to_snake(key)), damaged[key].algorithm) == (number, good["algorithm"])
+
+    read = report_on({key: one if key in ("runs", "figures") else "VALUE" for key, one in made.index.items()})
+    assert (read.name, read.description, read.scale) == (text or made.directory.name, text, text)
+    assert (read.thresholds, len(read.entries)) == ({}, 1)
+
+    read = report_on({**made.index, "figures": ["VALUE"], "runs": "VALUE", "thresholds": {"CartPole-v1": "VALUE"}})
+    assert (read.figures, read.entries, read.thresholds) == ((text,) if text else (), (), {})
 
 
 def test_damaged_runs_do_not_stop_the_others(tmp_path: Path) -> None:

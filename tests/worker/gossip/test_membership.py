@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from gala.errors import GossipError
@@ -220,10 +222,17 @@ def test_a_finished_learner_leaves_with_the_reason_finished():
     assert fleet.learners[0].peer.progress()[1] == 10**9  # the leave message carries the final progress
 
 
-def test_closing_twice_is_closing_once():
+def test_closing_twice_is_closing_once(monkeypatch):
     fleet = running_fleet(2)
-    fleet.learners[1].peer.close()
-    fleet.learners[1].peer.close()
+    peer = fleet.learners[1].peer
+    # A second call must leave the transport alone: a worker may have stopped its event loop by then.
+    transport = mock.Mock(wraps=peer._transport)
+    monkeypatch.setattr(peer, "_transport", transport)
+    peer.close()
+    transport.close.assert_called_once()
+    transport.reset_mock()
+    peer.close()
+    assert transport.mock_calls == []
 
 
 # ------------------------------------------------------------------ progress
