@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 from gala.support.rate_limited_log import LOG_INTERVAL_SECONDS
@@ -23,18 +23,19 @@ def test_refusals_are_all_counted_but_logged_with_a_rate_limit(caplog):
 
 
 def test_no_refusal_is_lost_where_two_threads_refuse_at_once():
-    event_log = EventLog(logging.getLogger("test"))
-    interval = sys.getswitchinterval()
-    sys.setswitchinterval(1e-6)
-    try:
-        with ThreadPoolExecutor(2) as threads:
-            for _ in range(2):
-                threads.submit(
-                    lambda: [event_log.record_refusal("WRONG_RUN", 3, "refused", 0.0) for _ in range(300_000)]
-                )
-    finally:
-        sys.setswitchinterval(interval)
-    assert event_log.counts == {"WRONG_RUN": 600_000}
+    class YieldingKind(str):
+        """Lets the other thread run at each look-up, and so between reading a count and writing it."""
+
+        __slots__ = ()
+
+        def __hash__(self):
+            time.sleep(0.001)
+            return super().__hash__()
+
+    event_log, kind = EventLog(logging.getLogger("test")), YieldingKind("WRONG_RUN")
+    with ThreadPoolExecutor(2) as threads:
+        list(threads.map(lambda _: event_log.record_refusal(kind, 3, "refused", 0.0), range(40)))
+    assert event_log.counts == {"WRONG_RUN": 40}
 
 
 def test_a_full_event_log_drops_the_oldest_events():

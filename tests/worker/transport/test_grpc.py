@@ -260,9 +260,8 @@ def test_a_network_that_is_cut_is_waited_for_as_long_as_the_plan_says(ring):
     made.connect()
     limits = set()
     for entry in Path("/proc/self/fd").iterdir():
-        with (
-            contextlib.suppress(OSError),  # no connection
-            socket.fromfd(int(entry.name), socket.AF_INET, socket.SOCK_STREAM) as connection,
-        ):
-            limits.add(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+        with contextlib.suppress(OSError):  # closed meanwhile, or not TCP
+            if entry.is_socket():  # for any other file, `fromfd` raises and leaks its duplicate of the descriptor
+                with socket.fromfd(int(entry.name), socket.AF_INET, socket.SOCK_STREAM) as connection:
+                    limits.add(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
     assert limits == {0}, "gRPC set TCP_USER_TIMEOUT, so the kernel would close the connection earlier"
