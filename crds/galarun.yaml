@@ -1813,7 +1813,6 @@ spec:
                 description: 'Conditions of the run: Accepted, PodsReady, RingFormed, GPUsInUse, CPUSufficient, StorageAvailable,
                   Progressing, Suspended, Succeeded, Failed, ModelAvailable.'
                 type: array
-                maxItems: 32
                 items:
                   description: One condition.
                   type: object
@@ -1827,8 +1826,8 @@ spec:
                     type:
                       description: Condition type, such as Accepted or RingFormed.
                       type: string
-                      minLength: 1
                       maxLength: 316
+                      minLength: 1
                     status:
                       description: Whether the condition holds.
                       type: string
@@ -1848,15 +1847,16 @@ spec:
                     reason:
                       description: Machine-readable reason, in CamelCase.
                       type: string
-                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                       maxLength: 1024
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                     message:
                       description: Human-readable explanation.
                       type: string
                       maxLength: 32768
-                x-kubernetes-list-type: map
+                maxItems: 32
                 x-kubernetes-list-map-keys:
                 - type
+                x-kubernetes-list-type: map
               learners:
                 description: Number of learners in the current plan.
                 type: integer
@@ -1923,11 +1923,11 @@ spec:
               notices:
                 description: Notices of the learners, oldest first, such as that episodes never end.
                 type: array
-                maxItems: 16
                 items:
                   description: A notice.
                   type: string
                   maxLength: 600
+                maxItems: 16
               endsAtSteps:
                 description: Step count of the policy that reached evaluation.stopAtReturn; the run ends there.
                 type: integer
@@ -1955,7 +1955,6 @@ spec:
               learnerStatuses:
                 description: Status of each learner.
                 type: array
-                maxItems: 1024
                 items:
                   description: One learner.
                   type: object
@@ -2077,9 +2076,10 @@ spec:
                           description: Time at which the pod ended.
                           type: string
                           format: date-time
-                x-kubernetes-list-type: map
+                maxItems: 1024
                 x-kubernetes-list-map-keys:
                 - rank
+                x-kubernetes-list-type: map
               results:
                 description: Status of the pod that makes the final model.
                 type: object
@@ -2131,6 +2131,16 @@ spec:
                     description: Time from which that learner pod is no longer needed.
                     type: string
                     format: date-time
+                  requestedSize:
+                    description: Size of the results pod; present while the operator is creating it.
+                    type: object
+                    properties:
+                      learnerRequests:
+                        description: Whether it has a learner's requests, for a LimitRange.
+                        type: boolean
+                      reducedLimits:
+                        description: Whether it has lower limits than a learner, for a quota.
+                        type: boolean
               finalModel:
                 description: The averaged model and its score.
                 type: object
@@ -2160,12 +2170,12 @@ spec:
                   averaged:
                     description: Ranks whose parameters were averaged.
                     type: array
-                    maxItems: 1024
                     items:
                       description: A rank.
                       type: integer
                       minimum: 0
                       format: int32
+                    maxItems: 1024
                   uri:
                     description: Its place in the run's storage; absent without storage.
                     type: string
@@ -2184,3 +2194,20 @@ spec:
                     description: PersistentVolumeClaim that holds it, if there is one.
                     type: string
                     maxLength: 253
+              refusal:
+                description: Reason why the operator's last request for a child failed; absent if none did.
+                type: object
+                properties:
+                  reason:
+                    description: Refused, or NameTaken if an unrelated object has a child's name.
+                    type: string
+                    maxLength: 256
+                  message:
+                    description: The API server's message, or the name that is taken.
+                    type: string
+                    maxLength: 1024
+              suspensionLoss:
+                description: 'Reason why suspending the run loses training: NoVolume, CheckpointsDeleted, CheckpointsNotStored.
+                  Absent if it loses none, or the run is active.'
+                type: string
+                maxLength: 64

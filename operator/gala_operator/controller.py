@@ -137,11 +137,9 @@ class Controller:
             # A refusal may last as long as a quota is full, so keep updating the status and report it there.
             refusal = error
             reason = NAME_TAKEN if isinstance(error, NameTakenError) else REFUSED
-            message = error.message
-            if sorted(message) == sorted(before := conditions.get_refusal(run.status)):
-                message = before  # the server lists several reasons in random order
+            message = conditions.choose_refusal_message(run.recorded, error.message)
             decided = with_problem(decided, reason, message, generation=run.generation, now=now)
-            if decided["message"] != run.status.get("message"):
+            if decided["message"] != run.recorded.message:
                 self._events.post(run, RunEvent(type="Warning", reason=reason, message=message))
         self._workers.watch(key, actions.poll)
         return lambda: self._report(key, run, version, actions, decided, refusal)

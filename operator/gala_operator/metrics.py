@@ -6,8 +6,8 @@ Per-run gauges are collected from the cache at scrape time, so they disappear wi
 from __future__ import annotations
 
 import collections
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -17,7 +17,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
 from gala.crd.status_schema import STATES
-from gala.support.safe_json import items, mapping, text
+from gala.support.safe_json import mapping, text
 from gala_operator.kube.cache import Cache
 
 DURATION_BUCKETS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
@@ -128,26 +128,18 @@ class _RunCollector(Collector):
         }
         states = collections.Counter[str](dict.fromkeys(STATES, 0))
         for key, run in self._cache.runs():
-            state = text(run.status, "state") or "Pending"
+            state = run.recorded.state or "Pending"
             states[state] += 1
             spec = mapping(run.document, "spec")
             environment = text(spec, "environment", "id") or text(spec, "trainer", "id")
             info.add_metric([*key, run.uid, environment, text(spec, "algorithm"), state], 1)
-            learner_states = collections.Counter(
-                text(entry, "state") or "unknown" for entry in items(run.status, "learnerStatuses")
-            )
+            learner_states = collections.Counter(entry.state or "unknown" for entry in run.recorded.learner_statuses)
             for learner_state, count in learner_states.items():
                 learners.add_metric([*key, learner_state], count)
             # Export 0 steps for learners that never answer, so that the alert on stalled runs fires.
             unknown = {"steps": 0} if state in TRAINING_STATES else {}
-            _add_numbers(numbers, key, unknown | dict(run.status))
+            for name, value in (unknown | run.recorded.pick(RUN_GAUGES)).items():
+                numbers[name].add_metric(list(key), float(value))
         for state, count in states.items():
             by_state.add_metric([state], count)
         yield from (by_state, info, learners, *numbers.values())
-
-
-def _add_numbers(families: Mapping[str, GaugeMetricFamily], key: tuple[str, str], status: Mapping[str, Any]) -> None:
-    for name, family in families.items():
-        value = status.get(name)
-        if isinstance(value, int | float) and not isinstance(value, bool):
-            family.add_metric(list(key), float(value))

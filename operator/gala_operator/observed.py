@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from functools import cached_property
 from typing import Any, Literal
 
 from gala import names
+from gala.crd.status_schema import RunStatus
 from gala.formats.pod_status import LearnerState
 from gala.formats.worker_status import RecentReturns, Score, StorageStatus, TimeShares
 from gala.spec import GalaRun, parse
@@ -20,7 +22,7 @@ ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudge
 """Kinds of children other than pods, in the order of their creation."""
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
+@dataclass(frozen=True, kw_only=True)
 class RunObject:
     """A GalaRun as delivered by the API server. Its spec may be invalid."""
 
@@ -32,11 +34,16 @@ class RunObject:
     document: Mapping[str, Any]
     """apiVersion, kind, metadata and spec: the input of `gala.spec.parse`."""
     status: Mapping[str, Any]
-    """The status as last seen; empty at first."""
+    """The status as last seen, as JSON for patches; empty at first. Read it through `recorded`."""
     finalizers: tuple[str, ...] = ()
     """Finalizers of other controllers, which keep a deleted run."""
     labels: Mapping[str, str] = field(default_factory=dict)
     """The run's labels that are passed on to its pods."""
+
+    @cached_property
+    def recorded(self) -> RunStatus:
+        """The status as last seen, parsed once."""
+        return RunStatus.read(self.status)
 
     def parse(self) -> GalaRun:
         """Validate the document.

@@ -31,7 +31,6 @@ from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics
 from gala_operator.observed import LearnerProgress, ObservedPod, ResultsProgress, RunObject, SupervisorReport
-from gala_operator.reconcile import conditions
 
 log = logging.getLogger(__name__)
 
@@ -202,7 +201,7 @@ class Poller:
         run = self._cache.run(key)
         if run is None:
             return False
-        formed = conditions.is_true(run.status, "RingFormed")
+        formed = run.recorded.condition("RingFormed").is_true
         if not formed or any(pod.role == names.ROLE_RESULTS for pod in self._cache.pods(key)):
             return True
         known = self._cache.progress(key).values()

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any
-
-from gala.support.safe_json import iso_time
 
 
 def format_time(time: datetime) -> str:
@@ -14,6 +10,6 @@ def format_time(time: datetime) -> str:
     return time.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def read_past_time(status: Mapping[str, Any], name: str, now: datetime) -> datetime:
+def not_after(time: datetime | None, now: datetime) -> datetime:
     """Return a time from a status, or `now` if it is missing or a wrong clock put it in the future."""
-    return min(iso_time(status, name) or now, now)
+    return min(time or now, now)

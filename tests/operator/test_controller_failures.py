@@ -194,6 +194,16 @@ def test_reordered_reasons_of_a_refusal_do_not_change_the_status() -> None:
     assert run.status["message"] == "Refused: [minimum cpu is 1, minimum memory is 1Gi]"
 
 
+def test_a_refusal_with_the_same_characters_in_another_order_is_a_new_one() -> None:
+    world = ControllerHarness(lambda run, observed: Actions(create=(labelled(pod_raw(0)),)))
+    world.see(run_raw())
+    for message in ("exceeded quota: used: pods=12", "exceeded quota: used: pods=21"):
+        world.cluster.fail("create", "Pod", ApiError(403, "Forbidden", message))
+        with pytest.raises(ApiError):
+            world.reconcile()
+        assert world.cluster.objects["GalaRun", *KEY]["status"]["refusal"] == {"reason": "Refused", "message": message}
+
+
 def test_a_refusal_is_reported_and_the_rest_of_the_status_is_updated() -> None:
     world = ControllerHarness(
         lambda run, observed: Actions(create=(labelled(pod_raw(0)),), status={"state": "Degraded"})

@@ -115,14 +115,9 @@ def test_a_status_for_a_run_that_was_deleted_meanwhile_is_no_error_and_no_event(
     assert not [raw for raw in world.cluster.objects.values() if raw["kind"] == "Event"]
 
 
-PLAIN = st.recursive(
-    st.integers() | st.text(max_size=4) | st.lists(st.integers(), max_size=2),
-    lambda inner: st.dictionaries(st.text(max_size=3), inner, max_size=4),
-    max_leaves=10,
-)
-
-
-DOCUMENTS = st.dictionaries(st.text(max_size=3), PLAIN, max_size=5)
+KEYS = st.sampled_from(["", "a", "b"])  # few, so that the two documents share keys at every depth
+LEAVES = st.sampled_from([0, 1, "", "a", [], [0], [0, 1], {}])
+DOCUMENTS = st.dictionaries(KEYS, LEAVES | st.dictionaries(KEYS, LEAVES | st.dictionaries(KEYS, LEAVES)))
 
 
 @given(before=DOCUMENTS, after=DOCUMENTS)

@@ -1,12 +1,19 @@
-"""The schema of a GalaRun's status in the CRD. The operator writes the status, and `gala status` reads it."""
+"""A GalaRun's status: the typed model that the operator reads and writes, and from which the CRD's schema is made.
+
+To add a field, add a line to its record and run `make manifests`. The docstring of a list's entry is its description.
+"""
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal, get_args
+from typing import Annotated, Any, Final, Literal, get_args
+
+from pydantic import Field, OnErrorOmit, WithJsonSchema
 
 from gala import names
+from gala.crd.record import Count32, Count64, Record, Time, field
 from gala.formats import worker_status
-from gala.spec.parsing.schema import Schema
+from gala.spec.base import Integer, Number, Switch
+from gala.spec.parsing.schema import Schema, plain
 
 ENDED: Final = ("Succeeded", "Failed")
 """Terminal states."""
@@ -53,242 +60,212 @@ ON_VOLUME_ONLY: Final = "OnVolumeOnly"
 RESULT_GONE: Final = "ResultGone"
 """Reason of ModelAvailable=False, and of the Warning Event: the model is lost."""
 
+SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored"]
+
+_Notice = Annotated[
+    str, Field(description="A notice.", json_schema_extra={"maxLength": worker_status.MAX_NOTICE_LENGTH})
+]
+_Rank = Annotated[
+    Count32, WithJsonSchema({"description": "A rank.", "type": "integer", "format": "int32", "minimum": 0})
+]
+_SHARES = {name: {"description": f"Share of {name}.", "type": "number"} for name in worker_status.TimeShares._fields}
+_TimeShares = Annotated[dict[str, Number], WithJsonSchema({"type": "object", "properties": _SHARES})]
+
+
+def _list_by(key: str, description: str, max_items: int) -> Any:
+    keys: dict[str, Any] = {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key]}
+    return field(description, list, maxItems=max_items, **keys)
+
+
+class Condition(Record):
+    """One condition."""
+
+    required = ("type", "status", "lastTransitionTime", "reason", "message")
+
+    type: str = field("Condition type, such as Accepted or RingFormed.", str, minLength=1, maxLength=316)
+    status: str = field("Whether the condition holds.", str, enum=["True", "False", "Unknown"])
+    observed_generation: Count64 | None = field("Generation of the spec that this condition reflects.")
+    last_transition_time: Time | None = field("Time at which the condition's status last changed.")
+    reason: str = field(
+        "Machine-readable reason, in CamelCase.",
+        str,
+        pattern="^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$",
+        maxLength=1024,
+    )
+    message: str = field("Human-readable explanation.", str, maxLength=32768)
+
+    @property
+    def is_true(self) -> bool:
+        """Whether the condition is present and holds."""
+        return self.status == "True"
+
+    @property
+    def is_false(self) -> bool:
+        """Whether the condition is present and does not hold."""
+        return self.status == "False"
+
+
+class Termination(Record):
+    """The end of a pod, as `lastDisruption` describes it."""
+
+    pod_uid: str = field("UID of the pod.", str, maxLength=128)
+    reason: str = field(
+        "Reason given by the cluster, such as EvictionByEvictionAPI or PreemptionByScheduler.", str, maxLength=256
+    )
+    message: str = field("Message given by the cluster.", str, maxLength=1024)
+    time: Time | None = field("Time at which the pod ended.")
+
+
+class LastFailure(Termination):
+    """The end of a pod or process that failed by itself."""
+
+    reason: str = field("Reason, such as OOMKilled, Misconfigured or Error.", str, maxLength=256)
+    message: str = field("Last line of the pod's log, and its exit code.", str, maxLength=1024)
+    process: Count32 | None = field(
+        "In a shared pod: which of the learner's processes failed, from 1. Absent if the whole pod failed.", minimum=1
+    )
+
+
+class LearnerStatus(Record):
+    """One learner."""
+
+    required = ("rank", "state")
+
+    rank: Count32 | None = field("Rank of the learner, from 0.")
+    state: str = field(f"State of the learner: {', '.join(LEARNER_STATES)}.", str, maxLength=64)
+    ready: Switch = field("Whether the learner is ready.", bool)
+    pod: str | None = field("Its pod, if learners share pods; absent = <run>-<rank>.", maxLength=253)
+    device: str | None = field("Device that it computes on, such as cpu or cuda:0.", maxLength=MAX_DEVICE)
+    gpu_problem: str | None = field("Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE)
+    steps: Count64 | None = field("Environment steps of this learner.")
+    steps_per_second: Number | None = field("Environment steps per second of this learner.")
+    mean_return: Number | None = field("Mean return of its recent episodes.")
+    staleness: Count64 | None = field(
+        "Updates between receiving and mixing the last parameters; A3C, IMPALA: mean age, in updates."
+    )
+    disagreement: Number | None = field("Relative distance of its parameters from its neighbours'.")
+    time_shares: _TimeShares | None = field("Shares of its recent wall time, each from 0 to 1.")
+    gpu_utilization: Number | None = field("Utilisation of its GPU by all processes, from 0 to 1.")
+    failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
+    last_failure: LastFailure | None = field("Most recent failure.")
+    last_disruption: Termination | None = field(
+        "Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures."
+    )
+
+
+class RequestedSize(Record):
+    """The ways in which a results pod differs from the usual one, after the API server has refused that."""
+
+    learner_requests: Switch = field("Whether it has a learner's requests, for a LimitRange.", bool)
+    reduced_limits: Switch = field("Whether it has lower limits than a learner, for a quota.", bool)
+
+
+class ResultsStatus(Record):
+    """The making of the final model."""
+
+    failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
+    last_failure: LastFailure | None = field("Most recent failure.")
+    host: str | None = field("Learner pod that makes the final model when the results pod cannot start.", maxLength=253)
+    host_rank: Count32 | None = field("That learner's rank, if learners share pods.")
+    storing: Switch | None = field("Whether the final model is made, and waits to be stored.")
+    host_release_time: Time | None = field("Time from which that learner pod is no longer needed.")
+    requested_size: RequestedSize | None = field("Size of the results pod; present while the operator is creating it.")
+
+
+class FinalModel(Record):
+    """The result of a run."""
+
+    global_steps: Count64 | None = field("Environment steps that it was trained on.")
+    mean_return: Number | None = field("Mean return (raw score) of the greedy policy.")
+    sampled_mean_return: Number | None = field("Mean return (raw score) of the policy that samples its actions.")
+    success_rate: Number | None = field("Share of the greedy policy's episodes that ended with is_success.")
+    evaluation_error: str | None = field("Reason why it has no score; absent if it has one.", maxLength=1024)
+    sha256: str | None = field("SHA-256 of the file model.safetensors.", maxLength=64)
+    averaged: list[_Rank] | None = field("Ranks whose parameters were averaged.", maxItems=names.MAX_LEARNERS)
+    uri: str | None = field("Its place in the run's storage; absent without storage.", maxLength=MAX_URI)
+    location: str | None = field(
+        "Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent if it has a uri.",
+        maxLength=253,
+    )
+    port: Count32 | None = field(f"HTTP port in that pod; absent = {names.PORT_HTTP}.", minimum=1)
+    claim_name: str | None = field("PersistentVolumeClaim that holds it, if there is one.", maxLength=253)
+
+
+class PinnedStorage(Record):
+    """The storage that a run has started with."""
+
+    uri: str = field("The run is kept under <uri>/<name>/.", str, maxLength=MAX_URI)
+    secret_name: str | None = field("Secret with the credentials.", maxLength=253)
+
+
+class Refusal(Record):
+    """A request of the operator that did not succeed."""
+
+    reason: str = field("Refused, or NameTaken if an unrelated object has a child's name.", str, maxLength=256)
+    message: str = field("The API server's message, or the name that is taken.", str, maxLength=1024)
+
+
+class RunStatus(Record):
+    """Observed state of the run. Written only by the operator."""
+
+    state: str = field(f"State of the run: {', '.join(STATES)}.", str, maxLength=64)
+    message: str = field("Explanation of the state.", str, maxLength=1024)
+    observed_generation: Integer | None = field("Generation of the spec that this status reflects.", format="int64")
+    conditions: list[OnErrorOmit[Condition]] = _list_by("type", f"Conditions of the run: {', '.join(CONDITIONS)}.", 32)
+    learners: Count32 | None = field("Number of learners in the current plan.")
+    ready_learners: Count32 | None = field("Number of learners that are ready.")
+    ready: str | None = field("readyLearners out of learners, such as 3/4.", maxLength=16)
+    selector: str | None = field("Label selector of the learners' pods, for the scale subresource.", maxLength=1024)
+    epoch: Count64 | None = field("Epoch of the current plan; it increases when the plan changes.")
+    steps: Count64 | None = field("Environment steps so far, over all learners.")
+    steps_per_second: Number | None = field("Environment steps per second, over all learners.")
+    mean_return: Number | None = field("Mean return of the run's last 100 episodes.")
+    success_rate: Number | None = field("Share of recent episodes that ended with is_success, over all learners.")
+    disagreement: Number | None = field("Largest relative distance between a learner's parameters and a neighbour's.")
+    conventions: Count32 | None = field(
+        "Version of the rules by which the environment's spaces become a network and actions. A run keeps the"
+        " one that it started with; absent = 1.",
+        minimum=1,
+    )
+    storage: PinnedStorage | None = field(
+        "The run's storage: spec.storage, or the operator's default when the run was created. Absent = none."
+    )
+    network: str | None = field("The policy network and its number of parameters.", maxLength=MAX_CAUSE)
+    notices: list[OnErrorOmit[_Notice]] | None = field(
+        "Notices of the learners, oldest first, such as that episodes never end.", maxItems=worker_status.MAX_NOTICES
+    )
+    ends_at_steps: Count64 | None = field(
+        "Step count of the policy that reached evaluation.stopAtReturn; the run ends there."
+    )
+    ends_at_return: Number | None = field("Value of evaluation.stopAtReturn when it was reached.")
+    progress_time: Time | None = field("Time at which the training figures were collected.")
+    start_time: Time | None = field("Time at which the run was started or last resumed.")
+    finishing_time: Time | None = field("Time at which the first learner finished.")
+    completion_time: Time | None = field("Time at which the run ended.")
+    learner_statuses: list[OnErrorOmit[LearnerStatus]] = _list_by("rank", "Status of each learner.", names.MAX_LEARNERS)
+    results: ResultsStatus = field("Status of the pod that makes the final model.", ResultsStatus.empty)
+    final_model: FinalModel | None = field("The averaged model and its score.")
+    refusal: Refusal | None = field("Reason why the operator's last request for a child failed; absent if none did.")
+    suspension_loss: str | None = field(
+        f"Reason why suspending the run loses training: {', '.join(get_args(SuspensionLoss))}. Absent if it loses"
+        " none, or the run is active.",
+        maxLength=64,
+    )
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the run is in a terminal state."""
+        return self.state in ENDED
+
+    def condition(self, type_: ConditionType) -> Condition:
+        """Return a condition. If it is absent, all fields of the result are empty, including its `type`."""
+        return next((condition for condition in self.conditions if condition.type == type_), Condition.empty())
+
+    def learners_by_rank(self) -> dict[int, LearnerStatus]:
+        """Return `learner_statuses` by rank, without entries that have none."""
+        return {entry.rank: entry for entry in self.learner_statuses if entry.rank is not None}
+
 
 def schema() -> Schema:
     """Return the structural schema of `.status`."""
-    return _field(
-        "object",
-        "Observed state of the run. Written only by the operator.",
-        properties={
-            "state": _field("string", f"State of the run: {', '.join(STATES)}.", maxLength=64),
-            "message": _field("string", "Explanation of the state.", maxLength=1024),
-            "observedGeneration": _field(
-                "integer", "Generation of the spec that this status reflects.", format="int64"
-            ),
-            "conditions": _conditions(),
-            "learners": _field("integer", "Number of learners in the current plan.", format="int32", minimum=0),
-            "readyLearners": _field("integer", "Number of learners that are ready.", format="int32", minimum=0),
-            "ready": _field("string", "readyLearners out of learners, such as 3/4.", maxLength=16),
-            "selector": _field(
-                "string", "Label selector of the learners' pods, for the scale subresource.", maxLength=1024
-            ),
-            "epoch": _field(
-                "integer", "Epoch of the current plan; it increases when the plan changes.", format="int64", minimum=0
-            ),
-            **_numbers(),
-            "conventions": _field(
-                "integer",
-                "Version of the rules by which the environment's spaces become a network and actions. A run keeps the"
-                " one that it started with; absent = 1.",
-                format="int32",
-                minimum=1,
-            ),
-            "storage": _storage(),
-            "network": _field("string", "The policy network and its number of parameters.", maxLength=MAX_CAUSE),
-            "notices": _field(
-                "array",
-                "Notices of the learners, oldest first, such as that episodes never end.",
-                maxItems=worker_status.MAX_NOTICES,
-                items=_field("string", "A notice.", maxLength=worker_status.MAX_NOTICE_LENGTH),
-            ),
-            "endsAtSteps": _field(
-                "integer",
-                "Step count of the policy that reached evaluation.stopAtReturn; the run ends there.",
-                format="int64",
-                minimum=0,
-            ),
-            "endsAtReturn": _field("number", "Value of evaluation.stopAtReturn when it was reached."),
-            "progressTime": _time("Time at which the training figures were collected."),
-            "startTime": _time("Time at which the run was started or last resumed."),
-            "finishingTime": _time("Time at which the first learner finished."),
-            "completionTime": _time("Time at which the run ended."),
-            "learnerStatuses": _learners(),
-            "results": _results(),
-            "finalModel": _final_model(),
-        },
-    )
-
-
-def _field(kind: str, description: str, **more: Any) -> Schema:
-    return {"description": description, "type": kind, **more}
-
-
-def _time(description: str) -> Schema:
-    return _field("string", description, format="date-time")
-
-
-def _numbers() -> dict[str, Schema]:
-    return {
-        "steps": _field("integer", "Environment steps so far, over all learners.", format="int64", minimum=0),
-        "stepsPerSecond": _field("number", "Environment steps per second, over all learners."),
-        "meanReturn": _field("number", "Mean return of the run's last 100 episodes."),
-        "successRate": _field("number", "Share of recent episodes that ended with is_success, over all learners."),
-        "disagreement": _field("number", "Largest relative distance between a learner's parameters and a neighbour's."),
-    }
-
-
-def _storage() -> Schema:
-    return _field(
-        "object",
-        "The run's storage: spec.storage, or the operator's default when the run was created. Absent = none.",
-        properties={
-            "uri": _field("string", "The run is kept under <uri>/<name>/.", maxLength=MAX_URI),
-            "secretName": _field("string", "Secret with the credentials.", maxLength=253),
-        },
-    )
-
-
-def _conditions() -> Schema:
-    condition = {
-        "type": _field("string", "Condition type, such as Accepted or RingFormed.", minLength=1, maxLength=316),
-        "status": _field("string", "Whether the condition holds.", enum=["True", "False", "Unknown"]),
-        "observedGeneration": _field(
-            "integer", "Generation of the spec that this condition reflects.", format="int64", minimum=0
-        ),
-        "lastTransitionTime": _time("Time at which the condition's status last changed."),
-        "reason": _field(
-            "string",
-            "Machine-readable reason, in CamelCase.",
-            pattern="^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$",
-            maxLength=1024,
-        ),
-        "message": _field("string", "Human-readable explanation.", maxLength=32768),
-    }
-    return _list_by(
-        "type",
-        f"Conditions of the run: {', '.join(CONDITIONS)}.",
-        max_items=32,
-        item="One condition.",
-        required=["type", "status", "lastTransitionTime", "reason", "message"],
-        properties=condition,
-    )
-
-
-def _learners() -> Schema:
-    return _list_by(
-        "rank",
-        "Status of each learner.",
-        max_items=names.MAX_LEARNERS,
-        item="One learner.",
-        required=["rank", "state"],
-        properties={
-            "rank": _field("integer", "Rank of the learner, from 0.", format="int32", minimum=0),
-            "state": _field("string", f"State of the learner: {', '.join(LEARNER_STATES)}.", maxLength=64),
-            "ready": {"description": "Whether the learner is ready.", "type": "boolean"},
-            "pod": _field("string", "Its pod, if learners share pods; absent = <run>-<rank>.", maxLength=253),
-            "device": _field("string", "Device that it computes on, such as cpu or cuda:0.", maxLength=MAX_DEVICE),
-            "gpuProblem": _field("string", "Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE),
-            "steps": _field("integer", "Environment steps of this learner.", format="int64", minimum=0),
-            "stepsPerSecond": _field("number", "Environment steps per second of this learner."),
-            "meanReturn": _field("number", "Mean return of its recent episodes."),
-            "staleness": _field(
-                "integer",
-                "Updates between receiving and mixing the last parameters; A3C, IMPALA: mean age, in updates.",
-                format="int64",
-                minimum=0,
-            ),
-            "disagreement": _field("number", "Relative distance of its parameters from its neighbours'."),
-            "timeShares": _field(
-                "object",
-                "Shares of its recent wall time, each from 0 to 1.",
-                properties={name: _field("number", f"Share of {name}.") for name in worker_status.TimeShares._fields},
-            ),
-            "gpuUtilization": _field("number", "Utilisation of its GPU by all processes, from 0 to 1."),
-            **_failures(),
-            "lastDisruption": _termination(
-                "Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures.",
-                reason="Reason given by the cluster, such as EvictionByEvictionAPI or PreemptionByScheduler.",
-                message="Message given by the cluster.",
-            ),
-        },
-    )
-
-
-def _failures() -> dict[str, Schema]:
-    return {
-        "failures": _field(
-            "integer", "Number of failures, as runPolicy.backoffLimit counts them.", format="int32", minimum=0
-        ),
-        "lastFailure": _termination(
-            "Most recent failure.",
-            reason="Reason, such as OOMKilled, Misconfigured or Error.",
-            message="Last line of the pod's log, and its exit code.",
-            process=_field(
-                "integer",
-                "In a shared pod: which of the learner's processes failed, from 1. Absent if the whole pod failed.",
-                format="int32",
-                minimum=1,
-            ),
-        ),
-    }
-
-
-def _termination(description: str, *, reason: str, message: str, **more: Schema) -> Schema:
-    return _field(
-        "object",
-        description,
-        properties={
-            "podUID": _field("string", "UID of the pod.", maxLength=128),
-            "reason": _field("string", reason, maxLength=256),
-            "message": _field("string", message, maxLength=1024),
-            "time": _time("Time at which the pod ended."),
-            **more,
-        },
-    )
-
-
-def _results() -> Schema:
-    return _field(
-        "object",
-        "Status of the pod that makes the final model.",
-        properties={
-            **_failures(),
-            "host": _field(
-                "string", "Learner pod that makes the final model when the results pod cannot start.", maxLength=253
-            ),
-            "hostRank": _field("integer", "That learner's rank, if learners share pods.", format="int32", minimum=0),
-            "storing": _field("boolean", "Whether the final model is made, and waits to be stored."),
-            "hostReleaseTime": _time("Time from which that learner pod is no longer needed."),
-        },
-    )
-
-
-def _final_model() -> Schema:
-    return _field(
-        "object",
-        "The averaged model and its score.",
-        properties={
-            "globalSteps": _field("integer", "Environment steps that it was trained on.", format="int64", minimum=0),
-            "meanReturn": _field("number", "Mean return (raw score) of the greedy policy."),
-            "sampledMeanReturn": _field("number", "Mean return (raw score) of the policy that samples its actions."),
-            "successRate": _field("number", "Share of the greedy policy's episodes that ended with is_success."),
-            "evaluationError": _field("string", "Reason why it has no score; absent if it has one.", maxLength=1024),
-            "sha256": _field("string", "SHA-256 of the file model.safetensors.", maxLength=64),
-            "averaged": _field(
-                "array",
-                "Ranks whose parameters were averaged.",
-                maxItems=names.MAX_LEARNERS,
-                items=_field("integer", "A rank.", format="int32", minimum=0),
-            ),
-            "uri": _field("string", "Its place in the run's storage; absent without storage.", maxLength=MAX_URI),
-            "location": _field(
-                "string",
-                "Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent if it has a uri.",
-                maxLength=253,
-            ),
-            "port": _field("integer", f"HTTP port in that pod; absent = {names.PORT_HTTP}.", format="int32", minimum=1),
-            "claimName": _field("string", "PersistentVolumeClaim that holds it, if there is one.", maxLength=253),
-        },
-    )
-
-
-def _list_by(
-    key: str, description: str, *, max_items: int, item: str, required: list[str], properties: dict[str, Schema]
-) -> Schema:
-    return _field(
-        "array",
-        description,
-        maxItems=max_items,
-        items={"description": item, "type": "object", "required": required, "properties": properties},
-        **{"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": [key]},
-    )
+    return plain(RunStatus)

@@ -11,7 +11,6 @@ from gala.formats.worker_status import Score
 from gala.plan import RunPlan, early_end, plan
 from gala.spec import GalaRun
 from gala.spec.checks.former_defaults import with_former_defaults
-from gala.support.safe_json import count, number
 from gala_operator import manifests
 from gala_operator.actions import Manifest
 from gala_operator.observed import Observed, ObservedChild, RunObject
@@ -46,8 +45,8 @@ def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPl
             return planned
         return replace(planned, epoch=epoch + 1)
     # The ConfigMap is new or was deleted. Workers ignore an epoch older than theirs.
-    known = [_parse_count(run.status.get("epoch")), *(pod.plan_epoch for pod in context.select_run_pods(run, observed))]
-    changed = "epoch" in run.status and run.status.get("observedGeneration") != run.generation
+    known = [run.recorded.epoch or 0, *(pod.plan_epoch for pod in context.select_run_pods(run, observed))]
+    changed = run.recorded.epoch is not None and run.recorded.observed_generation != run.generation
     return plan(document, epoch=max(known) + changed, uid=run.uid, ends_at=ends_at)
 
 
@@ -59,14 +58,14 @@ def find_conventions(run: RunObject, observed: Observed) -> int:
     """
     child, pods = find_plan_child(run, observed), context.select_run_pods(run, observed)
     annotation = None if child is None else child.annotations.get(names.ANNOTATION_CONVENTIONS)
-    recorded = max(count(run.status, "conventions") or 0, _parse_count(annotation), *(pod.conventions for pod in pods))
+    recorded = max(run.recorded.conventions or 0, _parse_count(annotation), *(pod.conventions for pod in pods))
     return recorded or (conventions.ORIGINAL if has_started(run, observed) else conventions.CURRENT)
 
 
 def has_started(run: RunObject, observed: Observed) -> bool:
     """Return whether the run has ever had a plan, according to its status, its ConfigMap or its pods."""
     has_children = find_plan_child(run, observed) is not None or bool(context.select_run_pods(run, observed))
-    return has_children or "epoch" in run.status
+    return has_children or run.recorded.epoch is not None
 
 
 def _find_early_end(run: RunObject, document: GalaRun, observed: Observed) -> int | None:
@@ -76,7 +75,7 @@ def _find_early_end(run: RunObject, document: GalaRun, observed: Observed) -> in
     reached: only the learners know whether a higher one has been. It is ignored while the learners are behind it,
     because they lost their checkpoints and started over.
     """
-    score, steps = number(run.status, "endsAtReturn"), count(run.status, "endsAtSteps")
+    score, steps = run.recorded.ends_at_return, run.recorded.ends_at_steps
     known = None if score is None or steps is None else Score(score, steps)
     # The last progress of a rank that left the plan is never overwritten, so ignore it.
     answers = [learner for learner in observed.progress.values() if learner.rank < document.spec.learners]

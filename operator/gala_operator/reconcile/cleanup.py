@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from gala import names
-from gala.crd.status_schema import SERVED
+from gala.crd.status_schema import SERVED, LearnerStatus, ResultsStatus, RunStatus
 from gala.errors import SpecError
 from gala.spec import RunPolicy
-from gala.support.safe_json import count, iso_time, mapping, text
+from gala.support.safe_json import text
 from gala_operator import times
 from gala_operator.actions import Actions, DeletePod, RunEvent, WorkerRequest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
@@ -35,12 +35,12 @@ ORPHAN: Final = "orphan"
 
 def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings) -> Actions:
     """Return the remaining actions for a run that has ended."""
-    end = times.read_past_time(run.status, "completionTime", now)
+    before = run.recorded
+    end = times.not_after(before.completion_time, now)
     policy = _read_run_policy(run)
     own = context.select_run_pods(run, observed)
-    is_stored = bool(text(run.status, "finalModel", "uri"))
+    is_stored = bool(before.final_model and before.final_model.uri)
     workers = own if is_stored else context.select_learner_pods(run, observed)
-    host_name = text(run.status, "results", "host")
     running = [pod for pod in workers if pod.phase not in ("Succeeded", "Failed")]
     requeue: list[datetime] = []
     delete_run = False
@@ -52,13 +52,12 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
     if served is not None and served.requeue_at is not None:
         requeue.append(served.requeue_at)
     # The learner that made the model is released only when it no longer serves it.
-    host_released = iso_time(run.status, "results", "hostReleaseTime")
-    is_host_needed = "finalModel" in run.status and not is_stored and policy.clean_pod_policy != "All"
-    exit_time = EXIT_TIMEOUT if "finishingTime" in run.status else timedelta()
+    is_host_needed = before.final_model is not None and not is_stored and policy.clean_pod_policy != "All"
+    exit_time = EXIT_TIMEOUT if before.finishing_time is not None else timedelta()
     kept: list[ObservedPod] = []
     exiting: list[ObservedPod] = []
     for pod in running:
-        released = host_released if pod.name == host_name and is_host_needed else end
+        released = before.results.host_release_time if pod.name == before.results.host and is_host_needed else end
         if released is None:
             kept.append(pod)
         elif now < released + exit_time:
@@ -74,7 +73,7 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
         create=() if served is None else served.create,
         delete=superfluous if served is None else (*superfluous, *served.delete),
         delete_run=delete_run,
-        status=_build_ended_status(run, observed, served, now) | {"completionTime": times.format_time(end)},
+        status=(_build_ended_status(run, observed, served, now) | RunStatus(completion_time=end)).to_json(),
         events=(_expiry_event(run),) if delete_run else _derive_serving_events(run, served),
         requeue_at=min((at for at in requeue if at > now), default=None),
     )
@@ -85,8 +84,8 @@ def _plan_releases(
 ) -> tuple[tuple[str, ...], tuple[WorkerRequest, ...]]:
     """Return `Actions.release` and `.requests`: for the workers in `exiting`, and all but the host in `kept`."""
     by_name = {pod.name: pod for pod in (*exiting, *kept) if not pod.deleting}
-    host_rank = count(run.status, "results", "hostRank") if kept else None
-    shared = {rank: text(entry, "pod") for rank, entry in context.read_learner_entries(run.status).items()}
+    host_rank = run.recorded.results.host_rank if kept else None
+    shared = {rank: entry.pod for rank, entry in run.recorded.learners_by_rank().items() if entry.pod}
     requests = tuple(
         WorkerRequest(ip=pod.ip, port=pod.http_port(rank), path="/release")
         for rank, name in shared.items()
@@ -119,9 +118,9 @@ def decide_deleted(run: RunObject, observed: Observed, now: datetime) -> Actions
     after = _build_ended_status(run, observed, None, now)
     table = conditions.Conditions(after, generation=run.generation, now=now)
     table.set("Progressing", False, "Deleted", message)
-    state = after["state"] if status.has_ended(after) else "Suspended"
-    after |= {"state": state, "message": message[: status.MAX_MESSAGE], "conditions": table.to_status()}
-    return Actions(delete=plan_deletions(context.select_run_pods(run, observed)), status=after)
+    after |= status.restate(run, after.state if after.has_ended else "Suspended", message)
+    after |= RunStatus(conditions=table.to_list())
+    return Actions(delete=plan_deletions(context.select_run_pods(run, observed)), status=after.to_json())
 
 
 def _apply_clean_pod_policy(
@@ -155,7 +154,7 @@ def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple
     """Return an Event if the result has become unavailable, or is about to be served again."""
     if served is None:
         return ()
-    if served.problem and run.status.get("message") != results_serving.compose_message(run, served):
+    if served.problem and run.recorded.message != results_serving.compose_message(run, served):
         return (RunEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
     if served.create and served.reason != SERVED:
         message = f"{names.results_name(run.name)} is created to serve the result from its volume."
@@ -163,43 +162,42 @@ def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple
     return ()
 
 
-def _build_ended_status(
-    run: RunObject, observed: Observed, served: ServingState | None, now: datetime
-) -> dict[str, Any]:
+def _build_ended_status(run: RunObject, observed: Observed, served: ServingState | None, now: datetime) -> RunStatus:
     """Return the final status, updated with the pods' present state.
 
     Refusals and name conflicts are cleared; the controller adds them again while they last. Any problem that the
     learners had at the end is kept.
     """
     pods = {pod.name: pod for pod in context.select_learner_pods(run, observed)}
-    entries = context.read_learner_entries(run.status)
-    host_rank = count(run.status, "results", "hostRank")
-    learners = []
-    for rank, entry in sorted(entries.items()):
-        pod = pods.get(context.read_pod_name(run, entry))
-        state = entry.get("state")
+    before, learners = run.recorded, []
+    for rank, entry in sorted(before.learners_by_rank().items()):
+        pod = pods.get(entry.pod or names.learner_name(run.name, rank))
+        state = entry.state
         if state not in ("finished", "failed"):
             state = "pending" if pod is None or pod.phase in ("Succeeded", "Failed") else "stopping"
         # A host keeps its shared pod ready after the others in it have exited.
-        is_up = "pod" not in entry or (entry.get("ready") is True and host_rank in (None, rank))
-        fields = {**entry, "ready": is_ready(pod) and is_up, "state": state}
-        learners.append({**fields, **({"stepsPerSecond": 0.0} if "stepsPerSecond" in entry else {})})
-    ready = sum(bool(entry["ready"]) for entry in learners)
-    after = {**run.status, **status.build_readiness(ready, len(learners)), "observedGeneration": run.generation}
-    if learners:
-        after["learnerStatuses"] = learners
-    if "stepsPerSecond" in after:
-        after["stepsPerSecond"] = 0.0
-    table = conditions.Conditions(run.status, generation=run.generation, now=now)
-    was_ready = conditions.is_true(run.status, "PodsReady") and ready < len(learners)
-    if was_ready or conditions.get_reason(run.status, "PodsReady") in (conditions.REFUSED, conditions.NAME_TAKEN):
+        is_up = not entry.pod or (entry.ready and before.results.host_rank in (None, rank))
+        rate = None if entry.steps_per_second is None else 0.0
+        learners.append(entry | LearnerStatus(ready=is_ready(pod) and is_up, state=state, steps_per_second=rate))
+    ready = sum(entry.ready for entry in learners)
+    table, pods_ready = conditions.Conditions(before, generation=run.generation, now=now), before.condition("PodsReady")
+    if (pods_ready.is_true and ready < len(learners)) or pods_ready.reason in (
+        conditions.REFUSED,
+        conditions.NAME_TAKEN,
+    ):
         table.set("PodsReady", False, "Ended", "The run has ended.")
+    results = before.results | ResultsStatus(
+        requested_size=served.size.to_status() if served and served.create else None
+    )
     if served is not None:
-        # `results.choose_pod_size` reads the last attempted size from this message.
         ended = results_serving.read_end_message(run).removesuffix(".")
-        table.set("Progressing", False, conditions.get_reason(run.status, "Progressing"), f"{ended}{served.size}.")
-    after["conditions"] = table.to_status()
-    after["message"] = results_serving.compose_message(run, served)
-    if served is not None and served.history.failures:
-        after["results"] = {**mapping(after, "results"), **served.history.to_status()}
+        table.set("Progressing", False, before.condition("Progressing").reason, f"{ended}{served.size}.")
+        if served.history.failures:
+            results |= ResultsStatus(**served.history.to_status())
+    after = before | status.restate(run, before.state, results_serving.compose_message(run, served))
+    rate = None if before.steps_per_second is None else 0.0
+    after |= status.build_readiness(ready, len(learners))
+    after |= RunStatus(conditions=table.to_list(), steps_per_second=rate, results=results)
+    if learners:
+        after |= RunStatus(learner_statuses=learners)
     return results_serving.with_availability(after, served, generation=run.generation, now=now)

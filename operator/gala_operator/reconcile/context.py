@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
 
 from gala import names
+from gala.crd.status_schema import LearnerStatus, RunStatus
 from gala.formats import pod_status
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec
-from gala.support.safe_json import items, text
 from gala_operator.observed import Observed, ObservedPod, RunObject, SupervisorReport
 from gala_operator.reconcile import failure_policy
 from gala_operator.reconcile.failure_policy import FailureHistory
@@ -32,13 +31,22 @@ class ReconcileContext:
     settings: OperatorSettings
     pods: Mapping[str, ObservedPod]
     """The run's pods by name, without those of an earlier run of the same name."""
-    entries: Mapping[int, Mapping[str, Any]]
+    entries: Mapping[int, LearnerStatus]
     """`status.learnerStatuses` by rank."""
 
     @property
     def spec(self) -> RunSpec:
         """The validated spec."""
         return self.document.spec
+
+    @property
+    def recorded(self) -> RunStatus:
+        """The run's last status."""
+        return self.run.recorded
+
+    def entry(self, rank: int) -> LearnerStatus:
+        """Return a rank's entry in the last status; an empty one if it has none."""
+        return LearnerStatus.read(self.entries.get(rank))
 
     @property
     def has_durable_checkpoints(self) -> bool:
@@ -93,7 +101,7 @@ class ReconcileContext:
 
     def history(self, rank: int) -> FailureHistory:
         """Return a learner's failures, including those in and of its current pod."""
-        history = FailureHistory.from_status(self.entries.get(rank, {}))
+        history = FailureHistory.from_status(self.entry(rank))
         pod = self.pod_of(rank)
         if pod is None or history.has_counted(pod):
             return history
@@ -109,7 +117,7 @@ class ReconcileContext:
         """Return whether a shared pod's failure hit this rank: it had not failed for good, and was not added later."""
         if (report := self.supervised(rank)) is not None:
             return report.state != pod_status.FAILED
-        is_added = pod.plan_epoch < self.plan.epoch and self.entries.get(rank, {}).get("state") in (None, "pending")
+        is_added = pod.plan_epoch < self.plan.epoch and self.entry(rank).state in ("", "pending")
         return not (pod.last_learners or is_added or history.is_final(self.spec.run_policy.backoff_limit))
 
     def is_name_taken(self, name: str) -> bool:
@@ -125,13 +133,3 @@ def select_run_pods(run: RunObject, observed: Observed) -> tuple[ObservedPod, ..
 def select_learner_pods(run: RunObject, observed: Observed) -> tuple[ObservedPod, ...]:
     """Return the run's pods that have a rank, whatever their role."""
     return tuple(pod for pod in select_run_pods(run, observed) if pod.rank is not None)
-
-
-def read_learner_entries(status: Mapping[str, Any]) -> Mapping[int, Mapping[str, Any]]:
-    """Return `status.learnerStatuses` by rank, without malformed entries."""
-    return {entry["rank"]: entry for entry in items(status, "learnerStatuses") if isinstance(entry.get("rank"), int)}
-
-
-def read_pod_name(run: RunObject, entry: Mapping[str, Any]) -> str:
-    """Return the name of the pod of an entry of `status.learnerStatuses`. It needs no valid spec."""
-    return text(entry, "pod") or names.learner_name(run.name, entry["rank"])

@@ -56,12 +56,12 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
     """
     if run.deleting:
         return cleanup.decide_deleted(run, observed, now)
-    if status.has_ended(run.status):
+    if run.recorded.has_ended:
         return cleanup.decide_cleanup(run, observed, now, settings)
     try:
         document = storage.resolve_storage(run, run.parse(), observed, settings)
         # These checks may be stricter than those that admitted a run which is already training.
-        has_started = "epoch" in run.status or bool(context.select_run_pods(run, observed))
+        has_started = run.recorded.epoch is not None or bool(context.select_run_pods(run, observed))
         problems = [] if has_started else find_cluster_problems(document)
         # A later `kubectl apply` may drop the bundle.
         if problems := [*problems, *find_local_references(document)]:
@@ -76,7 +76,7 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
             now=now,
             settings=settings,
             pods={pod.name: pod for pod in context.select_run_pods(run, observed)},
-            entries=context.read_learner_entries(run.status),
+            entries=run.recorded.learners_by_rank(),
         )
         if document.spec.run_policy.suspend:
             return _decide_suspended(ctx)
@@ -86,7 +86,7 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
     if storage.is_unpinned(ctx):
         # If the status write were lost after children had been made, the run would seem to have started without it.
         header = status.build_header(ctx, "Pending", "The run gets the operator's default storage.")
-        return Actions(status={**run.status, **header}, requeue_at=now)
+        return Actions(status=(run.recorded | header).to_json(), requeue_at=now)
     return _decide_active(ctx, children.diff_children(wanted, run, observed))
 
 
@@ -94,8 +94,8 @@ def _decide_suspended(ctx: ReconcileContext) -> Actions:
     after = status.build_suspended_status(ctx)
     return Actions(
         delete=plan_deletions(ctx.pods.values()),
-        status=after,
-        events=events.derive_events(ctx.run.status, after),
+        status=after.to_json(),
+        events=events.derive_events(ctx.recorded, after),
         requeue_at=pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now),
     )
 
@@ -111,11 +111,13 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     outcome = _find_outcome(ctx, ranks, finish)
     ring_condition = ring.assess_ring(ctx, ranks)
     after, numbers_due = status.build_active_status(ctx, ranks, ring_condition, finish, outcome, diff.conflict)
-    run_events = events.derive_events(ctx.run.status, after, ranks)
+    run_events = events.derive_events(ctx.recorded, after, ranks)
     if outcome is not None:
-        served = results_serving.assess_serving(replace(ctx.run, status=after), ctx.observed, now, ctx.settings)
+        served = results_serving.assess_serving(
+            replace(ctx.run, status=after.to_json()), ctx.observed, now, ctx.settings
+        )
         after = results_serving.with_availability(after, served, generation=ctx.run.generation, now=now)
-        return Actions(status=after, events=run_events, requeue_at=now + timedelta(seconds=1))
+        return Actions(status=after.to_json(), events=run_events, requeue_at=now + timedelta(seconds=1))
     requeue_at = [numbers_due, _compute_deadline(ctx), pod_diagnosis.next_diagnosis_time(ctx.pods.values(), now)]
     if diff.conflict is not None or diff.claims:
         requeue_at.append(now + timedelta(seconds=5))
@@ -139,7 +141,7 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
         create=create,
         delete=delete,
         annotate=_plan_epoch_annotations(ctx),
-        status=after,
+        status=after.to_json(),
         events=run_events,
         requeue_at=min((at for at in requeue_at if at is not None and at > now), default=None),
         poll=any(pod.phase == "Running" and not pod.deleting for pod in ctx.pods.values()),
@@ -175,7 +177,7 @@ def _compute_deadline(ctx: ReconcileContext) -> datetime | None:
     seconds = ctx.spec.run_policy.active_deadline_seconds
     if seconds is None:
         return None
-    return times.read_past_time(ctx.run.status, "startTime", ctx.now) + timedelta(seconds=seconds)
+    return times.not_after(ctx.recorded.start_time, ctx.now) + timedelta(seconds=seconds)
 
 
 def _plan_creations(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -> tuple[Manifest, ...]:

@@ -8,14 +8,13 @@ of each learner's process, and a failure of the whole pod counts once for each o
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 from gala import names
+from gala.crd.status_schema import LastFailure, LearnerStatus, ResultsStatus, Termination
 from gala.formats import pod_status
-from gala.support.safe_json import count, iso_time, mapping, text
-from gala_operator import times
 from gala_operator.observed import ObservedPod
 from gala_operator.settings import OperatorSettings
 
@@ -53,22 +52,18 @@ class Failure:
     """In a shared pod: which of the learner's processes failed, from 1. None if the whole pod ended."""
 
     @classmethod
-    def from_status(cls, record: Mapping[str, Any]) -> Failure | None:
-        """Parse a `lastFailure` or `lastDisruption` of the status; return None if it is absent."""
-        if (time := iso_time(record, "time")) is None:
+    def from_status(cls, record: Termination | None) -> Failure | None:
+        """Convert a `lastFailure` or `lastDisruption` of the status; return None if it is absent or has no time."""
+        if record is None or record.time is None:
             return None
-        uid, reason, message = (text(record, key) for key in ("podUID", "reason", "message"))
-        return cls(pod_uid=uid, reason=reason, message=message, time=time, process=count(record, "process"))
+        process = record.process if isinstance(record, LastFailure) else None
+        return cls(
+            pod_uid=record.pod_uid, reason=record.reason, message=record.message, time=record.time, process=process
+        )
 
-    def to_status(self) -> dict[str, Any]:
-        """Serialise for the status."""
-        return {
-            "podUID": self.pod_uid,
-            "reason": self.reason,
-            "message": self.message,
-            "time": times.format_time(self.time),
-            **({} if self.process is None else {"process": self.process}),
-        }
+    def to_status(self) -> LastFailure:
+        """Convert for the status."""
+        return LastFailure(**asdict(self))
 
     def __str__(self) -> str:
         return f"{self.reason}: {self.message}" if self.message else self.reason
@@ -82,17 +77,16 @@ class FailureHistory:
     last: Failure | None = None
 
     @classmethod
-    def from_status(cls, entry: Mapping[str, Any]) -> FailureHistory:
-        """Parse `{failures, lastFailure}`. Missing or malformed fields mean no failure."""
-        failures = entry.get("failures")
-        count = failures if isinstance(failures, int) and failures > 0 else 0
-        return cls(failures=count, last=Failure.from_status(mapping(entry, "lastFailure")))
+    def from_status(cls, entry: LearnerStatus | ResultsStatus | Mapping[str, Any]) -> FailureHistory:
+        """Read `failures` and `lastFailure`. Missing or malformed fields mean no failure."""
+        record = entry if isinstance(entry, (LearnerStatus, ResultsStatus)) else ResultsStatus.read(entry)
+        return cls(failures=record.failures, last=Failure.from_status(record.last_failure))
 
     def to_status(self) -> dict[str, Any]:
         """Serialise for the status."""
         if self.last is None:
             return {"failures": self.failures}
-        return {"failures": self.failures, "lastFailure": self.last.to_status()}
+        return {"failures": self.failures, "lastFailure": self.last.to_status().to_json()}
 
     def has_counted(self, pod: ObservedPod) -> bool:
         """Return whether this pod's failure is already counted."""

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from gala import names
 from gala.algorithms import ALGORITHMS
+from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.spec import GalaRun, cluster_immutable_fields
 from gala_operator import manifests
@@ -52,33 +53,30 @@ def reject_immutable_change(run: RunObject, document: GalaRun, observed: Observe
 
 
 def _reject(run: RunObject, observed: Observed, now: datetime, reason: str, full: str, short: str) -> Actions:
-    table = Conditions(run.status, generation=run.generation, now=now)
+    before = run.recorded
+    table = Conditions(before, generation=run.generation, now=now)
     table.set("Accepted", False, reason, full)
     # Existing learners keep running, so keep their count up to date.
-    asked = run.status.get("learners")
-    after: dict[str, Any] = {**run.status, "observedGeneration": run.generation, "message": short[: status.MAX_MESSAGE]}
-    after["state"] = run.status.get("state") or "Pending"
-    running = False
-    if isinstance(asked, int) and asked > 0:
+    after, state, ready = before, before.state or "Pending", 0
+    if asked := before.learners:
         ready = _count_ready(run, observed)
         after |= status.build_readiness(ready, asked)
-        running = ready > 0
-        if after["state"] in ("Running", "Degraded"):
-            after["state"] = "Running" if ready == asked else "Degraded"
+        if state in ("Running", "Degraded"):
+            state = "Running" if ready == asked else "Degraded"
         if ready == asked:
             table.set("PodsReady", True, "AllReady", f"{ready} of {asked} learners are ready.")
-        elif not conditions.is_true(run.status, "Suspended"):
+        elif not before.condition("Suspended").is_true:
             why = f"{ready} of {asked} learners are ready; lost pods are not replaced until the spec is accepted."
             table.set("PodsReady", False, reason, why)
-    after["conditions"] = table.to_status()
-    was = conditions.get_condition(run.status, "Accepted")
-    is_changed = (was.get("status"), was.get("message")) != ("False", full[: conditions.MAX_MESSAGE])
+    after |= status.restate(run, state, short) | RunStatus(conditions=table.to_list())
+    was = before.condition("Accepted")
+    is_changed = not was.is_false or was.message != full[: conditions.MAX_MESSAGE]
     event = RunEvent(type="Warning", reason=reason, message=full)
-    return Actions(status=after, events=(event,) if is_changed else (), poll=running)
+    return Actions(status=after.to_json(), events=(event,) if is_changed else (), poll=ready > 0)
 
 
 def _count_ready(run: RunObject, observed: Observed) -> int:
     """Count the ready learners. For those that share a ready pod, the last status says which are."""
     ready = {pod.name for pod in context.select_learner_pods(run, observed) if is_ready(pod)}
-    shared = [entry for entry in context.read_learner_entries(run.status).values() if "pod" in entry]
-    return sum(entry["pod"] in ready and entry.get("ready") is True for entry in shared) if shared else len(ready)
+    shared = [entry for entry in run.recorded.learner_statuses if entry.pod]
+    return sum(entry.pod in ready and entry.ready for entry in shared) if shared else len(ready)

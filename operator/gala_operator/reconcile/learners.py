@@ -6,14 +6,12 @@ learners that share a pod see `shared_pods`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
-from gala.crd.status_schema import LEARNER_STATES
+from gala.crd.status_schema import LEARNER_STATES, LearnerStatus
 from gala.placement import pods
-from gala.support.safe_json import mapping
 from gala_operator.observed import LearnerProgress, ObservedPod
 from gala_operator.reconcile import conditions, failure_policy, pod_diagnosis
 from gala_operator.reconcile.children import ChildrenDiff
@@ -78,7 +76,7 @@ def assess_learner(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> Lear
 def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> LearnerAssessment:
     """Return the assessment with the last disruption of the learner's pod."""
     # A rank that joins a shared pod must not take an old disruption for a new one.
-    last = Failure.from_status(mapping(ctx.entries.get(pods.first_rank(ctx.spec, learner.rank), {}), "lastDisruption"))
+    last = Failure.from_status(ctx.entry(pods.first_rank(ctx.spec, learner.rank)).last_disruption)
     pod = learner.pod
     removed = ctx.observed.disrupted_pods.get(ctx.pod_name(learner.rank))
     victim = pod if pod is not None and pod.disrupted else removed
@@ -93,7 +91,7 @@ def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> Learne
 def _assess_pod(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> LearnerAssessment:
     name = ctx.pod_name(rank)
     pod = ctx.pods.get(name)
-    entry = ctx.entries.get(rank, {})
+    entry = ctx.entry(rank)
     history = FailureHistory.from_status(entry)
     progress = ctx.observed.progress.get(rank)
     if pod is None or progress is None or progress.pod_uid != pod.uid:
@@ -152,7 +150,7 @@ def assess_missing(ctx: ReconcileContext, rank: int, history: FailureHistory, di
     if conflict is not None:
         why = PodProblem(reason=pod_diagnosis.NAME_CONFLICT, message=conflict)
     create = conflict is None and diff.conflict is None
-    if create and (refusal := conditions.get_refusal(ctx.run.status)):
+    if create and (refusal := conditions.get_refusal(ctx.recorded)):
         why = PodProblem(reason=conditions.REFUSED, message=refusal)  # the ring forms without it
     # Report a pod that this reconcile creates as starting, which saves a second status write.
     return LearnerAssessment(
@@ -182,16 +180,14 @@ def _assess_ended_early(
     )  # fmt: skip
 
 
-def has_finished(progress: LearnerProgress | None, entry: Mapping[str, Any]) -> bool:
+def has_finished(progress: LearnerProgress | None, entry: LearnerStatus) -> bool:
     """Return whether a pod that exited with 0 had finished training, which is assumed unless it was last seen
     training.
     """
-    return entry.get("state") not in WORKING if progress is None else progress.state == FINISHED
+    return entry.state not in WORKING if progress is None else progress.state == FINISHED
 
 
-def derive_state(
-    pod: ObservedPod, progress: LearnerProgress | None, entry: Mapping[str, Any], *, is_ready: bool
-) -> str:
+def derive_state(pod: ObservedPod, progress: LearnerProgress | None, entry: LearnerStatus, *, is_ready: bool) -> str:
     """Return the state of a learner whose pod has not failed. `entry` is its last entry in the status."""
     if pod.phase == "Succeeded":
         return FINISHED
@@ -199,10 +195,9 @@ def derive_state(
         return "pending" if pod.scheduling_problem is not None else "starting"
     if not is_ready:
         return "starting"
-    previous = str(entry.get("state"))
     if progress is None:
         # The operator has restarted and has not polled it yet.
-        return previous if previous in WORKING or previous == FINISHED else "starting"
+        return entry.state if entry.state in WORKING or entry.state == FINISHED else "starting"
     return progress.state if progress.state in LEARNER_STATES else "training"
 
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
+from gala.crd.status_schema import LearnerStatus, RunStatus
 from gala.formats import worker_status
-from gala.support.safe_json import count, iso_time, text
 from gala_operator import times
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.context import ReconcileContext
@@ -39,15 +39,13 @@ def collect_progress(ctx: ReconcileContext, learners: Sequence[LearnerAssessment
 
     `at_once` bypasses the throttle, for a status that is written anyway.
     """
-    status, now = ctx.run.status, ctx.now
-    before = {
-        rank: {"state": text(entry, "state"), **_pick(entry, LEARNER_FIELDS)} for rank, entry in ctx.entries.items()
-    }
+    status, now = ctx.recorded, ctx.now
+    before = {rank: ctx.entry(rank).pick(("state", *LEARNER_FIELDS)) for rank in ctx.entries}
     present = {learner.rank: {"state": learner.state, **_collect_learner_fields(ctx, learner)} for learner in learners}
-    run_before = _pick(status, RUN_FIELDS)
+    run_before = status.pick(RUN_FIELDS)
     run = _collect_run_fields(ctx, learners, present) or run_before
     changed = run != run_before or any(fields != before.get(rank) for rank, fields in present.items())
-    taken = iso_time(status, "progressTime")
+    taken = status.progress_time
     if taken is not None and taken > now:
         taken = None  # written with a wrong clock
     due = None if taken is None else taken + timedelta(seconds=ctx.settings.status_seconds)
@@ -61,17 +59,17 @@ def collect_progress(ctx: ReconcileContext, learners: Sequence[LearnerAssessment
         # Changes between training and waiting are throttled; any other change of state is written at once.
         is_changed = not {last.get("state"), fields["state"]} <= WORKING
         kept[rank] = {**last, "state": fields["state"]} if is_changed else last
-    time = {} if taken is None else {"progressTime": status["progressTime"]}
+    time = {} if taken is None else {"progressTime": times.format_time(taken)}
     return ProgressFields(run=run_before | time, learners=kept, due=due if changed else None)
 
 
 def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -> dict[str, Any]:
     progress = ctx.observed.progress.get(learner.rank)
-    known = _pick(ctx.entries.get(learner.rank, {}), LEARNER_FIELDS)
+    entry = ctx.entry(learner.rank)
     if progress is None:
-        return known
+        return entry.pick(LEARNER_FIELDS)
     if progress.state == STARTING:
-        return {**known, "steps": known.get("steps", 0), "stepsPerSecond": 0.0}
+        return {**entry.pick(LEARNER_FIELDS), "steps": entry.steps or 0, "stepsPerSecond": 0.0}
     active = learner.progress is not None and learner.ready and learner.state in WORKING
     return _drop_none(
         steps=max(0, progress.steps),
@@ -79,15 +77,15 @@ def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -
         meanReturn=_round(progress.mean_return, 2),
         staleness=None if progress.staleness is None else max(0, progress.staleness),
         disagreement=_round_significant(progress.disagreement),
-        **_collect_usage_fields(ctx, progress, known),
+        **_collect_usage_fields(ctx, progress, entry),
     )
 
 
-def _collect_usage_fields(ctx: ReconcileContext, progress: LearnerProgress, known: Mapping[str, Any]) -> dict[str, Any]:
+def _collect_usage_fields(ctx: ReconcileContext, progress: LearnerProgress, entry: LearnerStatus) -> dict[str, Any]:
     """Return `USAGE_FIELDS` in whole percent. They change only with the steps, so that they never cause a write."""
     # Rank 0 of A3C makes no steps of its own.
-    if progress.steps == known.get("steps") and progress.global_steps <= (count(ctx.run.status, "steps") or 0):
-        return _pick(known, USAGE_FIELDS)
+    if progress.steps == entry.steps and progress.global_steps <= (ctx.recorded.steps or 0):
+        return entry.pick(USAGE_FIELDS)
     measured = {} if progress.time_shares is None else progress.time_shares.to_json()
     shares = {name: _round(share, 2) for name, share in measured.items()}
     return {"timeShares": shares or None, "gpuUtilization": _round(progress.gpu_utilization, 2)}
@@ -105,7 +103,7 @@ def _collect_run_fields(
     distances = _values_of_active_learners("disagreement", learners, by_rank)
     rates = [answer.success_rate for answer in answers if answer.success_rate is not None]
     return _drop_none(
-        steps=max(0, *counted) if counted else ctx.run.status.get("steps", 0),
+        steps=max(0, *counted) if counted else ctx.recorded.steps or 0,
         stepsPerSecond=_round(sum(fields.get("stepsPerSecond", 0.0) for fields in by_rank.values()), 1),
         meanReturn=_round(_compute_run_return(ctx, learners, by_rank), 2),
         successRate=_round(sum(rates) / len(rates), 3) if rates else None,
@@ -125,13 +123,12 @@ def _compute_run_return(
     return sum(means) / len(means) if means else None
 
 
-def collect_remarks(ctx: ReconcileContext) -> dict[str, Any]:
+def collect_remarks(ctx: ReconcileContext) -> RunStatus:
     """Return the status's `network` and `notices`. The status remembers them, since learners come and go."""
-    before = ctx.run.status
     answers = [answer for _, answer in sorted(ctx.observed.progress.items())]
-    network = text(before, "network") or next((answer.network for answer in answers if answer.network), None)
-    notices = dict.fromkeys((*worker_status.notices(before), *(each for answer in answers for each in answer.notices)))
-    return _drop_none(network=network, notices=list(notices)[: worker_status.MAX_NOTICES] or None)
+    network = ctx.recorded.network or next((answer.network for answer in answers if answer.network), None)
+    notices = dict.fromkeys((*(ctx.recorded.notices or ()), *(each for answer in answers for each in answer.notices)))
+    return RunStatus(network=network, notices=list(notices)[: worker_status.MAX_NOTICES] or None)
 
 
 def _values_of_active_learners(
@@ -141,10 +138,6 @@ def _values_of_active_learners(
     known = {rank: fields[field] for rank, fields in by_rank.items() if field in fields}
     left = [known[learner.rank] for learner in learners if learner.state != FAILED and learner.rank in known]
     return left or list(known.values())
-
-
-def _pick(mapping: Mapping[str, Any], fields: Sequence[str]) -> dict[str, Any]:
-    return {field: mapping[field] for field in fields if field in mapping}
 
 
 def _drop_none(**fields: Any) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from gala import names
+from gala.crd.status_schema import FinalModel, RequestedSize, ResultsStatus, RunStatus
 from gala.formats import pod_status, worker_status
 from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
@@ -86,12 +87,18 @@ class FinishState:
     """The host's rank, if it shares its pod."""
     requests: tuple[WorkerRequest, ...] = ()
     """See `Actions.requests`."""
+    size: ResultsPodSize | None = None
+    """Size of the results pod, if it is to be created now."""
 
-    def to_status(self) -> dict[str, Any]:
-        """Return `status.results`; empty if there is nothing to record."""
-        fields = {"host": self.host, "hostRank": self.host_rank, "storing": self.is_storing or None}
-        failures = self.history.to_status() if self.history.failures else {}
-        return failures | {name: value for name, value in fields.items() if value is not None}
+    def to_status(self) -> ResultsStatus:
+        """Return `status.results`."""
+        return ResultsStatus(
+            host=self.host,
+            host_rank=self.host_rank,
+            storing=self.is_storing or None,
+            requested_size=None if self.size is None else self.size.to_status(),
+            **(self.history.to_status() if self.history.failures else {}),
+        )
 
 
 def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> FinishState | None:
@@ -101,7 +108,7 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
     finished = [learner for learner in stateful if learner.state == FINISHED]
     if not finished and (pod is None or pod.deleting):
         return None
-    since = times.read_past_time(ctx.run.status, "finishingTime", ctx.now)
+    since = times.not_after(ctx.recorded.finishing_time, ctx.now)
     # A learner with a volume may come back with all its steps at once.
     active = [
         learner
@@ -119,7 +126,7 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         done = [learner for learner in learners if learner.state == FINISHED]
         delete, stops = shared_pods.plan_stops(ctx, done) if pod is None else (plan_deletions([pod]), ())
         message = RESUMING_MESSAGE if finish.problem is None else finish.message
-        finish = replace(finish, host=None, host_rank=None, finalize=(), is_storing=False)
+        finish = replace(finish, host=None, host_rank=None, finalize=(), is_storing=False, size=None)
         return replace(finish, message=message, create=(), delete=delete, requests=stops)
     if pod is None and finish.host is None and active and ctx.now < since + STRAGGLER_TIMEOUT:
         return FinishState(
@@ -151,8 +158,8 @@ def _assess_host(
     This needs no room beyond what the run had while it trained. The choice is written to the status before the learner
     is asked, so that only one learner does the work.
     """
-    recorded = mapping(ctx.run.status, "results")
-    history, chosen = FailureHistory.from_status(recorded), (text(recorded, "host"), count(recorded, "hostRank"))
+    recorded = ctx.recorded.results
+    history, chosen = FailureHistory.from_status(recorded), (recorded.host, recorded.host_rank)
     # After a restart of the operator the host has no progress until it is polled.
     host = next(
         (
@@ -200,9 +207,9 @@ def _cannot_start(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
     if pod is not None:
         is_waiting = pod.phase == "Pending" and not pod.deleting and bool(pod.gates or pod.scheduling_problem)
         return is_waiting and ctx.now >= pod.created + HOST_DELAY
-    status = ctx.run.status
+    status = ctx.recorded
     refusal = conditions.get_refusal(status)
-    if not refusal or not text(conditions.get_condition(status, "Progressing"), "message").startswith(MAKING_MESSAGE):
+    if not refusal or status.results.requested_size is None:
         return False
     return not (
         LIMIT_RANGE.search(refusal) and _read_last_size(status).small_requests
@@ -226,8 +233,7 @@ def _has_not_started(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
         return False
     if (report := ctx.supervised(learner.rank)) is not None and report.state == pod_status.STOPPED:
         return False
-    known = ctx.entries.get(learner.rank, {}) if learner.progress is None else {"state": learner.progress.state}
-    has_begun = known.get("state") in (*WORKING, "stopping", FINISHED)
+    has_begun = (learner.progress or ctx.entry(learner.rank)).state in (*WORKING, "stopping", FINISHED)
     return pod.phase == "Pending" or (pod.phase == "Running" and not has_begun)
 
 
@@ -235,7 +241,7 @@ def _lacks_room(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
     """Return whether a quota, a queue or the nodes have no room for the results pod."""
     if pod is not None:
         return _waits_for_room(pod)
-    status = ctx.run.status
+    status = ctx.recorded
     refusal = conditions.get_refusal(status)
     is_full = refusal.startswith(f'pods "{names.results_name(ctx.run.name)}"') and "exceeded quota" in refusal
     return is_full and choose_pod_size(status) == _read_last_size(status)
@@ -289,8 +295,12 @@ class ResultsPodSize(NamedTuple):
     small_requests: bool = True
     reduced_limits: bool = False
 
+    def to_status(self) -> RequestedSize:
+        """Return `status.results.requestedSize`, from which `choose_pod_size` continues after a refusal."""
+        return RequestedSize(learner_requests=not self.small_requests, reduced_limits=self.reduced_limits)
+
     def __str__(self) -> str:
-        """Describe the non-default choices, for the status message that `choose_pod_size` reads back."""
+        """Describe the non-default choices, for a status message."""
         unusual = (
             LEARNER_REQUESTS_NOTE if not self.small_requests else "",
             REDUCED_LIMITS_NOTE if self.reduced_limits else "",
@@ -298,7 +308,7 @@ class ResultsPodSize(NamedTuple):
         return "".join(f"; {each}" for each in unusual if each)
 
 
-def choose_pod_size(status: Mapping[str, Any]) -> ResultsPodSize:
+def choose_pod_size(status: RunStatus) -> ResultsPodSize:
     """Choose a size that the API server may admit, based on its last refusal.
 
     A LimitRange may demand larger requests, or limits closer to the requests; it admitted the learners, so it admits
@@ -316,22 +326,20 @@ def choose_pod_size(status: Mapping[str, Any]) -> ResultsPodSize:
     return before._replace(reduced_limits=before.reduced_limits or bool(QUOTA_OF_LIMITS.search(refusal)))
 
 
-def _read_last_size(status: Mapping[str, Any]) -> ResultsPodSize:
-    reported = text(conditions.get_condition(status, "Progressing"), "message")
-    return ResultsPodSize(
-        small_requests=LEARNER_REQUESTS_NOTE not in reported, reduced_limits=REDUCED_LIMITS_NOTE in reported
-    )
+def _read_last_size(status: RunStatus) -> ResultsPodSize:
+    last = status.results.requested_size or RequestedSize()
+    return ResultsPodSize(small_requests=not last.learner_requests, reduced_limits=last.reduced_limits)
 
 
 def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod | None) -> FinishState:
     now = ctx.now
-    before = FailureHistory.from_status(mapping(ctx.run.status.get("results")))
+    before = FailureHistory.from_status(ctx.recorded.results)
     message = f"{MAKING_MESSAGE}."
     if pod is None:
         retry_at = before.retry_at(ctx.settings, now) if before.failures else None
         if retry_at is not None and retry_at > now:
             return FinishState(since=since, message=message, history=before, requeue_at=retry_at)
-        chosen = choose_pod_size(ctx.run.status)
+        chosen = choose_pod_size(ctx.recorded)
         message = f"{MAKING_MESSAGE}{chosen}."
         manifest = manifests.build_results_pod(
             ctx.document,
@@ -342,7 +350,9 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             **chosen._asdict(),
         )
         free = not ctx.is_name_taken(names.results_name(ctx.run.name))
-        return FinishState(since=since, message=message, history=before, create=(manifest,) if free else ())
+        return FinishState(
+            since=since, message=message, history=before, create=(manifest,) if free else (), size=chosen
+        )
     if pod.deleting:
         problem = pod_diagnosis.diagnose_deletion(pod, now)
         if problem is not None:
@@ -393,7 +403,7 @@ def _with_answer(
     """Add the response of the pod that makes the model: the run's outcome, or that the model is being stored."""
     if answer is None or answer.pod_uid != pod.uid:
         # After a restart of the operator the status remembers it until the next poll.
-        is_storing = pod.phase == "Running" and mapping(ctx.run.status, "results").get("storing") is True
+        is_storing = pod.phase == "Running" and bool(ctx.recorded.results.storing)
         outcome = None
     else:
         is_storing = (
@@ -412,17 +422,17 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
     card = mapping(answer.card)
     error = text(card, worker_status.EVALUATION_ERROR)[: failure_policy.MAX_MESSAGE]
     greedy, sampled = (number(card, "evaluation", mode, "meanReturn") for mode in ("greedy", "sampled"))
-    fields = {
-        "globalSteps": count(card, "globalSteps"),
-        "meanReturn": greedy,
-        "sampledMeanReturn": sampled,
-        "successRate": number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
-        "evaluationError": error if error and greedy is None else None,
-        "sha256": None if answer.sha256 is None else answer.sha256[:64],
-        "averaged": _parse_ranks(card.get("averaged")),
-        **({"location": f"pod/{pod.name}"} if ctx.spec.storage is None else {"uri": answer.uri}),
-    }
-    model = {name: value for name, value in fields.items() if value is not None}
+    model = FinalModel(
+        global_steps=count(card, "globalSteps"),
+        mean_return=greedy,
+        sampled_mean_return=sampled,
+        success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
+        evaluation_error=error if error and greedy is None else None,
+        sha256=None if answer.sha256 is None else answer.sha256[:64],
+        averaged=_parse_ranks(card.get("averaged")),
+        location=f"pod/{pod.name}" if ctx.spec.storage is None else None,
+        uri=None if ctx.spec.storage is None else answer.uri,
+    ).to_json()
     least = ctx.spec.evaluation.min_return
     message = f"The final model's mean return is {_format_score(greedy)}."
     if error and greedy is None:

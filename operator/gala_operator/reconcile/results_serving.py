@@ -14,13 +14,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from gala import names
-from gala.crd.status_schema import ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED
+from gala.crd.status_schema import (
+    ON_VOLUME_ONLY,
+    RESTORING,
+    RESULT_GONE,
+    SERVED,
+    STORED,
+    FinalModel,
+    ResultsStatus,
+    RunStatus,
+)
 from gala.errors import SpecError
 from gala.spec import GalaRun
-from gala.support.safe_json import count, mapping, text
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
@@ -73,10 +81,10 @@ def assess_serving(
     run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings
 ) -> ServingState | None:
     """Decide how the final model is served; return None if there is no model, or the spec is invalid."""
-    if "finalModel" not in run.status:
+    if (model := run.recorded.final_model) is None:
         return None
-    if uri := text(run.status, "finalModel", "uri"):
-        detail = f"The model is stored at {uri}; it needs no pod, and outlives the run."
+    if model.uri:
+        detail = f"The model is stored at {model.uri}; it needs no pod, and outlives the run."
         return ServingState(history=FailureHistory(), reason=STORED, detail=detail)
     try:
         document = run.parse()
@@ -87,27 +95,24 @@ def assess_serving(
     return replace(served, location=served.location or server.results_name, claim=server.claim)
 
 
-def with_availability(
-    status: dict[str, Any], served: ServingState | None, *, generation: int, now: datetime
-) -> dict[str, Any]:
+def with_availability(status: RunStatus, served: ServingState | None, *, generation: int, now: datetime) -> RunStatus:
     """Return the status with the condition ModelAvailable and the model's location."""
     if served is None:
         return status
     table = conditions.Conditions(status, generation=generation, now=now)
     table.set("ModelAvailable", served.reason in (SERVED, STORED), served.reason, served.detail or served.problem)
-    if served.reason == STORED:
-        return {**status, "conditions": table.to_status()}
-    model = {**mapping(status, "finalModel"), "location": f"pod/{served.location}"}
-    model.pop("port", None)
-    if served.port != names.PORT_HTTP:
-        model["port"] = served.port
-    if served.claim:
-        model["claimName"] = served.claim
-    after = {**status, "conditions": table.to_status(), "finalModel": model}
-    results = mapping(status, "results")
-    if text(results, "host") not in ("", served.location) and "hostReleaseTime" not in results:
-        after["results"] = {**results, "hostReleaseTime": times.format_time(now)}
-    return after
+    status |= RunStatus(conditions=table.to_list())
+    if served.reason == STORED or status.final_model is None:
+        return status
+    model = status.final_model | FinalModel(
+        location=f"pod/{served.location}",
+        port=None if served.port == names.PORT_HTTP else served.port,
+        claim_name=served.claim or status.final_model.claim_name,
+    )
+    results = status.results
+    if results.host and results.host != served.location and results.host_release_time is None:
+        results |= ResultsStatus(host_release_time=now)
+    return status | RunStatus(final_model=model, results=results)
 
 
 class _ServingAssessor:
@@ -118,10 +123,11 @@ class _ServingAssessor:
     ) -> None:
         self._run, self._document, self._observed, self._now, self._settings = run, document, observed, now, settings
         self._pods: Mapping[str, ObservedPod] = {pod.name: pod for pod in context.select_run_pods(run, observed)}
-        self._tally = FailureHistory.from_status(mapping(run.status, "results"))
-        self._end = times.read_past_time(run.status, "completionTime", now)
+        self._model = run.recorded.final_model or FinalModel()
+        self._tally = FailureHistory.from_status(run.recorded.results)
+        self._end = times.not_after(run.recorded.completion_time, now)
         self.results_name = names.results_name(run.name)
-        self._location = text(run.status, "finalModel", "location").removeprefix("pod/") or self.results_name
+        self._location = (self._model.location or "").removeprefix("pod/") or self.results_name
         self.claim = self._find_claim()
 
     def assess(self) -> ServingState:
@@ -141,8 +147,8 @@ class _ServingAssessor:
 
     def _find_claim(self) -> str:
         """Return the claim that holds the model. It is recorded once: the spec's volume may change after the end."""
-        if conditions.get_condition(self._run.status, "ModelAvailable"):
-            return text(self._run.status, "finalModel", "claimName")
+        if self._run.recorded.condition("ModelAvailable").type:
+            return self._model.claim_name or ""
         volume, pod = self._document.spec.checkpoint.volume, self._pods.get(self._location)
         if volume is None or (pod is not None and pod.temporary_output):
             return ""
@@ -159,7 +165,7 @@ class _ServingAssessor:
 
     def _from_host(self, host: ObservedPod, results: ObservedPod | None) -> ServingState:
         detail = f"{host.name} serves the model, and keeps its resources until {self.results_name} can take over."
-        port = host.http_port(count(self._run.status, "results", "hostRank") or host.rank or 0)
+        port = host.http_port(self._run.recorded.results.host_rank or host.rank or 0)
         if self.claim:
             copying = ServingState(history=self._tally, requeue_at=self._end + HOST_SERVES)
         elif results is None:
@@ -177,7 +183,7 @@ class _ServingAssessor:
         if not self.claim and (pod is None or pod.deleting or _has_ended(pod)):
             return self._lost(self.results_name)
         if pod is None:
-            host = self._pods.get(text(self._run.status, "results", "host"))
+            host = self._pods.get(self._run.recorded.results.host or "")
             is_mounted = host is not None and not _has_ended(host)  # the claim may be ReadWriteOnce
             served = ServingState(history=self._tally) if is_mounted else self._create()
         elif _has_ended(pod):
@@ -200,9 +206,9 @@ class _ServingAssessor:
 
     def _lost(self, name: str) -> ServingState:
         """Report that the model was lost with the pod `name`. The cause is kept from the first report."""
-        before = conditions.get_condition(self._run.status, "ModelAvailable")
-        problem = text(before, "message")
-        if before.get("reason") != RESULT_GONE:
+        before = self._run.recorded.condition("ModelAvailable")
+        problem = before.message
+        if before.reason != RESULT_GONE:
             problem = (
                 f"The result is gone with its pod: {self._explain_loss(name)}; there is no spec.checkpoint.volume."
             )
@@ -226,7 +232,7 @@ class _ServingAssessor:
             return ServingState(history=history, requeue_at=retry_at)
         if any(each.name == self.results_name for each in self._observed.pods):  # an earlier run's, being deleted
             return ServingState(history=history)
-        chosen = choose_pod_size(run.status)
+        chosen = choose_pod_size(run.recorded)
         manifest = manifests.build_results_pod(
             self._document,
             run,
@@ -238,7 +244,7 @@ class _ServingAssessor:
             **chosen._asdict(),
         )
         # A terminated learner pod is kept only for its log.
-        is_counted = POD_COUNT_QUOTA in conditions.get_refusal(run.status)
+        is_counted = POD_COUNT_QUOTA in conditions.get_refusal(run.recorded)
         terminated = [pod for pod in self._pods.values() if _has_ended(pod)] if is_counted else []
         return ServingState(history=history, create=(manifest,), size=chosen, delete=plan_deletions(terminated[-1:]))
 
@@ -257,9 +263,8 @@ def compose_message(run: RunObject, served: ServingState | None) -> str:
 
 def read_end_message(run: RunObject) -> str:
     """Return the message of the terminal condition."""
-    succeeded = conditions.is_true(run.status, "Succeeded")
-    ended = conditions.get_condition(run.status, "Succeeded" if succeeded else "Failed")
-    return text(ended, "message") or text(run.status, "message")
+    succeeded = run.recorded.condition("Succeeded")
+    return (succeeded if succeeded.is_true else run.recorded.condition("Failed")).message or run.recorded.message
 
 
 def _assess_unready_pod(pod: ObservedPod, history: FailureHistory, now: datetime) -> ServingState:

@@ -11,9 +11,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala.placement import pods
-from gala.support.safe_json import iso_time
 from gala_operator.observed import LearnerProgress
-from gala_operator.reconcile import conditions
 from gala_operator.reconcile.context import ReconcileContext
 from gala_operator.reconcile.learners import FAILED, FINISHED, LearnerAssessment
 
@@ -46,11 +44,9 @@ def assess_ring(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
 
     At first it waits for all learners without a diagnosed problem, so that a start is not mistaken for a loss.
     """
-    status = ctx.run.status
-    before = conditions.get_condition(status, "RingFormed")
-    once = bool(before) and before.get("reason") not in (FORMING, "Suspended")
-    was_true = before.get("status") == "True"
-    same_size = status.get("learners") == len(learners)
+    before = ctx.recorded.condition("RingFormed")
+    once, was_true = before.reason not in ("", FORMING, "Suspended"), before.is_true
+    same_size = ctx.recorded.learners == len(learners)
     ready = [learner for learner in learners if learner.ready]
     if not once and (not ready or any(not learner.ready and learner.problem is None for learner in learners)):
         return RingCondition(formed=False, reason=FORMING, message="Learners are starting.")
@@ -136,8 +132,8 @@ def find_stranded(
     finished = [learner for learner in learners if learner.state == FINISHED]
     if not finished or not all(_is_alone(learner) for learner in stateful):
         return (), None
-    before = conditions.get_condition(ctx.run.status, "RingFormed")
-    since = iso_time(before, "lastTransitionTime") if before.get("status") == "False" else None
+    before = ctx.recorded.condition("RingFormed")
+    since = before.last_transition_time if before.is_false else None
     until = (since or ctx.now) + STRANDED_TIMEOUT
     return (finished, None) if until <= ctx.now else ((), until)
 

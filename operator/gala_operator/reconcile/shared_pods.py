@@ -48,9 +48,9 @@ def assess_learner(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> Lear
 
 
 def _assess_in_pod(ctx: ReconcileContext, learner: LearnerAssessment, pod: ObservedPod) -> LearnerAssessment:
-    entry, report = ctx.entries.get(learner.rank, {}), ctx.supervised(learner.rank)
+    entry, report = ctx.entry(learner.rank), ctx.supervised(learner.rank)
     # As with a pod of its own, a lowered backoffLimit does not end a learner that is running.
-    is_down = entry.get("state") == FAILED if report is None else report.state == pod_status.FAILED
+    is_down = entry.state == FAILED if report is None else report.state == pod_status.FAILED
     if (is_down or failure_policy.has_failed(pod)) and learner.history.is_final(ctx.spec.run_policy.backoff_limit):
         return replace(learner, state=FAILED, progress=None, problem=learner.failure)
     if pod.deleting:
@@ -74,10 +74,10 @@ def _assess_in_pod(ctx: ReconcileContext, learner: LearnerAssessment, pod: Obser
 def _assess_running(
     ctx: ReconcileContext, learner: LearnerAssessment, pod: ObservedPod, report: pod_status.LearnerState | None
 ) -> LearnerAssessment:
-    entry = ctx.entries.get(learner.rank, {})
+    entry = ctx.entry(learner.rank)
     is_unpolled = ctx.supervisor(pod) is None
     # After a restart of the operator the status stands in for the report.
-    is_up = is_unpolled and entry.get("ready") is True if report is None else report.ready
+    is_up = is_unpolled and entry.ready if report is None else report.ready
     learner = replace(learner, is_process_ready=is_up)
     state = learners.derive_state(pod, learner.progress, entry, is_ready=learner.ready)
     if learner.ready:
@@ -99,7 +99,7 @@ def _assess_ended(ctx: ReconcileContext, learner: LearnerAssessment, pod: Observ
         at = learner.history.retry_at(ctx.settings, ctx.now) or ctx.now
         learner = replace(learner, state=BACKING_OFF, problem=learner.failure)
     ranks = pods.ranks_in_pod(ctx.spec, learner.rank)
-    if any(ctx.history(rank) != FailureHistory.from_status(ctx.entries.get(rank, {})) for rank in ranks):
+    if any(ctx.history(rank) != FailureHistory.from_status(ctx.entry(rank)) for rank in ranks):
         return replace(learner, requeue_at=ctx.now + failure_policy.STATUS_WRITE_DELAY)
     return replace(learner, delete=at <= ctx.now, requeue_at=at)
 

@@ -4,16 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from gala import names
-from gala.crd.status_schema import ENDED, GPU_STARVED, GPU_UNUSED
+from gala.crd.status_schema import (
+    GPU_STARVED,
+    GPU_UNUSED,
+    FinalModel,
+    LearnerStatus,
+    PinnedStorage,
+    Refusal,
+    ResultsStatus,
+    RunStatus,
+    SuspensionLoss,
+)
 from gala.formats import conventions
 from gala.placement import pods
 from gala.placement.resources import describe_gpu_starvation
-from gala.support.safe_json import iso_time, text
 from gala_operator import times
-from gala_operator.reconcile import conditions, pod_diagnosis, ring, storage
+from gala_operator.observed import RunObject
+from gala_operator.reconcile import pod_diagnosis, ring, storage
 from gala_operator.reconcile.conditions import Conditions
 from gala_operator.reconcile.context import ReconcileContext
 from gala_operator.reconcile.learners import FAILED, LearnerAssessment
@@ -29,15 +39,11 @@ DISRUPTED: Final = "Disrupted"
 FIRST_POLL_TIMEOUT: Final = timedelta(seconds=60)
 """Time after all learners are ready within which each should have answered a poll."""
 STARTS_OVER: Final = "its training will start over."
-NOT_STORED: Final = "the storage was unavailable, so it may resume from older checkpoints."
-_WITHOUT_VOLUME: Final = f"without spec.checkpoint.volume {STARTS_OVER}"
-_GONE_WITH_PODS: Final = f"its checkpoints went with its pods, and {STARTS_OVER}"
-"""Kept while the run is suspended, since a volume added later does not restore the checkpoints."""
-
-
-def has_ended(status: Mapping[str, Any]) -> bool:
-    """Return whether the run is in a terminal state."""
-    return status.get("state") in ENDED
+_LOSSES: Final[Mapping[SuspensionLoss, str]] = {
+    "NoVolume": f"without spec.checkpoint.volume {STARTS_OVER}",
+    "CheckpointsDeleted": f"its checkpoints went with its pods, and {STARTS_OVER}",
+    "CheckpointsNotStored": "the storage was unavailable, so it may resume from older checkpoints.",
+}
 
 
 def build_active_status(
@@ -47,11 +53,11 @@ def build_active_status(
     finish: FinishState | None,
     outcome: RunOutcome | None,
     conflict: str | None,
-) -> tuple[dict[str, Any], Any]:
+) -> tuple[RunStatus, datetime | None]:
     """Return the status of an accepted, unsuspended run, and the time at which withheld progress is due."""
-    before, now = ctx.run.status, ctx.now
+    before, now = ctx.recorded, ctx.now
     state = _derive_state(before, learners, ring_condition, finish, outcome)
-    figures = collect_progress(ctx, learners, at_once=state != before.get("state"))
+    figures = collect_progress(ctx, learners, at_once=state != before.state)
     table = Conditions(before, generation=ctx.run.generation, now=now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
     ready = sum(learner.ready for learner in learners)
@@ -70,7 +76,7 @@ def build_active_status(
     )
     _set_progressing(table, state, f"{ready} of {len(learners)} learners are ready.", finish, outcome, waiting)
     _set_suspended(table, before)
-    devices = {learner.rank: _device_fields(ctx, learner) for learner in learners}
+    devices = {learner.rank: _find_device(ctx, learner) for learner in learners}
     _set_gpus_in_use(table, ctx, learners, devices)
     if starvation := describe_gpu_starvation(ctx.spec, ctx.settings.resource_defaults):
         table.set("CPUSufficient", False, GPU_STARVED, starvation)
@@ -78,82 +84,74 @@ def build_active_status(
         table.remove("CPUSufficient")
     is_stored = outcome is not None and outcome.final_model is not None
     storage.set_storage_available(table, ctx, learners, is_stored=is_stored)
-    if outcome is None and (outage := storage.describe_outage({"conditions": table.to_status()})):
+    if outcome is None and (outage := storage.describe_outage(RunStatus(conditions=table.to_list()))):
         message = f"{message.removesuffix('.')}. {outage}"
-    status = {
-        **build_header(ctx, state, message),
-        "conditions": table.to_status(),
-        "learners": len(learners),
-        **build_readiness(ready, len(learners)),
-        "epoch": ctx.plan.epoch,
-        **_conventions_field(ctx),
-        **collect_remarks(ctx),
-        "startTime": times.format_time(times.read_past_time(before, "startTime", now)),
+    status = RunStatus(
+        conditions=table.to_list(),
+        start_time=times.not_after(before.start_time, now),
         **figures.run,
-        "learnerStatuses": [
-            {
-                "rank": learner.rank,
-                **_pod_field(ctx, learner.rank),
-                "ready": learner.ready,
-                **devices[learner.rank],
+        learner_statuses=[
+            LearnerStatus(
+                rank=learner.rank,
+                pod=ctx.pod_name(learner.rank) if ctx.is_shared else None,
+                ready=learner.ready,
+                device=devices[learner.rank].name,
+                gpu_problem=devices[learner.rank].problem,
+                last_disruption=None if learner.last_disruption is None else learner.last_disruption.to_status(),
                 **figures.learners[learner.rank],
                 **learner.history.to_status(),
-                **({} if learner.last_disruption is None else {"lastDisruption": learner.last_disruption.to_status()}),
-            }
+            )
             for learner in learners
         ],
-    }
-    if ctx.plan.ends_at is not None:
-        status |= {"endsAtSteps": ctx.plan.ends_at, "endsAtReturn": ctx.spec.evaluation.stop_at_return}
-    if finish is not None:
-        status["finishingTime"] = times.format_time(finish.since)
-        if results := finish.to_status():
-            status["results"] = results
-    if outcome is not None:
-        status["completionTime"] = times.format_time(now)
-        if outcome.final_model is not None:
-            status["finalModel"] = dict(outcome.final_model)
-    return status, figures.due
+        epoch=ctx.plan.epoch,
+        ends_at_steps=ctx.plan.ends_at,
+        ends_at_return=None if ctx.plan.ends_at is None else ctx.spec.evaluation.stop_at_return,
+        finishing_time=None if finish is None else finish.since,
+        results=ResultsStatus() if finish is None else finish.to_status(),
+        completion_time=None if outcome is None else now,
+        final_model=FinalModel.read(outcome.final_model) if outcome is not None and is_stored else None,
+    )
+    return _build_common_fields(ctx, state, message, ready) | status, figures.due
 
 
-def _pod_field(ctx: ReconcileContext, rank: int) -> dict[str, str]:
-    return {"pod": ctx.pod_name(rank)} if ctx.is_shared else {}
+def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready: int) -> RunStatus:
+    """Return the fields that the statuses of an active and a suspended run share."""
+    asked, version = ctx.spec.learners, ctx.plan.spec.environment.conventions
+    planned = RunStatus(learners=asked, conventions=None if version == conventions.ORIGINAL else version)
+    return build_header(ctx, state, message) | build_readiness(ready, asked) | planned | collect_remarks(ctx)
 
 
-def _conventions_field(ctx: ReconcileContext) -> dict[str, int]:
-    version = ctx.plan.spec.environment.conventions
-    return {} if version == conventions.ORIGINAL else {"conventions": version}
+class _Device(NamedTuple):
+    name: str | None = None
+    problem: str | None = None
+    """Reason why the requested GPU is unused."""
 
 
-def _device_fields(ctx: ReconcileContext, learner: LearnerAssessment) -> dict[str, str]:
-    """Return `device` and `gpuProblem` of a learner. Only some learners are polled at a time: the status remembers."""
-    if learner.progress is not None:
-        fields = {"device": learner.progress.device, "gpuProblem": learner.progress.gpu_problem}
-    elif learner.pod is None or learner.pod.phase == "Pending":
-        return {}  # the next pod may run on another node
-    else:
-        fields = {key: text(ctx.entries.get(learner.rank, {}), key) for key in ("device", "gpuProblem")}
-    if ctx.spec.worker.gpus and not pods.uses_gpu(ctx.spec, learner.rank):
-        del fields["gpuProblem"]  # its role is meant to run on the CPU
-    return {key: value for key, value in fields.items() if value}
+def _find_device(ctx: ReconcileContext, learner: LearnerAssessment) -> _Device:
+    """Return a learner's device. Only some learners are polled at a time: the status remembers."""
+    if learner.progress is None and (learner.pod is None or learner.pod.phase == "Pending"):
+        return _Device()  # the next pod may run on another node
+    known = learner.progress or ctx.entry(learner.rank)
+    is_cpu_role = ctx.spec.worker.gpus and not pods.uses_gpu(ctx.spec, learner.rank)
+    return _Device(known.device or None, None if is_cpu_role else known.gpu_problem or None)
 
 
 def _set_gpus_in_use(
     table: Conditions,
     ctx: ReconcileContext,
     learners: Sequence[LearnerAssessment],
-    devices: Mapping[int, Mapping[str, str]],
+    devices: Mapping[int, _Device],
 ) -> None:
     """Set GPUsInUse from the learners that have reported a device; leave it unchanged while none has."""
-    unused = [learner for learner in learners if "gpuProblem" in devices[learner.rank]]
+    unused = [learner for learner in learners if devices[learner.rank].problem]
     if unused:
         first = unused[0]
         count = f" ({len(unused)} of {len(learners)} learners are affected)" if len(unused) > 1 else ""
-        message = f"{first.name} does not use the GPU that it requested{count}: {devices[first.rank]['gpuProblem']}"
+        message = f"{first.name} does not use the GPU that it requested{count}: {devices[first.rank].problem}"
         table.set("GPUsInUse", False, GPU_UNUSED, message)
     elif not ctx.spec.worker.gpus:
         table.remove("GPUsInUse")
-    elif any(devices.values()):
+    elif any(device.name for device in devices.values()):
         table.set("GPUsInUse", True, "InUse", "No learner reports an unused GPU.")
 
 
@@ -178,114 +176,114 @@ def _set_progressing(
         table.set("Progressing", True, "Training" if state in ("Running", "Degraded") else "Starting", otherwise)
 
 
-def _set_suspended(table: Conditions, before: Mapping[str, Any]) -> None:
+def _set_suspended(table: Conditions, before: RunStatus) -> None:
     """Set Suspended to False, but only if the run has that condition already."""
-    if conditions.is_true(before, "Suspended"):
+    if before.condition("Suspended").is_true:
         table.set("Suspended", False, "Resumed", "The run has been resumed.")
-    elif conditions.get_condition(before, "Suspended"):
+    elif before.condition("Suspended").type:
         table.set("Suspended", False, "NotSuspended", "The run is not suspended.")
 
 
-def build_suspended_status(ctx: ReconcileContext) -> dict[str, Any]:
+def build_suspended_status(ctx: ReconcileContext) -> RunStatus:
     """Return the status of a suspending or suspended run. Failure counts are reset."""
-    before, asked = ctx.run.status, ctx.spec.learners
+    before, asked = ctx.recorded, ctx.spec.learners
     gone = not ctx.pods
     lost = next(filter(None, (pod_diagnosis.diagnose_deletion(pod, ctx.now) for pod in ctx.pods.values())), None)
     table = Conditions(before, generation=ctx.run.generation, now=ctx.now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
-    loss = _describe_training_loss(ctx)
+    loss = _find_suspension_loss(ctx)
     if gone:
-        message = f"The run is suspended; {loss}" if loss else "The run is suspended."
+        message = f"The run is suspended; {_LOSSES[loss]}" if loss else "The run is suspended."
         state, reason = "Suspended", "Suspended"
     else:
-        state, reason = str(before.get("state") or "Pending"), "Stopping"
-        message = f"The learners stop; {loss}" if loss else "The learners write a checkpoint and stop."
+        state, reason = before.state or "Pending", "Stopping"
+        message = f"The learners stop; {_LOSSES[loss]}" if loss else "The learners write a checkpoint and stop."
     table.set("Suspended", gone, reason, message)
     if lost is not None:
         message = f"{lost.reason}: {lost.message}"
     table.set("PodsReady", False, reason if lost is None else lost.reason, message)
     table.set("RingFormed", False, "Suspended", message)
     table.set("Progressing", False, "Suspended", message)
-    status = {
-        **build_header(ctx, state, message),
-        "conditions": table.to_status(),
-        "learners": asked,
-        **build_readiness(0, asked),
-        **{name: before[name] for name in ("epoch", *RUN_FIELDS, "progressTime", *EARLY_END) if name in before},
-        **_conventions_field(ctx),
-        **collect_remarks(ctx),
-        "learnerStatuses": [
-            {
-                "rank": rank,
-                **_pod_field(ctx, rank),
-                "ready": False,
-                "state": "pending" if ctx.pod_of(rank) is None else "stopping",
-                "failures": 0,
-            }
+    status = RunStatus(
+        conditions=table.to_list(),
+        **before.pick(("epoch", *RUN_FIELDS, "progressTime", *EARLY_END)),
+        suspension_loss=loss,
+        learner_statuses=[
+            LearnerStatus(
+                rank=rank,
+                pod=ctx.pod_name(rank) if ctx.is_shared else None,
+                ready=False,
+                state="pending" if ctx.pod_of(rank) is None else "stopping",
+                failures=0,
+            )
             for rank in range(asked)
         ],
-    }
-    if "stepsPerSecond" in status:
-        status["stepsPerSecond"] = 0.0
-    return status
+    )
+    stopped = RunStatus(steps_per_second=None if before.steps_per_second is None else 0.0)
+    return _build_common_fields(ctx, state, message, 0) | status | stopped
 
 
-def _describe_training_loss(ctx: ReconcileContext) -> str:
-    """Describe the training that suspension loses; return the empty string if none is lost."""
-    before = ctx.run.status
-    if "epoch" not in before and "steps" not in before:
-        return ""
+def _find_suspension_loss(ctx: ReconcileContext) -> SuspensionLoss | None:
+    """Return the reason why suspension loses training; None if it loses none."""
+    before, has_volume = ctx.recorded, ctx.spec.checkpoint.volume is not None
+    if before.epoch is None and before.steps is None:
+        return None
     if ctx.spec.storage is not None:
-        return NOT_STORED if storage.describe_outage(before) and ctx.spec.checkpoint.volume is None else ""
-    message_text = conditions.get_condition(before, "Suspended")
-    if message_text.get("reason") in ("Stopping", "Suspended"):
-        is_gone = str(message_text.get("message")).endswith(_GONE_WITH_PODS)
+        return "CheckpointsNotStored" if storage.describe_outage(before) and not has_volume else None
+    suspended = before.condition("Suspended")
+    if suspended.reason in ("Stopping", "Suspended"):
+        # It is kept, since a volume added later does not restore the checkpoints. An operator from before
+        # `suspensionLoss` left only this phrase, which is therefore spelt out here.
+        is_gone = before.suspension_loss == "CheckpointsDeleted" or "went with its pods" in suspended.message
     else:  # all pods still exist
         holders = [ctx.pod_of(rank) for rank in ctx.plan.stateful_ranks]
         is_gone = any(holders) and all(pod is None or pod.temporary_output for pod in holders)
     if is_gone:
-        return _GONE_WITH_PODS
-    return _WITHOUT_VOLUME if ctx.spec.checkpoint.volume is None else ""
+        return "CheckpointsDeleted"
+    return None if has_volume else "NoVolume"
 
 
 def with_problem(
     status: Mapping[str, Any], reason: str, message: str, *, generation: int, now: datetime
 ) -> dict[str, Any]:
-    """Return the status with a refusal by the API server, or a taken name, added.
+    """Return the JSON of a status with a refusal by the API server, or a taken name, added.
 
     PodsReady gets the same reason, unless all pods are ready, the run has ended, or it shows a pod's problem whose
     Event would be posted again if it were overwritten. The result is the same in every reconcile while the problem
     lasts, so it is written once.
     """
-    table = Conditions(status, generation=generation, now=now)
-    stays = conditions.is_true(status, "PodsReady") or has_ended(status)
-    if not stays and conditions.get_reason(status, "PodsReady") not in pod_diagnosis.WARNING_REASONS:
+    before = RunStatus.read(status)
+    table, ready = Conditions(before, generation=generation, now=now), before.condition("PodsReady")
+    if not (ready.is_true or before.has_ended or ready.reason in pod_diagnosis.WARNING_REASONS):
         table.set("PodsReady", False, reason, message)
     summary = f"{reason}: {message}"
-    if conditions.is_true(status, "ModelAvailable"):  # the refusal is secondary
-        summary = f"{text(status, 'message')[: MAX_MESSAGE // 2]} {summary}"
-    return {**status, "message": summary[:MAX_MESSAGE], "conditions": table.to_status()}
+    if before.condition("ModelAvailable").is_true:  # the refusal is secondary
+        summary = f"{before.message[: MAX_MESSAGE // 2]} {summary}"
+    refusal = Refusal(reason=reason, message=message[:MAX_MESSAGE])
+    return (before | RunStatus(message=summary[:MAX_MESSAGE], conditions=table.to_list(), refusal=refusal)).to_json()
 
 
-def build_header(ctx: ReconcileContext, state: str, message: str) -> dict[str, Any]:
+def build_header(ctx: ReconcileContext, state: str, message: str) -> RunStatus:
     """Return the fields that every status has."""
-    run = ctx.run
-    return {
-        "state": state,
-        "message": message[:MAX_MESSAGE],
-        "observedGeneration": run.generation,
-        "selector": f"{names.LABEL_RUN}={run.name},{names.LABEL_RANK}",
-        **storage.build_storage_field(ctx.spec),
-    }
+    used = ctx.spec.storage
+    return restate(ctx.run, state, message) | RunStatus(
+        selector=f"{names.LABEL_RUN}={ctx.run.name},{names.LABEL_RANK}",
+        storage=None if used is None else PinnedStorage(uri=used.uri, secret_name=used.secret_name),
+    )
 
 
-def build_readiness(ready: int, asked: int) -> dict[str, Any]:
+def restate(run: RunObject, state: str, message: str) -> RunStatus:
+    """Return the fields that every reconcile sets. A refusal is cleared; the controller adds it while it lasts."""
+    return RunStatus(state=state, message=message[:MAX_MESSAGE], observed_generation=run.generation, refusal=None)
+
+
+def build_readiness(ready: int, asked: int) -> RunStatus:
     """Return the readiness fields: a number for programs, and text for the printer column."""
-    return {"readyLearners": ready, "ready": f"{ready}/{asked}"}
+    return RunStatus(ready_learners=ready, ready=f"{ready}/{asked}")
 
 
 def _derive_state(
-    before: Mapping[str, Any],
+    before: RunStatus,
     learners: Sequence[LearnerAssessment],
     ring_condition: RingCondition,
     finish: FinishState | None,
@@ -293,14 +291,14 @@ def _derive_state(
 ) -> str:
     if outcome is not None:
         return "Succeeded" if outcome.succeeded else "Failed"
-    previous = before.get("state")
+    previous = before.state
     if finish is not None:
         return previous if previous in ("Running", "Degraded") else "Running"
     ready = sum(learner.ready for learner in learners)
     if ready == len(learners):
         return "Running"
     if ready == 0:
-        nothing_yet = previous in (None, "Pending", "Suspended") and all(learner.pod is None for learner in learners)
+        nothing_yet = previous in ("", "Pending", "Suspended") and all(learner.pod is None for learner in learners)
         return "Pending" if nothing_yet else "Starting"
     if not ring_condition.was_formed and not select_problem(learners):
         return "Starting"
@@ -315,15 +313,15 @@ def select_problem(learners: Sequence[LearnerAssessment]) -> pod_diagnosis.PodPr
 
 def _describe_unreachable(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> str | None:
     """Describe a learner that has never answered a poll although all pods have been ready for a while."""
-    before = conditions.get_condition(ctx.run.status, "PodsReady")
-    since = iso_time(before, "lastTransitionTime") if before.get("status") == "True" else None
+    before = ctx.recorded.condition("PodsReady")
+    since = before.last_transition_time if before.is_true else None
     if since is None or ctx.now - since < FIRST_POLL_TIMEOUT:
         return None
     return next((ring.describe_silence(ctx, learner) for learner in learners if learner.state == STARTING), None)
 
 
 def _derive_pods_ready(
-    before: Mapping[str, Any], learners: Sequence[LearnerAssessment], ready: int, conflict: str | None
+    before: RunStatus, learners: Sequence[LearnerAssessment], ready: int, conflict: str | None
 ) -> tuple[bool, str, str]:
     if ready == len(learners):
         return True, "AllReady", f"{ready} of {ready} learners are ready."
@@ -338,22 +336,23 @@ def _derive_pods_ready(
     return False, "Waiting", f"{ready} of {len(learners)} learners are ready."
 
 
-def _describe_disruption(before: Mapping[str, Any], learners: Sequence[LearnerAssessment]) -> str | None:
-    """Describe a disrupted learner. The message is kept until that learner is ready again."""
-    for learner in learners:
-        if learner.disrupted and not learner.ready:
-            return f"{learner.name}: the cluster ended it ({learner.last_disruption}); it is replaced."
-    old = conditions.get_condition(before, "PodsReady")
-    message_text = str(old.get("message"))
-    lasts = any(not learner.ready and message_text.startswith(f"{learner.name}: ") for learner in learners)
-    return message_text if old.get("reason") == DISRUPTED and lasts else None
+def _describe_disruption(before: RunStatus, learners: Sequence[LearnerAssessment]) -> str | None:
+    """Describe a disrupted learner that is not ready again yet."""
+    away = [learner for learner in learners if learner.disrupted and not learner.ready]
+    old = before.condition("PodsReady")
+    if not away and old.reason == DISRUPTED and old.last_transition_time is not None:
+        # The successors exist. A disruption from before all were last ready is over, but the latest one may only have
+        # been noticed late.
+        ends = {learner.rank: learner.last_disruption.time for learner in learners if learner.last_disruption}
+        since = min(old.last_transition_time, max(ends.values(), default=old.last_transition_time))
+        away = [each for each in learners if not each.ready and each.rank in ends and ends[each.rank] >= since]
+        away.sort(key=lambda each: ends[each.rank], reverse=True)
+    return f"{away[0].name}: the cluster ended it ({away[0].last_disruption}); it is replaced." if away else None
 
 
-def _choose_problem_message(before: Mapping[str, Any], why: pod_diagnosis.PodProblem) -> str:
-    old = conditions.get_condition(before, "PodsReady")
-    if why.is_repetition and old.get("reason") == why.reason:
-        return str(old.get("message"))
-    return why.message
+def _choose_problem_message(before: RunStatus, why: pod_diagnosis.PodProblem) -> str:
+    old = before.condition("PodsReady")
+    return old.message if why.is_repetition and old.reason == why.reason else why.message
 
 
 def _compose_message(

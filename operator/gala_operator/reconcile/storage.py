@@ -5,16 +5,16 @@ The default is resolved once and pinned in `status.storage`, so a later change o
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 from gala import names
-from gala.crd.status_schema import STORAGE_UNAVAILABLE
+from gala.crd.status_schema import STORAGE_UNAVAILABLE, PinnedStorage, RunStatus
 from gala.formats.worker_status import StorageStatus
-from gala.spec import GalaRun, RunSpec, Storage
-from gala.support.safe_json import mapping, text
+from gala.spec import GalaRun, Storage
+from gala.support.safe_json import mapping
 from gala_operator.observed import Observed, RunObject
-from gala_operator.reconcile import children, conditions
+from gala_operator.reconcile import children
 from gala_operator.reconcile.conditions import Conditions
 from gala_operator.reconcile.context import ReconcileContext
 from gala_operator.reconcile.learners import LearnerAssessment
@@ -28,7 +28,8 @@ def resolve_storage(run: RunObject, document: GalaRun, observed: Observed, setti
     """Return the document with `spec.storage` set to the pinned storage, or for a new run to the default."""
     if document.spec.storage is not None:
         return document
-    uri, secret = text(run.status, "storage", "uri"), text(run.status, "storage", "secretName")
+    pinned = run.recorded.storage or PinnedStorage()
+    uri, secret = pinned.uri, pinned.secret_name
     if not uri and settings.default_storage_uri and not children.has_started(run, observed):
         uri, secret = f"{settings.default_storage_uri.rstrip('/')}/{run.namespace}", settings.default_storage_secret
     if not uri:
@@ -40,21 +41,13 @@ def resolve_storage(run: RunObject, document: GalaRun, observed: Observed, setti
 
 def is_unpinned(ctx: ReconcileContext) -> bool:
     """Return whether the run gets the default storage, and the status does not say so yet."""
-    is_recorded = mapping(ctx.run.document, "spec", "storage") or mapping(ctx.run.status, "storage")
+    is_recorded = mapping(ctx.run.document, "spec", "storage") or locate_run(ctx.run)
     return ctx.spec.storage is not None and not is_recorded
-
-
-def build_storage_field(spec: RunSpec) -> dict[str, Any]:
-    """Return `status.storage` under its key; empty for a run without storage."""
-    if spec.storage is None:
-        return {}
-    secret = {} if spec.storage.secret_name is None else {"secretName": spec.storage.secret_name}
-    return {"storage": {"uri": spec.storage.uri, **secret}}
 
 
 def locate_run(run: RunObject) -> str:
     """Return the URI of the run's folder according to its status; empty without storage."""
-    uri = text(run.status, "storage", "uri")
+    uri = run.recorded.storage and run.recorded.storage.uri
     return f"{uri.rstrip('/')}/{run.name}/" if uri else ""
 
 
@@ -79,10 +72,10 @@ def set_storage_available(
         table.set("StorageAvailable", True, AVAILABLE, f"{ctx.spec.storage.uri} is available.")
 
 
-def describe_outage(status: Mapping[str, Any]) -> str:
+def describe_outage(status: RunStatus) -> str:
     """Return the message of StorageAvailable=False; empty without an outage."""
-    condition = conditions.get_condition(status, "StorageAvailable")
-    return text(condition, "message") if condition.get("status") == "False" else ""
+    condition = status.condition("StorageAvailable")
+    return condition.message if condition.is_false else ""
 
 
 def _collect_reports(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> list[tuple[str, StorageStatus]]:

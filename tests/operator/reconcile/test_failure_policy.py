@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from datetime import timedelta
 from typing import Any
 
@@ -173,7 +174,7 @@ def test_failures_of_a_rank_that_leaves_the_plan_are_forgotten(scene: Any) -> No
 def test_a_lost_status_does_not_reset_the_failure_count(scene: Any) -> None:
     run = scene().start()
     run.fail(1, attempt=4)
-    run.run = type(run.run)(**{**{field: getattr(run.run, field) for field in run.run.__slots__}, "status": {}})
+    run.run = dataclasses.replace(run.run, status={})
     run.step()
     assert run.entry(1)["failures"] == 5
 

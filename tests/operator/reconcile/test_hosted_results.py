@@ -98,7 +98,7 @@ def test_a_limit_range_is_satisfied_by_a_larger_results_pod_instead(scene):
     run = finishing(scene)
     refuse(run, 'pods "pong-results" is forbidden: minimum cpu usage per Container is 1, but request is 50m')
     assert made(run.step()) == ["pong-results"]
-    assert "results" not in run.status
+    assert run.status["results"] == {"requestedSize": {"learnerRequests": True, "reducedLimits": False}}
 
 
 def test_the_claim_of_the_results_pod_is_made_with_that_pod(scene):
@@ -139,7 +139,7 @@ def test_without_a_volume_the_host_exits_only_when_the_results_pod_has_a_copy(sc
     assert "nvidia.com/gpu" not in container["resources"].get("limits", {})
     refuse(run, POD_QUOTA)
     assert run.status["message"].startswith(run.condition("Succeeded")["message"])
-    assert conditions.get_refusal(run.status) == POD_QUOTA
+    assert conditions.get_refusal(run.run.recorded) == POD_QUOTA
     actions = run.step(after=100_000)
     assert (made(actions), actions.release, actions.delete, actions.events) == (["pong-results"], (), (), ())
     run.pod(None, ready=False)
