@@ -73,7 +73,7 @@ class Worker:
             warnings = services.enter_context(collect_warnings())
             storage = None
             if config.is_in_cluster and self._plan_file.plan.spec.storage is not None:
-                storage = services.enter_context(use_storage(config, self._plan_file, stop))
+                storage, self._plan_file.plan = services.enter_context(use_storage(config, self._plan_file.plan, stop))
             start_directory = Path.cwd()
             # The agent is closed after the peers are notified, because simulators may be slow to close.
             with closing(self._make_agent()) as agent:

@@ -11,9 +11,9 @@ from typing import Final
 
 from gala import names
 from gala.errors import GalaError
+from gala.plan import RunPlan
 from gala_worker.config import WorkerConfig
 from gala_worker.observability.health import LearnerHeartbeat
-from gala_worker.plan_file import PlanFile
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.storage.log_copy import copy_output
 from gala_worker.system.stop_flag import StopFlag
@@ -25,16 +25,16 @@ CRASH_FLUSH_SECONDS: Final = 15.0
 
 
 @contextmanager
-def use_storage(config: WorkerConfig, plan_file: PlanFile, stop: StopFlag) -> Iterator[LearnerStorage]:
+def use_storage(config: WorkerConfig, plan: RunPlan, stop: StopFlag) -> Iterator[tuple[LearnerStorage, RunPlan]]:
     """Restore and mirror the learner's folder, with its log. After an error, store what has been saved.
 
-    The plan in `plan_file` takes the stored run's conventions.
+    Yields: the storage, and the plan with the stored run's conventions.
     """
-    storage = LearnerStorage(plan_file.plan, config.rank, config.output_dir)
+    storage = LearnerStorage(plan, config.rank, config.output_dir)
     with copy_output(config.learner_dir / names.LOG_FILE) as log_file, closing(storage):
-        plan_file.plan = storage.connect(give_up=stop.is_set)
+        plan = storage.connect(give_up=stop.is_set)
         try:
-            yield storage
+            yield storage, plan
         except (Exception, SystemExit) as error:
             log_file.append(f"{error}\n" if isinstance(error, GalaError) else traceback.format_exc())
             until = time.monotonic() + CRASH_FLUSH_SECONDS
