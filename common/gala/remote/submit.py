@@ -283,7 +283,7 @@ def _reject_if_ended(cluster: RemoteCluster, run: RunView) -> None:
 
 
 def _has_stored_progress(run: RunView) -> bool:
-    return bool(run.storage_uri and (count(run.status, "globalSteps") or run.final_model))
+    return bool(run.storage_uri and (count(run.status, "steps") or run.final_model))
 
 
 def _shares_storage(run: RunView, body: Mapping[str, Any]) -> bool:
