@@ -8,7 +8,6 @@ from pathlib import Path
 
 from gala import cli, local
 from gala.experiment import machine
-from gala.local import completion
 from gala.run_folder import summaries
 from gala.storage import lease, mirror
 
@@ -56,6 +55,6 @@ local.start = functools.partial(
 lease.LeaseTimes = functools.partial(lease.LeaseTimes, renew=0.2)
 mirror.MirrorIntervals = functools.partial(mirror.MirrorIntervals, scan=0.1)
 machine.GALA = (sys.executable, __file__)
-completion.available_cores = lambda: 8
+summaries.available_cores = lambda: 8
 summaries.write_report = lambda directory: (None, "not in this test")
 cli.main()

@@ -9,9 +9,9 @@ import pytest
 
 from gala import local
 from gala.errors import UsageError
-from gala.local import completion
 from gala.local.admission import amend
 from gala.plan import plan
+from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import RunSpec
 from local_machine import Machine
@@ -31,7 +31,7 @@ def test_a_change_at_the_last_moment_is_applied(machine: Machine, monkeypatch: p
         write_record(directory, record)
 
     monkeypatch.setattr(RunDirectory, "write_record", amended_just_before)
-    monkeypatch.setattr(completion, "write_report", lambda directory: (None, "not in this test"))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "not in this test"))
     machine.script("all", "finish")
     commands = local.Commands(
         worker=(sys.executable, str(FAKE_WORKER)), finalize=(sys.executable, "-c", FINALIZE), check=()

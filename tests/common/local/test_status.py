@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from gala.display.table import RunSnapshot, format_progress_line
-from gala.local import completion
 from gala.local.status import PolledStatus, build_snapshot
 from gala.plan import plan
 from gala.processes.supervisor import Phase, SupervisedLearner
@@ -77,7 +76,7 @@ def test_the_summary_has_the_success_rate_and_the_retried_and_cut_episodes(tmp_p
 def test_the_next_run_has_no_more_learners_than_cores(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, learners: int, cores: int, options: list[str]
 ) -> None:
-    monkeypatch.setattr(completion, "available_cores", lambda: cores)
+    monkeypatch.setattr(summaries, "available_cores", lambda: cores)
     [command] = [line for line in summary(tmp_path, {}, learners).splitlines() if line.startswith("  gala run")]
     assert shlex.split(command)[5:7] == [word.replace("SEED", str(a_run().spec.seed + 1)) for word in options]
 
