@@ -16,6 +16,7 @@ pytest.register_assert_rewrite(*(file.stem for file in (Path(__file__).parent / 
 import conda_forge  # noqa: E402 -- only modules imported after the registration are rewritten
 import s3_server  # noqa: E402
 from bare_api_server import run_api_server  # noqa: E402
+from fork_server import ForkServer  # noqa: E402
 
 # One compute thread, here and in every process that a test starts: on a busy machine, threads that synchronise at every
 # layer take many times as long.
@@ -68,6 +69,23 @@ def pytest_runtest_makereport(item):
         else:
             report.longrepr = (__file__, 1, f"{NOT_TESTED}: {reason}")  # the summary has one line per location
     return report
+
+
+@pytest.fixture(scope="session", autouse=True)
+def fork_server():
+    """Start GALA's programs as forks of a process that has imported torch, unless GALA_FRESH_INTERPRETERS is 1."""
+    with ForkServer().installed() as server:
+        if "1" in (os.environ.get("GALA_FRESH_INTERPRETERS"), os.environ.get("GALA_CLUSTER_TESTS")):
+            server.is_enabled = False
+        yield server
+
+
+@pytest.fixture(autouse=True)
+def apply_fresh_interpreters_marker(request, fork_server):
+    was_enabled = fork_server.is_enabled
+    fork_server.is_enabled &= request.node.get_closest_marker("fresh_interpreters") is None
+    yield
+    fork_server.is_enabled = was_enabled
 
 
 @pytest.fixture(autouse=True)

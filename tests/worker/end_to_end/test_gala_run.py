@@ -31,6 +31,7 @@ def document(name: str, environment: dict[str, Any] | None, **spec: Any) -> dict
 
 
 @pytest.mark.learning
+@pytest.mark.fresh_interpreters
 def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) -> None:
     run = live_run(
         yaml.safe_load((EXAMPLES / "cartpole.yaml").read_text()), "--set", "spec.evaluation.stopAtReturn=475"

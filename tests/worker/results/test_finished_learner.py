@@ -215,6 +215,7 @@ def handles(process: subprocess.Popen[bytes], number: int) -> bool:
     return bool(caught >> (number - 1) & 1)
 
 
+@pytest.mark.fresh_interpreters
 def test_a_worker_that_is_terminated_while_it_starts_ends_at_once_and_quietly(tmp_path: Path) -> None:
     document = {
         "apiVersion": "gala.dev/v1alpha1",
