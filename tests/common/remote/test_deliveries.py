@@ -14,8 +14,8 @@ import pytest
 import yaml
 from markdown_it import MarkdownIt
 
-from gala.local import completion
 from gala.remote import watch
+from gala.run_folder import summaries
 from remote_cluster import Gala
 
 ALL = ("--output", "out", "--summary-json", "ci/summary.json", "--summary-markdown", "page.md")
@@ -23,7 +23,7 @@ ALL = ("--output", "out", "--summary-json", "ci/summary.json", "--summary-markdo
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "write_report", lambda directory: (None, "left out of this test"))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "left out of this test"))
     intervals = watch.WatchIntervals(poll=0.01)
     monkeypatch.setattr(watch, "WatchIntervals", lambda: intervals)
 

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from gala import ClusterRun, storage
-from gala.local import completion
 from gala.remote import logs
+from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from gala.storage.claims import claim_path
 from remote_cluster import Gala
@@ -25,7 +25,7 @@ MODEL = b"the final model"
 
 @pytest.fixture(autouse=True)
 def without_report(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(completion, "write_report", lambda directory: (None, "left out of this test"))
+    monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "left out of this test"))
 
 
 @pytest.fixture

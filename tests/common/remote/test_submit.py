@@ -358,9 +358,7 @@ def test_no_example_for_a_cluster_can_lose_its_work(gala: Gala, tmp_path: Path) 
 def test_force_does_not_pretend_to_start_a_stored_run_over(
     gala: Gala, cluster: Any, file: str, steps: int, uri: str | None, exit_code: int
 ) -> None:
-    uid = cluster.add_run(
-        "pole", SPEC, cluster.status("Failed", steps=steps, storage={"uri": "s3://runs/default"})
-    )
+    uid = cluster.add_run("pole", SPEC, cluster.status("Failed", steps=steps, storage={"uri": "s3://runs/default"}))
     code, _, err = gala("submit", file, "--force", *(("--set", f"spec.storage.uri={uri}") if uri else ()))
     assert code == exit_code, err
     assert (cluster.runs["default", "pole"]["metadata"]["uid"] == uid) == ("--name pole-2" in err) == bool(exit_code)
