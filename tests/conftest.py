@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import functools
+import gc
 import os
 from pathlib import Path
 
@@ -26,6 +27,8 @@ os.environ["OMP_NUM_THREADS"] = "1"
 for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_", "AZURE_"))]:
     del os.environ[name]
 os.environ |= s3_server.NO_METADATA | {"AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
+# Nor may a library report its use, as ONNX Runtime does by default.
+os.environ |= {"ORT_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
 
 # Hide the system calls that conda's Python builds lack, so that nothing comes to depend on them.
 for module, prefixes in ((os, ("memfd_", "MFD_", "pidfd_")), (fcntl, ("F_SEAL_", "F_ADD_SEALS", "F_GET_SEALS"))):
@@ -41,6 +44,20 @@ settings.load_profile("gala")
 providers.is_local_module_file = lambda path: False
 
 NOT_TESTED = "NOT TESTED ON REAL KUBERNETES"
+MAX_OPEN_FILES = 256
+"""Far more than a test process keeps open between files, and far fewer than the usual limit of 1,024."""
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Keep the imported modules and the collected tests out of garbage collections, which would all scan them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
@@ -86,6 +103,20 @@ def apply_fresh_interpreters_marker(request, fork_server):
     fork_server.is_enabled &= request.node.get_closest_marker("fresh_interpreters") is None
     yield
     fork_server.is_enabled = was_enabled
+
+
+@pytest.fixture(scope="module", autouse=True)
+def forbid_descriptor_leaks():
+    """Fail a file whose tests take this process beyond `MAX_OPEN_FILES` and leave it there."""
+
+    def count():
+        return len(list(Path("/dev/fd").iterdir()))
+
+    allowed = max(count(), MAX_OPEN_FILES)
+    yield
+    if count() > allowed:
+        gc.collect()
+    assert count() <= allowed, "file descriptors have leaked, in this file or in earlier ones"
 
 
 @pytest.fixture(autouse=True)

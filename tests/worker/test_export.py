@@ -130,6 +130,7 @@ def nets(monkeypatch: pytest.MonkeyPatch) -> None:
         "masked-small-image",
     ],
 )
+@pytest.mark.slow
 def test_the_onnx_model_gives_the_same_actions_as_the_policy(
     make_with: Callable[..., tuple[Simulators, list[Spaces]]],
     observed: spaces.Space,

@@ -108,6 +108,7 @@ def test_a_rank_that_waits_for_a_frozen_one_stops_on_sigterm(live_run: Callable[
 
 
 @pytest.mark.learning
+@pytest.mark.slow
 def test_two_synchronous_ranks_reach_475_on_cartpole(live_run: Callable[..., LiveRun]) -> None:
     run = live_run(
         yaml.safe_load((EXAMPLES / "cartpole-a2c.yaml").read_text()), "--set", "spec.evaluation.stopAtReturn=475"

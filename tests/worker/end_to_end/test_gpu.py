@@ -10,7 +10,7 @@ from gala.formats import worker_status
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
 from run_documents import lasting
 
-pytestmark = [pytest.mark.gpu, pytest.mark.processes, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.gpu, pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
 
 REPOSITORY = Path(__file__).parents[3]
 LEVERS = {"id": "levers:Levers-v0", "simulators": 2}

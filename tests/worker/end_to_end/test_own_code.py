@@ -19,6 +19,7 @@ print(gala.load("../runs/maze").predict(numpy.eye(2, dtype="float32"), determini
 
 @pytest.mark.processes
 @pytest.mark.learning
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_a_run_is_evaluated_and_loaded_after_its_project_is_gone(tmp_path):
     variables = use_only_index(write_index(tmp_path / "index").as_uri(), os.environ)

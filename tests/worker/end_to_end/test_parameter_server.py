@@ -25,6 +25,7 @@ def example(algorithm: str) -> dict[str, Any]:
 
 
 @pytest.mark.learning
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["a3c", "impala"])
 def test_a_server_and_two_actors_reach_475_on_cartpole(live_run: Callable[..., LiveRun], algorithm: str) -> None:
     run = live_run(example(algorithm), "--set", "spec.evaluation.stopAtReturn=475")

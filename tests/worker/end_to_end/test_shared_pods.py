@@ -26,7 +26,7 @@ PER_POD, LEARNERS, FEWER, MORE = (4, 8, 6, 10) if IS_FULL else (2, 3, 2, 3)
 SECONDS = 3000 if IS_FULL else 500
 ENVIRONMENTS = Path(__file__).parents[2] / "support/environments"
 
-pytestmark = [pytest.mark.gpu, pytest.mark.processes, pytest.mark.timeout(2 * SECONDS)]
+pytestmark = [pytest.mark.gpu, pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(2 * SECONDS)]
 
 
 def wait(what, condition):
