@@ -191,7 +191,7 @@ class Poller:
         shared = (pod for pod in self._cache.pods(key) if pod.rank is not None and _can_answer(pod, run))
         return any(
             report is None
-            or report.epoch < (count(run.status, "epoch") or 0)
+            or report.epoch < (run.recorded.epoch or 0)
             or any(not each.ready and each.state != pod_status.FAILED for each in report.learners.values())
             for report in (self._cache.supervisor(key, pod) for pod in shared)
         )
@@ -207,7 +207,7 @@ class Poller:
         known = self._cache.progress(key).values()
         if any(progress.state == "finished" for progress in known) or self._awaits_supervisor(key, run):
             return True
-        total = number(run.status, "endsAtSteps") or number(run.document, "spec", "totalSteps")
+        total = run.recorded.ends_at_steps or number(run.document, "spec", "totalSteps")
         if not known or total is None:
             return False
         left = total - max(progress.global_steps for progress in known)

@@ -175,9 +175,11 @@ def test_an_invalid_video_path_is_refused(tmp_path: Path, name: str, message: st
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # imageio-ffmpeg's broken pipe
 @pytest.mark.parametrize("ending", ["gif", "mp4"])
-def test_a_failed_video_write_is_a_usage_error(ending: str) -> None:
-    with pytest.raises(UsageError, match=rf"--video /proc/play\.{ending}: cannot be written: "):
-        record(make_spec("GalaTestCorridor-v0"), Path(f"/proc/play.{ending}"))
+def test_a_failed_video_write_is_a_usage_error(ending: str, tmp_path: Path) -> None:
+    path = tmp_path / f"play.{ending}"
+    path.symlink_to(tmp_path / "missing" / path.name)  # fails in the same way for root and for other users
+    with pytest.raises(UsageError, match=rf"--video .*play\.{ending}: cannot be written: "):
+        record(make_spec("GalaTestCorridor-v0"), path)
 
 
 def test_without_the_report_extra_the_remedy_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
