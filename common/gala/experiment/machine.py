@@ -40,11 +40,11 @@ class LocalBackend:
 
     def sight(self, run: PlannedRun) -> RunStatus:
         """Return the run's status from its folder and, if it was started here, its process."""
-        found = self._folder.read_status(run)
         process = self._processes.get(run.name)
         if process is None:
-            return found
-        code = process.exit_code()
+            return self._folder.read_status(run)
+        code = process.exit_code()  # first, so that the folder of a run that has just ended is read in its last state
+        found = self._folder.read_status(run)
         if code is None:
             events = (line.partition(" ")[2] for line in process.last_lines())  # without the time
             remarks = tuple(event for event in events if event.startswith((NETWORK_PREFIX, NOTICE_PREFIX)))
