@@ -188,14 +188,14 @@ def test_a_learner_with_the_only_licence_skips_evaluations_and_releases_it_befor
             eventually(lambda: harness.worker.learner.monitor.status()["notices"], 100)
             algorithm.over = True
 
-    def finalize_in_place_of_holding(worker):
+    def finalize_in_place_of_holding(worker, learner, storage):
         (harness.folder / "led/plan.json").write_text(plan.to_json())
         cards.append(finalize.finalize(harness.folder / "led"))
 
     harness, cards = WorkerHarness(tmp_path, monkeypatch), []
     licensed = environment("Licensed", licence=str(tmp_path / "licence"))
     plan = harness.write_plan(learners=1, environment=licensed, evaluation={"everySteps": STEPS_PER_UPDATE})
-    monkeypatch.setattr(Worker, "_hold_result", finalize_in_place_of_holding)
+    monkeypatch.setattr(Worker, "_hand_over", finalize_in_place_of_holding)
     assert harness.run(wait_for_notice)
     status = harness.worker.learner.monitor.status()
     assert status["complaint"] == ""
