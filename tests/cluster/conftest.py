@@ -35,6 +35,7 @@ HERE = Path(__file__).parent
 TEST_SECONDS = 540.0
 
 
+@pytest.hookimpl(tryfirst=True)  # before the hook of tests/conftest.py, which keeps the timeouts set here
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if HERE in item.path.parents:
