@@ -6,17 +6,16 @@ metadata:
 spec:
   environment:
     id: ALE/Pong-v5
-    simulators: 8             # per learner
+    simulators: 16            # per learner
   learners: 2
   totalSteps: 2000000         # at most; environment steps, summed over all learners; one step is 4 frames
   seed: 1
   policy:
     normalizeImages: true     # subtracts the static background: docs/results/images.md
   hyperparameters:
-    learningRate: 1.4e-3
+    learningRate: 1.0e-3
     rolloutLength: 10
-    discount: 0.98
-    gaeLambda: 0.8
+    gaeLambda: 0.9
   worker:
     gpus: 0
   checkpoint: {everySteps: 200000, keep: 2}
