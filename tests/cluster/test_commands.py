@@ -122,5 +122,6 @@ def test_a_run_is_submitted_followed_and_fetched(namespace, gala, tmp_path):
 
     handle.delete()
     namespace.wait_gone("cartpole")
+    wait_for("the run is deleted after its children", lambda: namespace.get("galaruns", "cartpole") is None)
     with pytest.raises(GalaError, match="there is no run cartpole"):
         handle.status()
