@@ -20,6 +20,6 @@ spec:
     gpus: 0
   checkpoint: {everySteps: 200000, keep: 2}
   evaluation:
-    everySteps: 100000
+    everySteps: 250000        # an evaluation costs as much as 20,000 steps of training
     episodes: 5
-    stopAtReturn: 19          # of 21, with greedy actions
+    stopAtReturn: 18          # of 21, with greedy actions
