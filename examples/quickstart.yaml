@@ -20,6 +20,6 @@ spec:
     gpus: 0
   checkpoint: {everySteps: 200000, keep: 2}
   evaluation:
-    everySteps: 250000        # an evaluation costs as much as 20,000 steps of training
+    everySteps: 400000        # an evaluation takes a minute or two; more would be postponed (maxTimeShare)
     episodes: 5
-    stopAtReturn: 18          # of 21, with greedy actions
+    stopAtReturn: 17          # of 21, with greedy actions
