@@ -20,6 +20,6 @@ spec:
     gpus: 0
   checkpoint: {everySteps: 200000, keep: 2}
   evaluation:
-    everySteps: 400000        # an evaluation takes a minute or two; more would be postponed (maxTimeShare)
+    everySteps: 800000        # earlier, a greedy policy may win once and lose again a few updates later
     episodes: 5
     stopAtReturn: 17          # of 21, with greedy actions
