@@ -22,4 +22,4 @@ spec:
   evaluation:
     everySteps: 800000        # earlier, a greedy policy may win once and lose again a few updates later
     episodes: 5
-    stopAtReturn: 17          # of 21, with greedy actions
+    stopAtReturn: 15          # of 21, with greedy actions
