@@ -8,12 +8,13 @@ spec:
     id: ALE/Pong-v5
     simulators: 16            # per learner
   learners: 2
-  totalSteps: 2000000         # at most; environment steps, summed over all learners; one step is 4 frames
+  totalSteps: 1300000         # at most; environment steps, summed over all learners; one step is 4 frames
   seed: 1
   policy:
     normalizeImages: true     # subtracts the static background: docs/results/images.md
   hyperparameters:
     learningRate: 1.0e-3
+    learningRateSchedule: linear
     rolloutLength: 10
     gaeLambda: 0.9
   worker:
@@ -22,4 +23,4 @@ spec:
   evaluation:
     everySteps: 800000        # earlier, a greedy policy may win once and lose again a few updates later
     episodes: 5
-    stopAtReturn: 15          # of 21, with greedy actions
+    stopAtReturn: 16          # of 21, with greedy actions
