@@ -120,6 +120,10 @@ class RunError(GalaError):
     """A run cannot start, or ended without having reached its total steps."""
 
 
+class SupersededError(RunError):
+    """A newer process has taken over this one's rank or stored run. This one must exit, and save nothing more."""
+
+
 class TimedOutError(GalaError):
     """--timeout has expired while the awaited operation continues. The exit code is that of timeout(1)."""
 

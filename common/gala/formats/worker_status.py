@@ -57,6 +57,9 @@ RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
 """||x - m|| / ||x||."""
 IN_PEERS: Final = "inPeers"
 """List of the ranks that it receives from."""
+ISOLATED_SECONDS: Final = "isolatedSeconds"
+"""Seconds for which a gossip learner has received from nobody although the plan has other learners; 0 until that has
+lasted longer than `gossip.peerTimeoutSeconds`."""
 BEST: Final = "bestEvaluation"
 """The greedy evaluation with the highest mean return so far: an object with `MEAN_RETURN` and the `GLOBAL_STEPS` of the
 evaluated parameters. Null before the first."""
