@@ -8,7 +8,7 @@ All calls block and are thread-safe. obstore is imported by the first request.
 
 from gala.storage.claims import Claim, read_claim
 from gala.storage.download import download_model, download_run, restore
-from gala.storage.errors import LeaseLostError, StorageError, StorageRefusedError, retry
+from gala.storage.errors import DeleteDeniedError, LeaseLostError, StorageError, StorageRefusedError, retry
 from gala.storage.lease import Lease, LeaseTimes, acquire
 from gala.storage.mirror import Mirror, MirrorIntervals, MirrorStatus
 from gala.storage.reading import copy_for_evaluation, copy_for_loading, copy_for_report
@@ -17,6 +17,7 @@ from gala.storage.uri import is_uri, run_uri
 
 __all__ = [
     "Claim",
+    "DeleteDeniedError",
     "Lease",
     "LeaseLostError",
     "LeaseTimes",

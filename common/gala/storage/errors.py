@@ -21,6 +21,10 @@ class StorageError(GalaError):
     """The storage is unreachable or failing; a retry may help."""
 
 
+class DeleteDeniedError(StorageError):
+    """The storage responds, but does not permit or implement a deletion. A run can go on without it."""
+
+
 class StorageRefusedError(UsageError):
     """A retry will not help: the credentials or the bucket are wrong, or the location belongs to another run."""
 

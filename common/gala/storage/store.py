@@ -14,7 +14,7 @@ from typing import IO, Any, Final
 
 from gala.errors import describe_installation
 from gala.storage import credentials
-from gala.storage.errors import StorageError, StorageRefusedError
+from gala.storage.errors import DeleteDeniedError, StorageError, StorageRefusedError
 from gala.storage.uri import Location, parse_uri
 
 PART_BYTES: Final = 5 * 2**20
@@ -145,9 +145,12 @@ class Store:
             self._client(LONG_TIMEOUT).put(self._key(path), parts, chunk_size=PART_BYTES, max_concurrency=2)
 
     def delete(self, path: str) -> None:
-        """Delete a file if it exists."""
-        with contextlib.suppress(FileNotFoundError), self._translate_errors():
-            self._client().delete(self._key(path))
+        """Delete a file if it exists. Raises: DeleteDeniedError, in place of StorageRefusedError."""
+        try:
+            with contextlib.suppress(FileNotFoundError), self._translate_errors():
+                self._client().delete(self._key(path))
+        except StorageRefusedError as error:
+            raise DeleteDeniedError(f"cannot delete in {error}") from None
         if self.location.scheme == "file" and (folder := Path("/", self._key(path)).parent).name.startswith("step-"):
             with contextlib.suppress(OSError):  # an empty folder would look like a checkpoint
                 folder.rmdir()
@@ -191,6 +194,8 @@ def _create_client(location: Location, timeout: timedelta) -> Any:
             location.bucket,
             client_options=options | ({"allow_http": True} if credentials.has_plain_endpoint(location.scheme) else {}),
             retry_config={"max_retries": 3, "retry_timeout": timedelta(seconds=5)},  # callers outlast an outage
+            # Not every server has DeleteObjects, and it reports a denial with status 200.
+            **({"disable_bulk_delete": True} if location.scheme == "s3" else {}),
         )
     except (exceptions.BaseError, ValueError) as error:
         raise StorageRefusedError(
@@ -220,7 +225,7 @@ def _explain(location: Location, message: str) -> StorageError | StorageRefusedE
     number, answer = int(status[1]), f"{status[1]} {code or status[2].strip()}"
     if number in (401, 403) or code in ("ExpiredToken", "InvalidToken"):
         return StorageRefusedError(f"{location}: access is denied ({answer}); check {variables} and their permissions")
-    if number >= 500 or number in (408, 409, 416, 429) or code in _TRANSIENT_CODES:
+    if (number >= 500 and number != 501) or number in (408, 409, 416, 429) or code in _TRANSIENT_CODES:
         return StorageError(f"{location} is failing: the server responds with {answer}")
     return StorageRefusedError(f"{location}: the request is refused ({answer}); check the bucket, endpoint and region")
 
