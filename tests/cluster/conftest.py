@@ -14,21 +14,18 @@ empty bucket on a real S3 server inside the node.
 
 import contextlib
 import os
-import platform
 import re
 import secrets
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import conda_forge
-import s3_server
-from live_cluster import CRD, NODE, PROJECT, Cluster, Namespace, Object, Operator, api_port, wait_for
+from live_cluster import CRD, PROJECT, Cluster, Namespace, Object, Operator, wait_for
+from local_cluster import api_port, find_missing_requirement, read_settings, run_cluster
 from node_storage import Bucket, NodeS3Server
 
 HERE = Path(__file__).parent
@@ -75,61 +72,6 @@ def find_skip_reason() -> str:
     return missing and f"without GALA_TEST_KUBECONFIG the cluster tests start a node here, which needs {missing}"
 
 
-def find_missing_requirement() -> str:
-    """Return the first requirement of a node that this machine does not meet; empty if it meets all."""
-    release = Path("/etc/os-release")
-    if os.geteuid() != 0:
-        return "root"
-    if not release.exists() or "VERSION_CODENAME=bookworm" not in release.read_text():
-        return "Debian bookworm"
-    if not Path("/sys/fs/cgroup/memory/cgroup.procs").exists():
-        return "cgroup v1 (or hybrid)"
-    namespaces = subprocess.run(["unshare", "--mount", "--net", "--pid", "--fork", "true"], capture_output=True)
-    if namespaces.returncode != 0 or not os.access("/sys/fs/cgroup/memory", os.W_OK):
-        return "namespaces and cgroups: a machine, or a privileged container"
-    if platform.machine() != "x86_64":
-        return "an x86-64 machine"
-    if not conda_forge.find_conda() and not all(Path(path).is_dir() for path in settings("GALA_K8S_BIN", "GALA_TOOLS")):
-        return "micromamba, mamba or conda on PATH"
-    return ""
-
-
-def bash(*command: str) -> str:
-    """Run one of node/'s scripts and return its standard output. Its log goes to pytest's capture."""
-    environment = os.environ | {"GALA_PYTHON": sys.executable}
-    done = subprocess.run(command, stdout=subprocess.PIPE, text=True, env=environment, check=True)
-    return done.stdout
-
-
-def settings(*names: str) -> list[str]:
-    """Return the values of these variables of node/env.sh."""
-    return bash("bash", "-c", f'. {NODE}/env.sh; for name; do echo "${{!name}}"; done', "env", *names).splitlines()
-
-
-@contextlib.contextmanager
-def stop_node_on_exit() -> Iterator[None]:
-    """Stop the node when the block ends or this process dies: a guard process runs down.sh when its input closes."""
-    command = ["bash", "-c", 'cat && exec "$0"', str(NODE / "down.sh")]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as guard:
-        assert guard.stdin is not None
-        try:
-            yield
-        finally:
-            guard.stdin.close()
-            status = guard.wait(300)
-    assert status == 0, f"down.sh exited with {status}"
-
-
-def install_node(*, with_stock: bool) -> None:
-    """Install the node's programs. `with_stock` meanwhile builds the images and unpacks them for nodes yet to start."""
-    bash(str(NODE / "install.sh"), "--packages")
-    with ThreadPoolExecutor() as pool:
-        programs = pool.submit(bash, str(NODE / "install.sh"))
-        if with_stock:
-            bash(str(NODE / "images/gala.sh"), "--stock")
-        programs.result()
-
-
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[Cluster]:
     if reason := find_skip_reason():
@@ -141,23 +83,14 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
         return
     lane = os.environ.get("PYTEST_XDIST_WORKER", "")
+    settings = {}
     if lane:
-        os.environ["GALA_STATE"] = f"{settings('GALA_STATE')[0]}-{lane}"
-        os.environ["GALA_API_PORT"] = str(api_port(int(lane.removeprefix("gw")) + 1))
-        os.environ["GALA_CPU_SHARES"] = "2048"  # so that training pods leave CPU time to the tests of all lanes
-    state, tools, kubeconfig = settings("GALA_STATE", "GALA_TOOLS", "GALA_KUBECONFIG")
-    was_up = not lane and Path(state, "run/node-ready").exists()
-    install_node(with_stock=not was_up)
-    with contextlib.nullcontext() if was_up else stop_node_on_exit():
-        bash(str(NODE / "up.sh"))
-        operator_image, worker_image = bash(str(NODE / "images/gala.sh"), "--load").split()
-        environment = os.environ | {
-            "GALA_STATE": state,
-            "PATH": f"{tools}:{os.environ['PATH']}",
-            "PYTHONSAFEPATH": "1",
-            **{f"HELM_{kind}_HOME": f"{state}/helm" for kind in ("CACHE", "CONFIG", "DATA")},
+        settings = {
+            "GALA_STATE": f"{read_settings(dict(os.environ), 'GALA_STATE')[0]}-{lane}",
+            "GALA_API_PORT": str(api_port(int(lane.removeprefix("gw")) + 1)),
+            "GALA_CPU_SHARES": "2048",  # so that training pods leave CPU time to the tests of all lanes
         }
-        cluster = Cluster(Path(kubeconfig), environment, True, operator_image, worker_image)
+    with run_cluster(reuse=not lane, **settings) as cluster:
         other = cluster.kubectl("get", "deployments", "-n", "gala-system", "-o", "name")
         assert not other, f"{other.strip()} of `make deploy` would interfere: helm uninstall -n gala-system gala"
         cluster.define_galaruns()
@@ -210,12 +143,7 @@ def node_s3_server(
 @pytest.fixture
 def bucket(node_s3_server: NodeS3Server, namespace: Namespace) -> Bucket:
     """An empty bucket on the running server, with a Secret for it in the namespace. The test may stop the server."""
-    node_s3_server.start()
-    bucket = Bucket(node_s3_server, f"bucket-{secrets.token_hex(4)}")
-    s3_server.create_bucket(node_s3_server.port, bucket.name)
-    secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": bucket.secret_name}}
-    namespace.apply({**secret, "stringData": bucket.pod_environment})
-    return bucket
+    return node_s3_server.create_bucket(namespace)
 
 
 @pytest.fixture
@@ -309,11 +237,9 @@ def deployed(namespace: Namespace) -> Iterator[Callable[..., None]]:
     Takes values as `--set` does: `deployed("replicas=2", "leaderElection.enabled=true")`.
     """
     cluster = namespace.cluster
-    images = [image.rsplit(":", 1) for image in (cluster.operator_image, cluster.worker_image)]
     values = [f"watchNamespaces={{{namespace.name}}}", "crds.enabled=false", "rbac.aggregate=false"]
     values += ["controller.pollSeconds=1", "controller.statusSeconds=1", "controller.restartSeconds=1"]
-    for prefix, (repository, tag) in zip(("", "worker."), images, strict=True):
-        values += [f"{prefix}image.repository={repository}", f"{prefix}image.tag={tag}"]
+    values += cluster.image_values
 
     def deploy(*more: str) -> None:
         sets = [part for value in (*values, *more) for part in ("--set", value)]

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from live_cluster import api_port
+from local_cluster import api_port
 
 PROJECT = Path(__file__).parents[2]
 HELM = """#!/bin/sh
@@ -60,11 +60,7 @@ def environment(cluster, namespace, tmp_path, request):
     tools = tmp_path / "bin"
     tools.mkdir()
     helm = shutil.which("helm", path=cluster.environment["PATH"])
-    (operator, tag), (worker, worker_tag) = (
-        image.rsplit(":", 1) for image in (cluster.operator_image, cluster.worker_image)
-    )
-    values = f"--set image.repository={operator},image.tag={tag}"
-    values += f" --set worker.image.repository={worker},worker.image.tag={worker_tag}{take}"
+    values = f"--set {','.join(cluster.image_values)}{take}"
     (tools / "helm").write_text(HELM.format(helm=helm, values=values))
     (tools / "helm").chmod(0o755)
     kubeconfig = tmp_path / "kubeconfig"

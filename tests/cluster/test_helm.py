@@ -18,10 +18,7 @@ CHART = PROJECT / "charts/gala-operator"
 @pytest.fixture
 def release(cluster, namespace):
     """A function that runs helm on the release `gala` in the namespace: `release("upgrade", chart, "name=value")`."""
-    values = ["image.pullPolicy=IfNotPresent"]
-    for prefix, image in (("", cluster.operator_image), ("worker.", cluster.worker_image)):
-        repository, tag = image.rsplit(":", 1)
-        values += [f"{prefix}image.repository={repository}", f"{prefix}image.tag={tag}"]
+    values = ["image.pullPolicy=IfNotPresent", *cluster.image_values]
 
     def helm(action: str, chart: Path, *more: str) -> None:
         sets = [part for value in (*values, *more) for part in ("--set", value)]

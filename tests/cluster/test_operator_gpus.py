@@ -29,7 +29,6 @@ def test_four_learners_get_a_gpu_each_and_a_fifth_waits_while_they_learn(cluster
     namespace.kubectl("scale", "galarun/pong", "--replicas=5")
     status = namespace.wait_state("pong", "Degraded")
     assert status["ready"] == "4/5"
-    # For a moment the scheduler may report its unbound claim instead.
     waiting = namespace.wait_condition("pong", "PodsReady", "Unschedulable", says="Insufficient nvidia.com/gpu")
     assert "pong-4" in waiting["message"]
     steps = status["steps"]

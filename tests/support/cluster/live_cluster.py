@@ -3,9 +3,7 @@
 import contextlib
 import json
 import os
-import secrets
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -29,19 +27,6 @@ T = TypeVar("T")
 Object = dict[str, Any]
 
 CHILDREN = ("pods", "services", "configmaps", "networkpolicies", "poddisruptionbudgets", "persistentvolumeclaims")
-
-
-def api_port(lane: int) -> int:
-    """Return a free loopback port for a node's API server, below the kernel's ephemeral range.
-
-    Each lane, 0 to 9, has a separate range of 1,000 ports, because the server binds the port only minutes later.
-    """
-    while True:
-        port = 17_000 + 1_000 * (lane % 10) + secrets.randbelow(1_000)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            return port
-
 
 TIMEOUT_SECONDS = 200.0
 """Timeout for slow operations, of which pod deletion is the slowest. If a pod's containers are not removed when they
@@ -110,6 +95,15 @@ class Cluster:
     def __post_init__(self) -> None:
         self.environment = {**self.environment, "KUBECONFIG": str(self.kubeconfig)}
         self.api = config.new_client_from_config(str(self.kubeconfig))
+
+    @property
+    def image_values(self) -> list[str]:
+        """The chart's values that select the cluster's images, as `helm --set` takes them."""
+        values = []
+        for prefix, image in (("", self.operator_image), ("worker.", self.worker_image)):
+            repository, tag = image.rsplit(":", 1)
+            values += [f"{prefix}image.repository={repository}", f"{prefix}image.tag={tag}"]
+        return values
 
     def run(self, *command: str, stdin: str = "", check: bool = True, seconds: float = 120.0) -> str:
         """Run a command and return its standard output. With `check`, fail with all its output if it fails."""

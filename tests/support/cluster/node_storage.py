@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import secrets
 import signal
 import subprocess
 import sys
@@ -12,10 +13,10 @@ from pathlib import Path
 from obstore.store import S3Store
 
 import s3_server
-from live_cluster import NODE, Cluster, wait_for
+from live_cluster import NODE, Cluster, Namespace, wait_for
 
 NODE_IP = "10.244.0.1"
-"""GALA_NODE_IP of node/env.sh: the address at which pods reach the node's processes."""
+"""GALA_API_IP of node/env.sh: the address at which the pods of all nodes reach the first node's processes."""
 
 
 @contextlib.contextmanager
@@ -74,6 +75,15 @@ class NodeS3Server:
             for port in range(self.port, self.port + s3_server.NUM_PORTS):
                 for leftover in Path("/tmp").glob(f"seaweedfs-*-{port}.sock"):
                     leftover.unlink(missing_ok=True)
+
+    def create_bucket(self, namespace: Namespace) -> "Bucket":
+        """Start the server, and create an empty bucket with a Secret for it in the namespace."""
+        self.start()
+        bucket = Bucket(self, f"bucket-{secrets.token_hex(4)}")
+        s3_server.create_bucket(self.port, bucket.name)
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": bucket.secret_name}}
+        namespace.apply({**secret, "stringData": bucket.pod_environment})
+        return bucket
 
     def _start_relay(self) -> "subprocess.Popen[bytes]":
         """Forward the host's loopback ports of S3 and of the filer, which creates buckets, into the node."""
