@@ -214,6 +214,11 @@ def certificate_name(namespace: str) -> str:
     return f"gala-learners.{namespace}.svc"
 
 
+def writer_file(rank: int) -> str:
+    """Return the name of the file in a pod's run folder that says which process may write the rank's folder."""
+    return f".writer-{rank}"
+
+
 def learner_directory(rank: int) -> str:
     """Return the name of a learner's folder in the run directory: `learner-0`."""
     return f"learner-{rank}"

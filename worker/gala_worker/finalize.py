@@ -39,6 +39,7 @@ from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import throttle
 from gala_worker.flat import ModelDescription, Schema
+from gala_worker.gossip import history
 from gala_worker.observability.metrics import read_notices
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, find_endless_steps, open_plan
@@ -46,8 +47,8 @@ from gala_worker.system.slow_imports import exit_now
 
 MAX_LAG_FRACTION: Final = 0.05
 """A model that trails the most advanced one (or the total steps, if fewer) by more than this fraction is stale and is
-left out of the average. This covers learners that ended early and those that restarted from an old state near the
-end."""
+left out of the average, as is one that lacks more of a long run than gossip would mix. This covers learners that ended
+early, restarted from an old state near the end, or trained apart from the others."""
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
@@ -205,8 +206,10 @@ def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
     # A learner that reached the total steps is never stale, however far others overshot.
     steps = {rank: _trained_steps(model) for rank, model in sorted(models.items())}
     furthest = min(max(steps.values()), plan.total_steps)
+    wall_seconds = max(_wall_seconds(model) or 0.0 for model in models.values())
+    max_lag = min(MAX_LAG_FRACTION, history.max_lag_fraction(plan, wall_seconds))
     for rank, trained in steps.items():
-        if trained < furthest * (1 - MAX_LAG_FRACTION):
+        if trained < furthest * (1 - max_lag):
             reason = f"it ended at {trained:,} of {furthest:,} steps"
             progress({"event": "refused", "rank": rank, "reason": reason})
             del models[rank]

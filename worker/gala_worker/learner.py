@@ -15,16 +15,18 @@ import logging
 import math
 import time
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import torch
 from torch import Tensor
 
+from gala.errors import CheckpointError
 from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala_worker.algorithms.base import Setup
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore
+from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
 from gala_worker.config import WorkerConfig
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.notices import WarningCollector
@@ -35,6 +37,7 @@ from gala_worker.startup import fetch_other_states
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
+from gala_worker.system.succession import exit_superseded
 from gala_worker.training.agent import Agent
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
 from gala_worker.training.custom import CustomAgent
@@ -101,6 +104,8 @@ class Learner:
                 learner_dir=config.learner_dir,
                 stopping=stop.is_set,
                 make_state=self._serialize_state,
+                take_state=self._take_state,
+                on_superseded=partial(exit_superseded, config.rank),
                 tls=tls,
             )
         )
@@ -274,6 +279,7 @@ class Learner:
             self._endless.check(self._counters)
         stats = self._algorithm.stats()
         self.monitor.telemetry.publish(self._counters, stats)
+        self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.
         if now >= self._next_record and self._counters.updates:
             self._next_record = now + RECORD_SECONDS
@@ -303,3 +309,15 @@ class Learner:
 
     def _serialize_state(self) -> bytes:
         return checkpoint.dumps(capture(self._agent.flat, self._algorithm.checkpoint_tensors(), self._counters))
+
+    def _take_state(self, content: bytes) -> None:
+        """Restore a neighbour's state around the parameters that it has already sent."""
+        flat, counters = self._agent.flat, self._counters
+        try:
+            state = checkpoint.loads(content, flat.schema.hash)
+            restore_training_state(state, flat, self._algorithm.optimizer_state, counters)
+        except CheckpointError as error:
+            log.warning("ignoring a peer's state: %s", error)
+            return
+        self._algorithm.resume(state.tensors)
+        self.monitor.wall_before += max(0.0, counters.wall_seconds - self.monitor.wall_seconds())

@@ -6,11 +6,12 @@ and serves its result over HTTP until it is released (`results.hold`). Under `ga
 
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing
 from pathlib import Path
 
 import torch
 
+from gala import names
 from gala.placement import pods
 from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
@@ -25,6 +26,7 @@ from gala_worker.system import files
 from gala_worker.system.device import choose_device, configure_torch
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
+from gala_worker.system.succession import FolderClaim, exit_on_replacement
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.transport.grpc.tls import MutualTls
@@ -71,6 +73,8 @@ class Worker:
         config, stop = self._config, self._stop
         with ExitStack() as services:
             warnings = services.enter_context(collect_warnings())
+            if config.is_in_cluster:
+                services.enter_context(self._watch_for_replacement())
             storage = None
             if config.is_in_cluster and self._plan_file.plan.spec.storage is not None:
                 storage, self._plan_file.plan = services.enter_context(use_storage(config, self._plan_file.plan, stop))
@@ -95,6 +99,12 @@ class Worker:
                     return False
             self._hand_over(learner, storage)
             return learner.is_complete or learner.is_removed
+
+    def _watch_for_replacement(self) -> AbstractContextManager[None]:
+        plan, config = self._plan_file.plan, self._config
+        claim = FolderClaim(config.output_dir / names.writer_file(config.rank), plan.run_uid, config.incarnation)
+        host = plan.learner(config.rank).address.gossip.rpartition(":")[0]
+        return exit_on_replacement(config.rank, claim, host)
 
     def _make_agent(self) -> Agent | CustomAgent:
         plan, config = self._plan_file.plan, self._config

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16gala/wire/gossip.proto\x12\x0cgala.wire.v1\"\xcf\x02\n\x05\x46rame\x12$\n\x05hello\x18\x01 \x01(\x0b\x32\x13.gala.wire.v1.HelloH\x00\x12$\n\x05\x63hunk\x18\x02 \x01(\x0b\x32\x13.gala.wire.v1.ChunkH\x00\x12,\n\theartbeat\x18\x03 \x01(\x0b\x32\x17.gala.wire.v1.HeartbeatH\x00\x12*\n\x08\x66\x61rewell\x18\x04 \x01(\x0b\x32\x16.gala.wire.v1.FarewellH\x00\x12(\n\x07welcome\x18\x05 \x01(\x0b\x32\x15.gala.wire.v1.WelcomeH\x00\x12(\n\x07refusal\x18\x06 \x01(\x0b\x32\x15.gala.wire.v1.RefusalH\x00\x12 \n\x03\x61\x63k\x18\x07 \x01(\x0b\x32\x11.gala.wire.v1.AckH\x00\x12\"\n\x04loan\x18\x08 \x01(\x0b\x32\x12.gala.wire.v1.LoanH\x00\x42\x06\n\x04kind\"\xdf\x01\n\x05Hello\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x10\n\x08receiver\x18\x03 \x01(\r\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\r\n\x05\x65poch\x18\x05 \x01(\x04\x12\x13\n\x0bschema_hash\x18\x06 \x01(\t\x12\x14\n\x0cnum_elements\x18\x07 \x01(\x04\x12*\n\tprecision\x18\x08 \x01(\x0e\x32\x17.gala.wire.v1.Precision\x12*\n\x06memory\x18\t \x01(\x0b\x32\x1a.gala.wire.v1.SharedMemory\"B\n\x0cSharedMemory\x12\x0f\n\x07process\x18\x01 \x01(\r\x12\x12\n\ndescriptor\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\x0c\"\xdb\x01\n\x07Welcome\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x35\n\x08progress\x18\x05 \x03(\x0b\x32#.gala.wire.v1.Welcome.ProgressEntry\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x06 \x01(\x04\x12\x13\n\x0bsees_memory\x18\x07 \x01(\x08\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"?\n\x07Refusal\x12$\n\x06reason\x18\x01 \x01(\x0e\x32\x14.gala.wire.v1.Reason\x12\x0e\n\x06\x64\x65tail\x18\x02 \x01(\t\"\xb6\x01\n\x06Header\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\r\n\x05round\x18\x02 \x01(\x04\x12\x0e\n\x06weight\x18\x03 \x01(\x01\x12\x13\n\x0b\x61ge_seconds\x18\x04 \x01(\x01\x12\x34\n\x08progress\x18\x05 \x03(\x0b\x32\".gala.wire.v1.Header.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"m\n\x05\x43hunk\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\r\x12\r\n\x05\x63ount\x18\x03 \x01(\r\x12$\n\x06header\x18\x04 \x01(\x0b\x32\x14.gala.wire.v1.Header\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"a\n\x04Loan\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12$\n\x06header\x18\x02 \x01(\x0b\x32\x14.gala.wire.v1.Header\x12\x12\n\ndescriptor\x18\x03 \x01(\r\x12\x0e\n\x06serial\x18\x04 \x01(\x04\"\x86\x01\n\tHeartbeat\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x37\n\x08progress\x18\x02 \x03(\x0b\x32%.gala.wire.v1.Heartbeat.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"=\n\x03\x41\x63k\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12%\n\x07refused\x18\x02 \x01(\x0e\x32\x14.gala.wire.v1.Reason\"\x97\x01\n\x08\x46\x61rewell\x12\"\n\x03why\x18\x01 \x01(\x0e\x32\x15.gala.wire.v1.Leaving\x12\x36\n\x08progress\x18\x02 \x03(\x0b\x32$.gala.wire.v1.Farewell.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"W\n\x0cStateRequest\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bschema_hash\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\"h\n\nStateChunk\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0f\n\x07payload\x18\x03 \x01(\x0c\x12&\n\x07refusal\x18\x04 \x01(\x0b\x32\x15.gala.wire.v1.Refusal*A\n\tPrecision\x12\x19\n\x15PRECISION_UNSPECIFIED\x10\x00\x12\x0b\n\x07\x46LOAT32\x10\x01\x12\x0c\n\x08\x42\x46LOAT16\x10\x02*\xef\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\r\n\tWRONG_RUN\x10\x01\x12\x10\n\x0cWRONG_SCHEMA\x10\x02\x12\x13\n\x0fWRONG_PRECISION\x10\x03\x12\x12\n\x0eWRONG_RECEIVER\x10\x04\x12\x0f\n\x0bSTALE_EPOCH\x10\x05\x12\x15\n\x11STALE_INCARNATION\x10\x06\x12\x0f\n\x0bNOT_MY_PEER\x10\x07\x12\r\n\tMALFORMED\x10\x08\x12\x0e\n\nNOT_FINITE\x10\t\x12\x0c\n\x08TOO_BUSY\x10\n\x12\x0f\n\x0bNOTHING_YET\x10\x0b\x12\x0c\n\x08RESUMING\x10\x0c*I\n\x07Leaving\x12\x17\n\x13LEAVING_UNSPECIFIED\x10\x00\x12\x0c\n\x08\x46INISHED\x10\x01\x12\x0b\n\x07STOPPED\x10\x02\x12\n\n\x06REKNIT\x10\x03\x32\x84\x01\n\x06Gossip\x12\x34\n\x04Push\x12\x13.gala.wire.v1.Frame\x1a\x13.gala.wire.v1.Frame(\x01\x30\x01\x12\x44\n\nFetchState\x12\x1a.gala.wire.v1.StateRequest\x1a\x18.gala.wire.v1.StateChunk0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16gala/wire/gossip.proto\x12\x0cgala.wire.v1\"\xcf\x02\n\x05\x46rame\x12$\n\x05hello\x18\x01 \x01(\x0b\x32\x13.gala.wire.v1.HelloH\x00\x12$\n\x05\x63hunk\x18\x02 \x01(\x0b\x32\x13.gala.wire.v1.ChunkH\x00\x12,\n\theartbeat\x18\x03 \x01(\x0b\x32\x17.gala.wire.v1.HeartbeatH\x00\x12*\n\x08\x66\x61rewell\x18\x04 \x01(\x0b\x32\x16.gala.wire.v1.FarewellH\x00\x12(\n\x07welcome\x18\x05 \x01(\x0b\x32\x15.gala.wire.v1.WelcomeH\x00\x12(\n\x07refusal\x18\x06 \x01(\x0b\x32\x15.gala.wire.v1.RefusalH\x00\x12 \n\x03\x61\x63k\x18\x07 \x01(\x0b\x32\x11.gala.wire.v1.AckH\x00\x12\"\n\x04loan\x18\x08 \x01(\x0b\x32\x12.gala.wire.v1.LoanH\x00\x42\x06\n\x04kind\"\xdf\x01\n\x05Hello\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x10\n\x08receiver\x18\x03 \x01(\r\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\x12\r\n\x05\x65poch\x18\x05 \x01(\x04\x12\x13\n\x0bschema_hash\x18\x06 \x01(\t\x12\x14\n\x0cnum_elements\x18\x07 \x01(\x04\x12*\n\tprecision\x18\x08 \x01(\x0e\x32\x17.gala.wire.v1.Precision\x12*\n\x06memory\x18\t \x01(\x0b\x32\x1a.gala.wire.v1.SharedMemory\"B\n\x0cSharedMemory\x12\x0f\n\x07process\x18\x01 \x01(\r\x12\x12\n\ndescriptor\x18\x02 \x01(\r\x12\r\n\x05token\x18\x03 \x01(\x0c\"\xdb\x01\n\x07Welcome\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x35\n\x08progress\x18\x05 \x03(\x0b\x32#.gala.wire.v1.Welcome.ProgressEntry\x12\x10\n\x08\x61\x63\x63\x65pted\x18\x06 \x01(\x04\x12\x13\n\x0bsees_memory\x18\x07 \x01(\x08\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"?\n\x07Refusal\x12$\n\x06reason\x18\x01 \x01(\x0e\x32\x14.gala.wire.v1.Reason\x12\x0e\n\x06\x64\x65tail\x18\x02 \x01(\t\"\x9a\x02\n\x06Header\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\r\n\x05round\x18\x02 \x01(\x04\x12\x0e\n\x06weight\x18\x03 \x01(\x01\x12\x13\n\x0b\x61ge_seconds\x18\x04 \x01(\x01\x12\x34\n\x08progress\x18\x05 \x03(\x0b\x32\".gala.wire.v1.Header.ProgressEntry\x12\x32\n\x07history\x18\x06 \x03(\x0b\x32!.gala.wire.v1.Header.HistoryEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a.\n\x0cHistoryEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"m\n\x05\x43hunk\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\r\x12\r\n\x05\x63ount\x18\x03 \x01(\r\x12$\n\x06header\x18\x04 \x01(\x0b\x32\x14.gala.wire.v1.Header\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"a\n\x04Loan\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12$\n\x06header\x18\x02 \x01(\x0b\x32\x14.gala.wire.v1.Header\x12\x12\n\ndescriptor\x18\x03 \x01(\r\x12\x0e\n\x06serial\x18\x04 \x01(\x04\"\x86\x01\n\tHeartbeat\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x37\n\x08progress\x18\x02 \x03(\x0b\x32%.gala.wire.v1.Heartbeat.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"=\n\x03\x41\x63k\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12%\n\x07refused\x18\x02 \x01(\x0e\x32\x14.gala.wire.v1.Reason\"\x97\x01\n\x08\x46\x61rewell\x12\"\n\x03why\x18\x01 \x01(\x0e\x32\x15.gala.wire.v1.Leaving\x12\x36\n\x08progress\x18\x02 \x03(\x0b\x32$.gala.wire.v1.Farewell.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"W\n\x0cStateRequest\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bschema_hash\x18\x03 \x01(\t\x12\x13\n\x0bincarnation\x18\x04 \x01(\x04\"h\n\nStateChunk\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x0f\n\x07payload\x18\x03 \x01(\x0c\x12&\n\x07refusal\x18\x04 \x01(\x0b\x32\x15.gala.wire.v1.Refusal*A\n\tPrecision\x12\x19\n\x15PRECISION_UNSPECIFIED\x10\x00\x12\x0b\n\x07\x46LOAT32\x10\x01\x12\x0c\n\x08\x42\x46LOAT16\x10\x02*\xef\x01\n\x06Reason\x12\x16\n\x12REASON_UNSPECIFIED\x10\x00\x12\r\n\tWRONG_RUN\x10\x01\x12\x10\n\x0cWRONG_SCHEMA\x10\x02\x12\x13\n\x0fWRONG_PRECISION\x10\x03\x12\x12\n\x0eWRONG_RECEIVER\x10\x04\x12\x0f\n\x0bSTALE_EPOCH\x10\x05\x12\x15\n\x11STALE_INCARNATION\x10\x06\x12\x0f\n\x0bNOT_MY_PEER\x10\x07\x12\r\n\tMALFORMED\x10\x08\x12\x0e\n\nNOT_FINITE\x10\t\x12\x0c\n\x08TOO_BUSY\x10\n\x12\x0f\n\x0bNOTHING_YET\x10\x0b\x12\x0c\n\x08RESUMING\x10\x0c*I\n\x07Leaving\x12\x17\n\x13LEAVING_UNSPECIFIED\x10\x00\x12\x0c\n\x08\x46INISHED\x10\x01\x12\x0b\n\x07STOPPED\x10\x02\x12\n\n\x06REKNIT\x10\x03\x32\x84\x01\n\x06Gossip\x12\x34\n\x04Push\x12\x13.gala.wire.v1.Frame\x1a\x13.gala.wire.v1.Frame(\x01\x30\x01\x12\x44\n\nFetchState\x12\x1a.gala.wire.v1.StateRequest\x1a\x18.gala.wire.v1.StateChunk0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,16 +35,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_WELCOME_PROGRESSENTRY']._serialized_options = b'8\001'
   _globals['_HEADER_PROGRESSENTRY']._loaded_options = None
   _globals['_HEADER_PROGRESSENTRY']._serialized_options = b'8\001'
+  _globals['_HEADER_HISTORYENTRY']._loaded_options = None
+  _globals['_HEADER_HISTORYENTRY']._serialized_options = b'8\001'
   _globals['_HEARTBEAT_PROGRESSENTRY']._loaded_options = None
   _globals['_HEARTBEAT_PROGRESSENTRY']._serialized_options = b'8\001'
   _globals['_FAREWELL_PROGRESSENTRY']._loaded_options = None
   _globals['_FAREWELL_PROGRESSENTRY']._serialized_options = b'8\001'
-  _globals['_PRECISION']._serialized_start=1903
-  _globals['_PRECISION']._serialized_end=1968
-  _globals['_REASON']._serialized_start=1971
-  _globals['_REASON']._serialized_end=2210
-  _globals['_LEAVING']._serialized_start=2212
-  _globals['_LEAVING']._serialized_end=2285
+  _globals['_PRECISION']._serialized_start=2003
+  _globals['_PRECISION']._serialized_end=2068
+  _globals['_REASON']._serialized_start=2071
+  _globals['_REASON']._serialized_end=2310
+  _globals['_LEAVING']._serialized_start=2312
+  _globals['_LEAVING']._serialized_end=2385
   _globals['_FRAME']._serialized_start=41
   _globals['_FRAME']._serialized_end=376
   _globals['_HELLO']._serialized_start=379
@@ -58,27 +60,29 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REFUSAL']._serialized_start=894
   _globals['_REFUSAL']._serialized_end=957
   _globals['_HEADER']._serialized_start=960
-  _globals['_HEADER']._serialized_end=1142
+  _globals['_HEADER']._serialized_end=1242
   _globals['_HEADER_PROGRESSENTRY']._serialized_start=845
   _globals['_HEADER_PROGRESSENTRY']._serialized_end=892
-  _globals['_CHUNK']._serialized_start=1144
-  _globals['_CHUNK']._serialized_end=1253
-  _globals['_LOAN']._serialized_start=1255
-  _globals['_LOAN']._serialized_end=1352
-  _globals['_HEARTBEAT']._serialized_start=1355
-  _globals['_HEARTBEAT']._serialized_end=1489
+  _globals['_HEADER_HISTORYENTRY']._serialized_start=1196
+  _globals['_HEADER_HISTORYENTRY']._serialized_end=1242
+  _globals['_CHUNK']._serialized_start=1244
+  _globals['_CHUNK']._serialized_end=1353
+  _globals['_LOAN']._serialized_start=1355
+  _globals['_LOAN']._serialized_end=1452
+  _globals['_HEARTBEAT']._serialized_start=1455
+  _globals['_HEARTBEAT']._serialized_end=1589
   _globals['_HEARTBEAT_PROGRESSENTRY']._serialized_start=845
   _globals['_HEARTBEAT_PROGRESSENTRY']._serialized_end=892
-  _globals['_ACK']._serialized_start=1491
-  _globals['_ACK']._serialized_end=1552
-  _globals['_FAREWELL']._serialized_start=1555
-  _globals['_FAREWELL']._serialized_end=1706
+  _globals['_ACK']._serialized_start=1591
+  _globals['_ACK']._serialized_end=1652
+  _globals['_FAREWELL']._serialized_start=1655
+  _globals['_FAREWELL']._serialized_end=1806
   _globals['_FAREWELL_PROGRESSENTRY']._serialized_start=845
   _globals['_FAREWELL_PROGRESSENTRY']._serialized_end=892
-  _globals['_STATEREQUEST']._serialized_start=1708
-  _globals['_STATEREQUEST']._serialized_end=1795
-  _globals['_STATECHUNK']._serialized_start=1797
-  _globals['_STATECHUNK']._serialized_end=1901
-  _globals['_GOSSIP']._serialized_start=2288
-  _globals['_GOSSIP']._serialized_end=2420
+  _globals['_STATEREQUEST']._serialized_start=1808
+  _globals['_STATEREQUEST']._serialized_end=1895
+  _globals['_STATECHUNK']._serialized_start=1897
+  _globals['_STATECHUNK']._serialized_end=2001
+  _globals['_GOSSIP']._serialized_start=2388
+  _globals['_GOSSIP']._serialized_end=2520
 # @@protoc_insertion_point(module_scope)

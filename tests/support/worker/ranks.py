@@ -14,7 +14,7 @@ from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.state import Counters, capture
+from gala_worker.checkpointing.state import Counters, capture, restore_training_state
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
@@ -84,6 +84,7 @@ class Rank(Agent):
             learner_dir=folder / f"learner-{rank}",
             stopping=stopping,
             make_state=self.state,
+            take_state=self.take_state,
         )
         self.acting = PolicySetup(
             policy=self.policy,
@@ -107,6 +108,11 @@ class Rank(Agent):
     def state(self) -> bytes:
         """Serialise the state for a joining learner."""
         return checkpoint.dumps(capture(self.flat, self.algorithm.checkpoint_tensors(), self.counters))
+
+    def take_state(self, content: bytes) -> None:
+        state = checkpoint.loads(content)
+        restore_training_state(state, self.flat, self.algorithm.optimizer_state, self.counters)
+        self.algorithm.resume(state.tensors)
 
     def step(self, *, measure: bool = False) -> Update | None:
         update: Update | None = self.algorithm.step(self.counters, measure=measure)

@@ -8,11 +8,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
+import torch
 
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.algorithms.gala import CAUGHT_UP_MIXES
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import Counters
 from gala_worker.finalize import load_models
@@ -121,19 +122,52 @@ def test_learners_that_begin_together_have_missed_nothing(pair: list[Rank]) -> N
     assert one.counters.missed == 0
 
 
-def test_a_learner_that_has_missed_much_has_caught_up_after_some_exchanges(loop_thread: LoopThread) -> None:
+@pytest.mark.parametrize("algorithm", ["GALA-A2C", "GALA-PPO"])
+def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: LoopThread, algorithm: str) -> None:
     with ExitStack() as stack:
-        first, late = two_learners(stack, loop_thread)
-        first.counters = Counters(steps=900)
+        first, late = two_learners(stack, loop_thread, algorithm=algorithm)
+        first.counters = Counters(updates=900, steps=90_000, progress={0: 90_000, 1: 70_000}, wall_seconds=50.0)
+        first.counters.return_statistics.add(np.array([3.0, 5.0]))
         for learner in (first, late):
             learner.algorithm.open()
         for learner in (first, late):
             learner.begin()
-        eventually(lambda: late.algorithm._gossip.progress().get(0))
+        eventually(lambda: all(learner.algorithm.stats().out_peers for learner in (first, late)))
         late.step()
-        assert late.counters.missed >= 890
-        late.until(lambda: late.counters.missed == 0, first)
-        assert late.algorithm.stats().mixes >= CAUGHT_UP_MIXES
+        assert late.counters.missed == 160_000 - late.algorithm._history.total > 150_000
+        assert late.counters.steps >= 70_000, "it continues the step count of its rank"
+        first.until(lambda: any(edge.messages for edge in first.algorithm.stats().edges if edge.direction == "in"))
+        first.step()
+        assert first.algorithm.stats().mixes == 0, "it has mixed untrained parameters in"
+        with ThreadPoolExecutor() as aside:
+            caught_up = aside.submit(late.until, lambda: late.algorithm.stats().mixes)
+            while not caught_up.done():
+                first.algorithm.answer_state_requests()
+            caught_up.result()
+        assert late.counters.missed == 0
+        assert late.counters.wall_seconds == 50.0
+        assert late.counters.return_statistics == first.counters.return_statistics
+        for name, tensor in first.algorithm.checkpoint_tensors().items():
+            assert torch.equal(late.algorithm.checkpoint_tensors()[name], tensor), name
+        assert [event["peer"] for event in late.algorithm.events() if event["event"] == "caught-up"] == [0]
+        first.until(lambda: first.algorithm.stats().mixes, late)
+
+
+def test_a_learner_without_an_in_peer_reports_that_it_is_isolated(
+    loop_thread: LoopThread, caplog: pytest.LogCaptureFixture
+) -> None:
+    with ExitStack() as stack:
+        alone, other = two_learners(stack, loop_thread, gossip={"peerTimeoutSeconds": 1})
+        alone.algorithm.open()
+        alone.begin()
+        assert {"event": "isolated"} not in alone.algorithm.events()
+        eventually(lambda: {"event": "isolated"} in alone.algorithm.events())
+        assert alone.algorithm.stats().isolated_seconds > 1
+        assert "has received from nobody" in caplog.text
+        other.algorithm.open()
+        other.begin()
+        eventually(lambda: any(event["event"] == "isolation-ended" for event in alone.algorithm.events()))
+        assert alone.algorithm.stats().isolated_seconds == 0
 
 
 def test_a_state_request_during_the_last_save_is_answered(pair: list[Rank]) -> None:
@@ -169,4 +203,4 @@ def test_a_learner_that_begins_when_the_others_end_is_not_averaged_with_them(
             export_model(tmp_path / f"learner-{learner.rank}", learner.flat, run, learner.rank, learner.counters)
     log_lines: list[dict[str, Any]] = []
     assert list(load_models(tmp_path, run, first.flat.schema, log_lines.append)) == [0]
-    assert [line["reason"] for line in log_lines] == ["it ended at 210 of 1,000 steps"]
+    assert [line["reason"] for line in log_lines] == ["it ended at 205 of 1,000 steps"]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
+import shutil
 import signal
 import socket
 import time
@@ -111,6 +113,37 @@ def test_a_frozen_learner_is_left_out_and_taken_back_when_it_thaws(ring: LiveRun
     assert ring.pid(1) == frozen
     gone = [event["peer"] for event in ring.events(2, "peer-gone") if event["direction"] == "in"]
     assert 1 in gone
+
+
+def test_a_learner_that_starts_from_the_seed_takes_the_rings_state_and_sets_nobody_back(ring: LiveRun) -> None:
+    ring.until(lambda: has_edges(ring, WHOLE), "the ring is whole")
+    others = [0, 1, 3]
+    steps_then, pids = ring.status(0)["globalSteps"], [ring.pid(rank) for rank in others]
+    starts = len(ring.events(2, "started"))
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        os.kill(ring.pid(2), signal.SIGKILL)
+        shutil.rmtree(ring.directory / "learner-2" / "checkpoints", ignore_errors=True)
+        ring.until(lambda: len(ring.events(2, "started")) > starts, "it has started without its neighbours")
+        assert ring.events(2, "joined", "resumed", "seeded")[-1]["event"] == "seeded"
+        caught_up, thawed_at = len(ring.events(2, "caught-up")), ring.records(3, "train")[-1]["updates"]
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+    lowest = math.inf
+
+    def has_trained_on() -> bool:
+        nonlocal lowest
+        lowest = min(lowest, ring.status(3).get("meanReturn", math.inf))
+        return has_edges(ring, WHOLE) and len(ring.events(2, "caught-up")) > caught_up
+
+    ring.until(has_trained_on, "it has caught up")
+    event = ring.events(2, "caught-up")[caught_up]
+    assert event["fromSteps"] < steps_then / 2 < event["toSteps"]
+    ring.until(lambda: has_trained_on() and ring.status(3).get("updates", 0) > thawed_at + 500, "the ring trains on")
+    assert lowest > 14  # 8 is what a policy at the start gets
+    ring.until(lambda: (ring.status(2).get("meanReturn") or 0) > 15, "it plays like the others")
 
 
 @contextmanager

@@ -167,6 +167,25 @@ def test_a_newer_incarnation_replaces_the_older_one():
     assert older.send(hello(incarnation=1))[0] == Refusal(Reason.STALE_INCARNATION, Reason.STALE_INCARNATION.text)
 
 
+def test_the_older_incarnation_finds_out_from_its_out_peer():
+    fleet, told_by = running_fleet(2), []
+    fleet.learners[1].peer._state.on_superseded = told_by.append
+    assert isinstance(ScriptedPeer(fleet).send(hello(incarnation=2))[0], Welcome)
+    assert fleet.network.run_until(lambda: told_by == [0], 1.0)
+
+
+def test_a_sender_bypasses_the_older_incarnation_once_the_newer_has_asked_for_its_state():
+    fleet = running_fleet(3)
+    sender = fleet.learners[0].peer
+    assert sender.stats().out_peers == (1,)
+    sender._neighbours.state_requested(StateRequest("a run", 1, "schema", 2), lambda answer: None)
+    assert fleet.network.run_until(lambda: sender.stats().out_peers == (2,), 0.5)
+    assert not fleet.network.run_until(lambda: sender.stats().out_peers != (2,), 0.5), "the older one still answers"
+    fleet.kill(1)
+    fleet.restart(1, incarnation=2).peer.join()
+    assert fleet.network.run_until(lambda: fleet.learners[1].peer.stats().in_peers == (0,), 10.0)
+
+
 def test_a_restart_whose_clock_is_behind_is_let_in_after_the_timeout():
     fleet = running_fleet(2)
     fleet.kill(1)

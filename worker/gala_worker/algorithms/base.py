@@ -54,6 +54,10 @@ class Setup:
     """Returns this learner's current state, serialised for a joining learner."""
     tls: MutualTls | None = None
     """The TLS credentials for gRPC; None for plaintext."""
+    take_state: Callable[[bytes], None] = lambda state: None
+    """Restores all of a neighbour's `make_state()` except the parameters, during training."""
+    on_superseded: Callable[[str], object] = lambda evidence: None
+    """Ends the process because a newer one of its rank exists. Called on any thread."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -12,6 +12,7 @@ import logging
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, ClassVar, Final
 
 from torch import Tensor
@@ -25,6 +26,8 @@ from gala_worker.algorithms.ppo import PPO
 from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
+from gala_worker.gossip.history import History
+from gala_worker.gossip.isolation import Isolation
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.rollout import Collector, RolloutInterrupted
 from gala_worker.system import time_shares
@@ -38,7 +41,8 @@ START_BARRIER_SECONDS: Final = 120.0
 LATE_JOIN_SECONDS: Final = 60.0
 """The longest that a learner joining a run in progress searches for a peer with a state to share."""
 CAUGHT_UP_MIXES: Final = 5
-"""The number of mixes after which a learner's initial parameters are negligible; each mix halves their weight."""
+"""A learner that falls far behind again within this many mixes of fetching a neighbour's state takes only its
+parameters. The transfer of a large state may itself put it far behind."""
 
 
 class GossipAlgorithm(Algorithm):
@@ -50,9 +54,13 @@ class GossipAlgorithm(Algorithm):
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
         self._resumes = False
-        self._initial_peer_steps = 0
-        """The other learners' steps that were included in this learner's initial state."""
-        self._is_first_update = True
+        self._history = History(setup.me.rank, {})
+        self._trained_steps = 0
+        """The global steps that the parameters are known to reflect. It names checkpoints, so it never decreases."""
+        self._next_fetch = 0
+        """The number of mixes from which a neighbour's state may be fetched again."""
+        self._events: list[dict[str, Any]] = []
+        self._isolation = Isolation()
         spec, flat = setup.plan.spec, setup.flat
         self._gossip = GossipPeer(
             setup.me.rank,
@@ -63,6 +71,7 @@ class GossipAlgorithm(Algorithm):
             incarnation=setup.incarnation,
             num_parameters=len(flat.trainable),
             pinned=setup.device.type == "cuda",
+            on_superseded=lambda peer: setup.on_superseded(f"rank {peer} is connected to it"),
         )
         self._diagnostics = open_diagnostics(
             spec,
@@ -96,7 +105,7 @@ class GossipAlgorithm(Algorithm):
         self._gossip.start(resumes=resumes)
 
     def fetch_state(self, seconds: float, *, is_behind: bool = False) -> bytes | None:
-        # Joining a run in progress with freshly initialised parameters would pull the others back towards them.
+        # What a learner of a run in progress learns from the seed is discarded when it meets a neighbour.
         is_late = self.plan.epoch > 0 and not self._resumes
         seconds = LATE_JOIN_SECONDS if is_late else seconds
         return self._gossip.fetch_state(
@@ -106,8 +115,12 @@ class GossipAlgorithm(Algorithm):
     def begin(self, collector: Collector | None, counters: Counters) -> None:
         if self._diagnostics is not None:
             self._diagnostics.start(counters.updates, self.setup.flat.trainable)
-        self._initial_peer_steps = counters.global_steps - counters.steps - counters.missed
-        self._gossip.merge_progress({self.setup.me.rank: counters.steps, **counters.progress})
+        rank = self.setup.me.rank
+        progress = {rank: counters.steps, **counters.progress}
+        known = History(rank, counters.history) if counters.history else None
+        self._history = self._gossip.history = known or History.estimate(rank, progress, counters.missed)
+        self._trained_steps = counters.global_steps - counters.missed
+        self._gossip.merge_progress(progress)
         self._gossip.join(version=counters.updates)
         gossip = self.plan.spec.gossip
         if gossip.max_staleness is not None and gossip.max_staleness < gossip.every_updates:
@@ -123,15 +136,17 @@ class GossipAlgorithm(Algorithm):
         time_shares.switch(time_shares.GOSSIP)
         counters.updates += 1
         counters.steps += steps
+        self._history.add_update(steps, self.plan, counters.wall_seconds)
         gossip.merge_progress({self.setup.me.rank: counters.steps})
+        self._update_progress(counters)  # a state request may be answered during the exchange
         mixing = None
         if counters.updates % self.plan.spec.gossip.every_updates == 0:
             gossip.offer(flat.vector, version=counters.updates, steps=counters.steps, give_up=self._should_give_up)
-            mixing = gossip.mix(flat.vector, self._should_give_up)
-        self._update_progress(counters, steps)
-        self._is_first_update = False
-        if counters.missed and gossip.stats().mixes >= CAUGHT_UP_MIXES:
-            counters.missed = 0
+            own_steps = self._history.total
+            if mixing := gossip.mix(flat.vector, self._should_give_up):
+                self._update_progress(counters)
+                if mixing.is_replacement:
+                    self._catch_up(mixing.peers[0], own_steps)
         time_shares.switch(time_shares.OTHER)
         if diagnostics is not None:
             diagnostics.update(counters.updates, update.update_norm, mixing)
@@ -139,16 +154,32 @@ class GossipAlgorithm(Algorithm):
                 diagnostics.snapshot(counters.updates, flat.trainable, flat.gradient)
         return update
 
-    def _update_progress(self, counters: Counters, steps: int = 0) -> None:
-        """Copy the peers' progress into `counters`.
+    def _update_progress(self, counters: Counters) -> None:
+        """Copy the peers' progress and the parameters' history into `counters`."""
+        counters.progress, counters.history = self._gossip.progress(), self._history.steps
+        if (recorded := counters.progress.get(self.setup.me.rank, 0)) > counters.steps:
+            counters.adopt_steps(recorded)
+        total, trained = counters.global_steps, self._history.total
+        trained = total if self._history.is_near(total - trained, total) else trained
+        self._trained_steps = max(self._trained_steps, trained)
+        counters.missed = max(0, total - self._trained_steps)
 
-        The first update also estimates the steps that this learner missed before it started. The estimate excludes the
-        steps that each peer made during that update, assumed to be about `steps`.
+    def _catch_up(self, peer: int, own_steps: int) -> None:
+        """Fetch the rest of the state of `peer`, whose parameters have replaced ones of `own_steps` steps.
+
+        The optimiser's state and the reward scale of other parameters could ruin these within a few updates.
         """
-        counters.progress = self._gossip.progress()
-        if self._is_first_update:
-            meanwhile = steps * (self.plan.spec.learners - 1)
-            counters.missed = max(0, counters.global_steps - counters.steps - self._initial_peer_steps - meanwhile)
+        gossip, steps = self._gossip, self._history.total
+        if (mixes := gossip.stats().mixes) < self._next_fetch:
+            return
+        self._next_fetch = mixes + CAUGHT_UP_MIXES
+        log.info("taking rank %d's state of %s steps in place of one of %s", peer, f"{steps:,}", f"{own_steps:,}")
+        self._events.append({"event": "caught-up", "peer": peer, "fromSteps": own_steps, "toSteps": steps})
+        seconds = self.plan.spec.gossip.peer_timeout_seconds
+        if state := gossip.fetch_state(seconds, self._should_give_up, max_bytes=self.max_state_bytes, source=peer):
+            self.setup.take_state(state)
+        else:
+            log.info("rank %d did not send its state; continuing with its parameters only", peer)
 
     def _should_give_up(self) -> bool:
         """Return whether to stop waiting for neighbours.
@@ -189,10 +220,13 @@ class GossipAlgorithm(Algorithm):
         self.answer_state_requests()  # a pending requester might find no other peer
 
     def stats(self) -> GossipStats:
-        return self._gossip.stats()
+        return replace(self._gossip.stats(), isolated_seconds=self._isolation.seconds)
 
     def events(self) -> list[dict[str, Any]]:
-        return self._gossip.events()
+        events, self._events = self._events, []
+        is_alone = self.plan.spec.learners > 1 and not self._gossip.stats().in_peers
+        change = self._isolation.update(is_alone, time.monotonic(), self.plan.spec.gossip.peer_timeout_seconds)
+        return [*self._gossip.events(), *events, *change]
 
     def close(self) -> None:
         self._gossip.close()

@@ -53,7 +53,9 @@ class Counters:
     adopted: int = 0
     """The part of `steps` that was taken over from other ranks' records, and not made by this process."""
     missed: int = 0
-    """The part of `global_steps` that these parameters do not reflect yet, after a start from an older state."""
+    """The part of `global_steps` that these parameters do not reflect; 0 while they are up to date."""
+    history: dict[int, int] = field(default_factory=dict)
+    """Gossip: the steps of every rank that have gone into the parameters. Sent to peers, but not stored."""
 
     def adopt_steps(self, steps: int) -> None:
         """Continue from the step count that other ranks recorded for this rank before its restart."""
@@ -81,8 +83,11 @@ def capture(
     """
     kept = {VECTOR: flat.vector, **optimizer_state}
     tensors = {name: tensor.detach().to("cpu", copy=True) for name, tensor in kept.items()}
+    for_peer = {}
     if generator is not None:
         tensors[ACTION_GENERATOR] = generator.get_state()
+    elif counters.history:
+        for_peer["history"] = {str(rank): steps for rank, steps in counters.history.items()}
     return LearnerCheckpoint(
         tensors=tensors,
         counters={
@@ -96,6 +101,7 @@ def capture(
             "epoch": counters.epoch,
             "progress": {str(rank): steps for rank, steps in counters.progress.items()},
             "weight": weight,
+            **for_peer,
         },
         schema_hash=flat.schema.hash,
         global_steps=counters.global_steps - counters.missed,
@@ -136,6 +142,22 @@ def restore(
     return furthest, counters
 
 
+def restore_training_state(
+    state: LearnerCheckpoint, flat: FlatState, optimizer_state: Mapping[str, Tensor], counters: Counters
+) -> None:
+    """Take the optimiser's state, the reward scale and the training time from a peer, but not its parameters.
+
+    Raises: CheckpointError if the state does not fit; nothing is changed then.
+    """
+    tensors, found = _read(state, flat, optimizer_state)
+    for local, tensor in tensors:
+        if local is not flat.vector:
+            local.copy_(tensor)
+    statistics = counters.return_statistics  # the collector holds this object
+    statistics.count, statistics.mean, statistics.variance = astuple(found.return_statistics)
+    counters.wall_seconds = max(counters.wall_seconds, found.wall_seconds)
+
+
 def _read(
     checkpoint: LearnerCheckpoint, flat: FlatState, optimizer_state: Mapping[str, Tensor]
 ) -> tuple[list[tuple[Tensor, Tensor]], Counters]:
@@ -156,8 +178,8 @@ def _matching_tensor(checkpoint: LearnerCheckpoint, name: str, like: Tensor) -> 
 
 def _parse_counters(document: Mapping[str, object]) -> Counters:
     try:
-        progress = document["progress"]
-        if not isinstance(progress, Mapping):
+        progress, history = document["progress"], document.get("history", {})
+        if not (isinstance(progress, Mapping) and isinstance(history, Mapping)):
             raise TypeError("progress is not a map")
         counters = Counters(
             updates=int(document["updates"]),  # type: ignore[call-overload]
@@ -169,14 +191,15 @@ def _parse_counters(document: Mapping[str, object]) -> Counters:
             wall_seconds=float(document["wallSeconds"]),  # type: ignore[arg-type]
             epoch=int(document["epoch"]),  # type: ignore[call-overload]
             progress={int(rank): int(steps) for rank, steps in progress.items()},
+            history={int(rank): int(steps) for rank, steps in history.items()},
         )
     except (KeyError, TypeError, ValueError, OverflowError) as error:
         raise CheckpointError(f"its counters cannot be read: {error}") from error
     local = (counters.updates, counters.skipped_updates, counters.steps, counters.episodes, counters.epoch)
-    amounts = (*local, *counters.progress.values())
+    amounts = (*local, *counters.progress.values(), *counters.history.values())
     if not all(0 <= amount < names.COUNT_LIMIT for amount in amounts):
         raise CheckpointError("its counters are negative or impossibly large")
-    if not all(0 <= rank < names.MAX_LEARNERS for rank in counters.progress):
+    if not all(0 <= rank < names.MAX_LEARNERS for rank in (*counters.progress, *counters.history)):
         raise CheckpointError(f"its progress has a rank outside 0 to {names.MAX_LEARNERS - 1}")
     if not (math.isfinite(counters.wall_seconds) and counters.wall_seconds >= 0):
         raise CheckpointError(f"its wallSeconds cannot be {counters.wall_seconds}")

@@ -17,7 +17,7 @@ from torch import Tensor
 from gala.errors import GossipError
 from gala_worker.gossip.mailbox import Mailbox, SenderMailbox, open_mailbox
 from gala_worker.transport import codec
-from gala_worker.transport.messages import Hello, Precision
+from gala_worker.transport.messages import Hello, Precision, Progress
 from gala_worker.transport.shared_memory import Segment, SegmentMapper
 
 log = logging.getLogger(__name__)
@@ -40,6 +40,8 @@ class ParameterSnapshot:
     refcount: int = 0
     retired: bool = False
     """Set if it was shared on a stream that broke. The receiver may still be reading it, so it is never reused."""
+    history: Progress = field(default_factory=dict)
+    """The steps in these parameters, by rank; empty if they are not tracked."""
 
 
 class SnapshotPool:
@@ -192,6 +194,8 @@ class ReceivedMessage:
     """Acknowledges `version`. Called when the message is replaced or taken; if `shared`, replaced or fully read."""
     shared: bool = False
     """Whether `buffer` is the sender's shared memory. The sender does not write to it until `done` is called."""
+    history: Progress = field(default_factory=dict)
+    """The steps in these parameters, by rank; empty if the sender does not track them."""
 
 
 @dataclass(slots=True, eq=False)

@@ -256,6 +256,7 @@ class ReceiverSession(InboundSession[Frame]):
             since,
             self._message_done,
             shared,
+            header.history,
         )
         with self._peer_state.lock:
             if edge.session is not self:
@@ -295,8 +296,8 @@ class ReceiverSession(InboundSession[Frame]):
 class InPeers(Acceptor[ReceiverSession]):
     """All in-edges and inbound streams of a peer."""
 
-    def __init__(self, peer_state: PeerState, on_admitted: Callable[[int], None]) -> None:
-        """Call `on_admitted` with the rank of each peer that is admitted."""
+    def __init__(self, peer_state: PeerState, on_admitted: Callable[[int, int], None]) -> None:
+        """Call `on_admitted` with the rank and the incarnation of each peer that is admitted."""
         super().__init__(partial(ReceiverSession, self), peer_state.refuse, peer_state.event_log, direction="in")
         self.peer_state = peer_state
         self.edges: dict[int, InEdge] = {}
@@ -354,7 +355,7 @@ class InPeers(Acceptor[ReceiverSession]):
             edge.session, edge.incarnation, edge.gone_at = session, hello.incarnation, None
             # Its last offer may have been lost or sent to another rank, so wait for it only after its next message.
             edge.valid_at = -math.inf if state.has_started else now
-        self._on_admitted(hello.rank)
+        self._on_admitted(hello.rank, hello.incarnation)
         return edge
 
     def make_welcome(self, edge: InEdge, *, sees_memory: bool) -> Welcome:

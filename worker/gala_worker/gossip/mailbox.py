@@ -32,7 +32,7 @@ _TOKEN_BYTES: Final = 16
 _DONE, _ACK_IS_AWAITED, _POSTED, _POSTED_AT, _MESSAGE_IS_AWAITED, _FRAME_BYTES, _NUMBERS = range(7)
 _FRAME_AT: Final = _TOKEN_BYTES + 8 * _NUMBERS
 _BYTES: Final = _FRAME_AT + 256 + 32 * MAX_LEARNERS
-"""Large enough for a handle with the progress map of the largest run."""
+"""Large enough for a handle with the progress map and the history of the largest run."""
 
 
 class Mailbox:

@@ -34,7 +34,7 @@ class Neighbourhood:
     ) -> None:
         self.peer_state = PeerState(plan, identity, condition=condition, buffers=buffers, now=transport.now)
         self.out_peers = OutPeers(self.peer_state, transport)
-        self.in_peers = InPeers(self.peer_state, self.out_peers.retry_now)
+        self.in_peers = InPeers(self.peer_state, self.out_peers.on_seen)
         self.state_requests: dict[int, Callable[[bytes | Reason], None]] = {}
         """The reply callbacks of pending state requests, by rank. Guarded by the lock."""
         self._stall_detector = StallDetector()
@@ -84,6 +84,8 @@ class Neighbourhood:
         """Refuse a state request, or queue it for the learner thread, which owns the training state."""
         state = self.peer_state
         reason = state.membership.check_state_request(request)
+        if reason is None:
+            self.out_peers.on_seen(request.rank, request.incarnation)
         if reason is None and (state.version == 0 or state.closing):
             reason = Reason.RESUMING if state.resumes and not state.closing else Reason.NOTHING_YET
         if reason is not None:
@@ -91,7 +93,6 @@ class Neighbourhood:
                 state.refuse(reason, state.membership.member_rank(request), f"state request from rank {request.rank}")
             answer(reason)
             return
-        self.out_peers.retry_now(request.rank)
         with state.lock:
             self.state_requests[request.rank] = answer
 

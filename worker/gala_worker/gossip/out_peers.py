@@ -8,6 +8,7 @@ closes the others. This runs on the transport thread; state that the learner thr
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator
 from functools import partial
@@ -55,6 +56,9 @@ class OutEdge:
         self.gone = False
         """Whether the rank is unreachable, so that its successor is used instead."""
         self.was_open = False
+        self.incarnation = 0
+        """The newest process of the rank that has shown itself, in either direction."""
+        self.seen_at = -math.inf
 
     @property
     def is_open(self) -> bool:
@@ -82,6 +86,8 @@ class SenderSession(OutboundSession):
         """`mailbox` is the one that `hello` advertises."""
         super().__init__(link)
         self.rank = hello.receiver
+        self.incarnation: int | None = None
+        """The receiver's incarnation; None before its welcome."""
         self._owner = owner
         self._peer_state = owner.peer_state
         self._hello = hello
@@ -171,7 +177,8 @@ class SenderSession(OutboundSession):
         self._peer_state.notify()  # the queue has room again
         payload = codec.as_bytes(snapshot.buffer)
         age = max(0.0, now - snapshot.taken_at)
-        header = Header(len(payload), snapshot.round, snapshot.weight, age, self._peer_state.progress())
+        progress = self._peer_state.progress()
+        header = Header(len(payload), snapshot.round, snapshot.weight, age, progress, snapshot.history)
         segment = snapshot.segment
         if segment is None or not self._zero_copy:
             self._chunks = codec.split(payload, header, partial(Chunk, snapshot.version))
@@ -200,6 +207,10 @@ class SenderSession(OutboundSession):
                     raise MessageError(
                         f"welcome from rank {frame.rank} of run {frame.run_uid[:40]!r}; expected rank {self.rank}"
                     )
+                self.incarnation = frame.incarnation
+                if self._owner.is_outdated(self, now):
+                    self.abort()
+                    return
                 self.state = SessionState.OPEN
                 self._zero_copy = frame.sees_memory and self._advertised_mailbox is not None
                 self._mailbox = (
@@ -241,8 +252,12 @@ class SenderSession(OutboundSession):
 
     def reject(self, problem: str) -> None:
         """Abort the stream after an invalid reply. The owner reconnects later."""
-        self.state = SessionState.CLOSED
         self._owner.on_malformed(self, problem)
+        self.abort()
+
+    def abort(self) -> None:
+        """Close the stream without a leave message."""
+        self.state = SessionState.CLOSED
         self.link.abort()
 
     def ended(self, now: float, why: str) -> None:
@@ -301,6 +316,17 @@ class OutPeers:
                 edge.session.link.abort()
         self.reconfigure(now)
 
+    def on_seen(self, rank: int, incarnation: int) -> None:
+        """Handle a hello or state request of a rank: stop sending to an older process of it, and retry now."""
+        edge, now = self.edges.get(rank), self._transport.now()
+        if edge is None:
+            return
+        if incarnation >= edge.incarnation:
+            edge.incarnation, edge.seen_at = incarnation, now
+        if edge.session is not None and self.is_outdated(edge.session, now):
+            edge.session.abort()
+        self.retry_now(rank)
+
     def retry_now(self, rank: int) -> None:
         """Skip the back-off for an unreachable rank that has just shown that it is alive."""
         edge = self.edges.get(rank)
@@ -308,6 +334,12 @@ class OutPeers:
             edge.backoff.reset()
 
     # ---------------------------------------------------------------- for the sessions
+
+    def is_outdated(self, session: SenderSession, now: float) -> bool:
+        """Return whether a newer process than the session's receiver has shown itself within the peer timeout."""
+        edge = self.edges[session.rank]
+        is_older = session.incarnation is not None and session.incarnation < edge.incarnation
+        return is_older and now - edge.seen_at < self.peer_state.membership.timeout
 
     def on_welcome(self, session: SenderSession, welcome: Welcome, now: float) -> None:
         """Handle a completed handshake: settle the outbox and add the edge to the routes."""
@@ -325,6 +357,8 @@ class OutPeers:
         text = f"refused by rank {session.rank}: {refusal.reason.text} ({refusal.detail!r})"
         now = self._transport.now()
         self.peer_state.event_log.record_refusal(refusal.reason.name, session.rank, text, now, direction="out")
+        if refusal.reason is Reason.STALE_INCARNATION:
+            self.peer_state.on_superseded(session.rank)
 
     def on_malformed(self, session: SenderSession, problem: str) -> None:
         """Record an out-peer's invalid reply. It counts as a refusal by this rank, not by the out-peer."""

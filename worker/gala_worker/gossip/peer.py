@@ -9,8 +9,8 @@
         peer.answer_state_requests(make_state)
     peer.close()
 
-`neighbourhood`, `in_peers` and `out_peers` manage the edges, `rules` decides when and how to mix, and `bootstrap`
-fetches a starting learner's state. All network I/O is in the transport.
+`neighbourhood`, `in_peers` and `out_peers` manage the edges, `rules` decides when and how to mix, `history` whether a
+message may be mixed, and `bootstrap` fetches a neighbour's state. All network I/O is in the transport.
 """
 
 from __future__ import annotations
@@ -18,18 +18,20 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+import torch
 from torch import Tensor
 
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers
+from gala_worker.gossip.history import History, Standing
 from gala_worker.gossip.mixing import Distance, distance
 from gala_worker.gossip.neighbourhood import Neighbourhood
-from gala_worker.gossip.rules import AverageRule, MixingRule, PushSumRule, TakenMessages
+from gala_worker.gossip.rules import AverageRule, MessageWeight, MixingRule, PushSumRule, TakenMessages
 from gala_worker.transport.base import Transport
 from gala_worker.transport.membership import Identity
 from gala_worker.transport.messages import Leaving, Precision, Progress, Reason, StateRequest
@@ -60,6 +62,7 @@ class GossipPeer:
         incarnation: int,
         num_parameters: int | None = None,
         pinned: bool = False,
+        on_superseded: Callable[[int], object] = lambda peer: None,
     ) -> None:
         """Set up the peer without listening or connecting.
 
@@ -68,6 +71,8 @@ class GossipPeer:
             num_parameters: P, the number of leading elements that are trainable; default N. Disagreement is measured
                 over these only, because the rest (observation statistics) has another scale and would dominate it.
             pinned: use page-locked buffers, for a vector on a GPU.
+            on_superseded: called on the transport thread with the rank of an out-peer that knows a newer process of
+                this rank.
         """
         self._transport = transport
         self._identity = Identity(rank, incarnation, schema_hash, num_elements)
@@ -92,6 +97,7 @@ class GossipPeer:
             buffers=buffers,
         )
         self._state = self._neighbours.peer_state
+        self._state.on_superseded = on_superseded
         self._num_parameters = num_elements if num_parameters is None else num_parameters
         self._rule: MixingRule = (
             PushSumRule(self._neighbours)
@@ -105,6 +111,8 @@ class GossipPeer:
         self._started = False
         self.is_waiting = False
         """Whether the learner is blocked by its staleness bound. Any thread may read it."""
+        self.history: History | None = None
+        """The history of the vector, to which the learner adds its updates. With None, every message is mixed."""
 
     # ---------------------------------------------------------------- start and end
 
@@ -129,6 +137,7 @@ class GossipPeer:
         *,
         is_behind: bool = False,
         max_bytes: int | None = None,
+        source: int | None = None,
     ) -> bytes | None:
         """Return a live learner's state, or None if no learner supplies one in time.
 
@@ -142,6 +151,7 @@ class GossipPeer:
             is_behind: treat this learner's checkpoint as too old to count.
             max_bytes: the largest state to accept. The default has room for the parameters, the optimiser state, and
                 the extra state of a recurrent or normalising policy.
+            source: the only rank to ask, and to retry only while it is busy.
         """
         plan, rank = self._state.plan, self._state.rank
         learner = plan.learner(rank)
@@ -150,12 +160,12 @@ class GossipPeer:
         )
         others = [peer for peer in order if peer != rank]
         near, first = others[: MAX_STATE_CANDIDATES - FIRST_RANKS], sorted(others)[:FIRST_RANKS]
-        candidates = list(dict.fromkeys((*near, *first)))
+        candidates = list(dict.fromkeys((*near, *first))) if source is None else {source} & set(others)
         request = StateRequest(plan.run_uid, rank, self._identity.schema_hash, self._identity.incarnation)
         max_bytes = max_bytes or 16 * 4 * self._identity.num_elements + (64 << 20)
         addresses = [plan.learner(peer).address.gossip for peer in candidates]
         retry_on = {Reason.TOO_BUSY}
-        if is_behind or not self._state.resumes:
+        if source is None and (is_behind or not self._state.resumes):
             retry_on |= {Reason.RESUMING, Reason.NOT_MY_PEER} if plan.epoch > 0 else {Reason.RESUMING}
         fetcher = StateFetcher(self._transport, request, max_bytes, retry_on=retry_on)
         state = fetcher.fetch(addresses, timeout_seconds, give_up)
@@ -224,6 +234,7 @@ class GossipPeer:
         if snapshot is not None:
             snapshot.buffer.copy_(vector)
             snapshot.version, snapshot.round, snapshot.taken_at = version, round, self._transport.now()
+            snapshot.history = {} if self.history is None else dict(self.history.steps)
             with self._condition:
                 sessions = [edge.session for edge in self._rule.enqueue(snapshot, edges)]
                 self._pool.release(snapshot)
@@ -243,6 +254,8 @@ class GossipPeer:
         Push-sum computes z <- (w z + sum of w_j z_j) / (w + sum of w_j) over all fresh messages. It also adds back
         messages that their receivers did not take, even if the result is None.
 
+        With a `history`, a message that is far behind is dropped, and one that is far ahead replaces the vector.
+
         If the staleness bound requires it, this waits up to `peerTimeoutSeconds` for messages. An in-peer that times
         out is not waited for again until its next message.
 
@@ -254,13 +267,12 @@ class GossipPeer:
         try:
             self._poll_mailboxes()
             self._wait(self._rule.may_mix, give_up)
-            self._rule.settle_(vector)
+            self._rule.settle_(vector, self.history)
             with self._condition:
                 taken = self._rule.take()
-            if not taken:
-                self._skips += 1
-                return None
-            return self._mix(vector, taken)
+            mixing = self._use(vector, taken) if taken else None
+            self._skips += mixing is None
+            return mixing
         finally:
             self._seconds += time.perf_counter() - began
 
@@ -366,15 +378,49 @@ class GossipPeer:
 
     # ---------------------------------------------------------------- mixing; the lock is not held
 
-    def _mix(self, vector: Tensor, taken: TakenMessages) -> Mixing:
+    def _use(self, vector: Tensor, taken: TakenMessages) -> Mixing | None:
+        """Mix the messages that are near the vector, or take over the one that is furthest ahead. Release them all."""
+        history, near, ahead = self.history, [], []
+        for edge, message in taken:
+            standing = history.compare(message.history, edge.rank) if history and message.history else Standing.NEAR
+            if standing is Standing.NEAR:
+                near.append((edge, message))
+            elif standing is Standing.AHEAD:
+                ahead.append((edge, message))
+        used = [max(ahead, key=lambda found: sum(found[1].history.values()))] if ahead else near
+        if ahead or len(near) < len(taken):
+            self._rule.skip([message for edge, message in taken if ahead or (edge, message) not in near])
+        mixing = self._mix(vector, used, replaces=bool(ahead)) if used else None
+        with self._condition:
+            for edge, message in taken:
+                edge.inbox.release(message)
+            self._rule.on_mixed()
+            if ahead:
+                self._rule.forget_offers()
+            if mixing is not None:
+                self._mixes += 1
+                self._last = mixing
+        return mixing
+
+    def _mix(self, vector: Tensor, taken: TakenMessages, *, replaces: bool) -> Mixing:
         edges, messages = zip(*taken, strict=True)
-        buffers = [message.buffer for message in messages]
+        buffers, history = [message.buffer for message in messages], self.history
         if self._mixes % MEASURE_EVERY == 0:
             measured = slice(self._num_parameters)
             self._distance = distance(vector[measured], [buffer[measured] for buffer in buffers])
-        shares = self._rule.blend_(vector, messages)
+        shares: Sequence[MessageWeight]
+        if history and replaces:
+            with torch.no_grad():
+                vector.copy_(buffers[0])
+            history.replace(messages[0].history)
+            shares = [MessageWeight(None if self._state.push_sum else 1.0)]
+        else:
+            shares = self._rule.blend_(vector, messages)
+            if history:
+                for message in messages:  # an earlier release sends no history, and is taken to be up to date
+                    history.merge(message.history or self.progress())
         now, version = self._transport.now(), self._state.version
-        mixing = Mixing(
+        return Mixing(
             peers=tuple(edge.rank for edge in edges),
             versions=tuple(message.version for message in messages),
             incarnations=tuple(message.incarnation for message in messages),
@@ -384,11 +430,5 @@ class GossipPeer:
             staleness_seconds=max(message.age_seconds + now - message.began_at for message in messages),
             disagreement=self._distance.disagreement,
             relative_disagreement=self._distance.relative,
+            is_replacement=replaces,
         )
-        with self._condition:
-            for edge, message in taken:
-                edge.inbox.release(message)
-            self._rule.on_mixed()
-            self._mixes += 1
-            self._last = mixing
-        return mixing

@@ -56,6 +56,8 @@ class PeerState:
         self.num_waiters = 0
         """The number of threads waiting for messages. While positive, senders use the stream instead of the mailbox."""
         self.event_log = EventLog(log)
+        self.on_superseded: Callable[[int], object] = lambda peer: None
+        """Called with the rank of an out-peer that knows a newer process of this rank."""
         self.closing = False
         """Set on shutdown: no more streams are accepted or opened."""
 

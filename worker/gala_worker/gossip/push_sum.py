@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import torch
@@ -117,13 +117,18 @@ class WeightAccount:
                 due.append((snapshot, -snapshot.weight))
         return due
 
-    def add_(self, z: Tensor, due: Sequence[tuple[ParameterSnapshot, float]]) -> None:
+    def add_(
+        self,
+        z: Tensor,
+        due: Sequence[tuple[ParameterSnapshot, float]],
+        is_recent: Callable[[ParameterSnapshot], bool] = lambda snapshot: True,
+    ) -> None:
         """Add the collected messages to the vector. Call without the lock.
 
-        A non-finite message contributes only its weight.
+        A message that is not finite or not recent contributes only its weight.
         """
         for snapshot, weight in due:
-            if codec.is_finite(snapshot.buffer):
+            if is_recent(snapshot) and codec.is_finite(snapshot.buffer):
                 self.weight = push_sum_mix_(z, self.weight, [snapshot.buffer], [weight])
             else:
                 self.weight += weight

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.gossip.buffers import ParameterSnapshot, ReceivedMessage
+from gala_worker.gossip.history import History, Standing
 from gala_worker.gossip.in_peers import InEdge
 from gala_worker.gossip.mixing import keep_remainder_, mix_
 from gala_worker.gossip.neighbourhood import Neighbourhood
@@ -176,8 +177,14 @@ class MixingRule(ABC):
     def take(self) -> TakenMessages:
         """Remove and return the messages to mix now."""
 
-    def settle_(self, vector: Tensor) -> None:  # noqa: B027 push-sum only
-        """Add reclaimed messages to the vector [N]."""
+    def settle_(self, vector: Tensor, history: History | None = None) -> None:  # noqa: B027 push-sum only
+        """Add reclaimed messages to the vector [N], unless they are far from its `history`."""
+
+    def skip(self, messages: Sequence[ReceivedMessage]) -> None:  # noqa: B027 push-sum only
+        """Account for taken messages that are not mixed."""
+
+    def forget_offers(self) -> None:  # noqa: B027 averaging only
+        """Stop comparing messages with earlier offers, because the vector has been replaced."""
 
     @abstractmethod
     def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
@@ -214,6 +221,11 @@ class AverageRule(MixingRule):
         snapshot.refcount += 1
         self._newest = snapshot
         return carriers
+
+    def forget_offers(self) -> None:
+        for snapshot in filter(None, (self._before, self._newest)):
+            self._state.buffers.pool.release(snapshot)
+        self._before = self._newest = None
 
     def may_mix(self) -> bool:
         return not self._is_overdue() or self._has_all()
@@ -325,14 +337,22 @@ class PushSumRule(MixingRule):
             self._mixed_version = self._state.version
         return taken
 
-    def settle_(self, vector: Tensor) -> None:
+    def settle_(self, vector: Tensor, history: History | None = None) -> None:
         state = self._state
+
+        def is_recent(snapshot: ParameterSnapshot) -> bool:
+            return history is None or history.compare(snapshot.history, state.rank) is Standing.NEAR
+
         with state.lock:
             due = state.account.collect()
         if due:
-            state.account.add_(vector, due)
+            state.account.add_(vector, due, is_recent)
             with state.lock:
                 state.account.release(due)
+
+    def skip(self, messages: Sequence[ReceivedMessage]) -> None:
+        account, members = self._state.account, len(self._state.membership.ranks)
+        account.weight = min(account.weight + sum(message.weight for message in messages), max_weight(members))
 
     def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
         account, members = self._state.account, len(self._state.membership.ranks)

@@ -104,6 +104,10 @@ class MetricsWriter:
         """Export the Prometheus counter of `event` as 0 until the event first occurs."""
         self._latest.expect(event)
 
+    def set_isolated(self, seconds: float) -> None:
+        """Set the gauge `gala_gossip_isolated_seconds`. The file has the events that begin and end an isolation."""
+        self._latest.isolated_seconds = seconds
+
     def exposition(self) -> bytes:
         """Return the latest values in Prometheus's text format."""
         return self._latest.exposition(num_dropped=self._num_dropped)

@@ -77,6 +77,7 @@ class LatestValues:
         self._evaluations: dict[str, Mapping[str, Any]] = {}
         self._events: Mapping[str, int] = {}
         self._num_dropped = 0
+        self.isolated_seconds: float | None = None
         self._registry = CollectorRegistry()
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
@@ -114,6 +115,8 @@ class LatestValues:
                 yield from self._samples(CounterMetricFamily, name, text, [({}, source.get(key))])
             for key, name, text in gauges:
                 yield from self._samples(GaugeMetricFamily, name, text, [({}, source.get(key))])
+        text = "Seconds for which this learner has received from nobody; 0 until that exceeds the peer timeout."
+        yield from self._samples(GaugeMetricFamily, "gala_gossip_isolated_seconds", text, [({}, self.isolated_seconds)])
         shares = [({"activity": name}, value) for name, value in (train.get("timeShares") or {}).items()]
         text = "Share of this learner's recent wall time in an activity."
         yield from self._samples(GaugeMetricFamily, "gala_time_share", text, shares)

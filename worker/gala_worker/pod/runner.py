@@ -6,6 +6,7 @@ Everything but the copying of logs runs on the main thread's event loop.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import os
 import signal
@@ -69,7 +70,7 @@ class PodRunner:
         )
         grace = (self._plan.spec.worker.pod_template or PodTemplate()).spec.termination_grace_period_seconds
         self._supervisor.timeouts = replace(self._supervisor.timeouts, stop=grace)
-        self._started = time.monotonic()
+        self._incarnations = itertools.count(config.incarnation)
         self._signal: int | None = None
 
     async def run(self, port: int) -> PodExit:
@@ -137,8 +138,8 @@ class PodRunner:
         """Start a learner. It chooses among the pod's GPUs by its rank."""
         # A share of the full pod, because running learners keep their threads when more are added.
         threads = str(threads_per_learner(pods.pod_capacity(self._plan.spec), self._config.threads))
-        # Milliseconds on the operator's clock, so that the pod's successor has higher ones whatever this node's time.
-        incarnation = self._config.incarnation + int((time.monotonic() - self._started) * 1000)
+        # Counted and not timed, so that the pod's successor has higher ones even if this pod lives on beside it.
+        incarnation = next(self._incarnations)
         environment = {
             "OMP_NUM_THREADS": os.environ.get("OMP_NUM_THREADS", threads),  # read by torch as it is imported
             names.ENV_RANK: str(learner.rank),

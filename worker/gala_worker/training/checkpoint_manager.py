@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala.errors import CheckpointError, RunError, UsageError
+from gala.errors import CheckpointError, RunError, SupersededError, UsageError
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.run import DEFAULT_EVALUATION_SHARE
@@ -208,6 +208,8 @@ class CheckpointManager:
         initial_updates = counters.updates
         try:
             yield
+        except SupersededError:
+            raise
         except (Exception, SystemExit):
             if counters.updates > initial_updates:
                 with contextlib.suppress(CheckpointError):

@@ -130,6 +130,7 @@ def _fill_header(message: Any, header: Header) -> None:
     message.weight = header.weight
     message.age_seconds = header.age_seconds
     message.progress.update(header.progress)
+    message.history.update(header.history)
 
 
 def _header_from_proto(message: Any) -> Header:
@@ -137,9 +138,8 @@ def _header_from_proto(message: Any) -> Header:
         raise MessageError("message weight or age is not finite")
     if message.round >= COUNT_LIMIT:
         raise MessageError("message round is out of range")
-    return Header(
-        message.num_bytes, message.round, message.weight, message.age_seconds, progress_from_proto(message.progress)
-    )
+    progress, history = progress_from_proto(message.progress), progress_from_proto(message.history)
+    return Header(message.num_bytes, message.round, message.weight, message.age_seconds, progress, history)
 
 
 def join_chunk(tag: int, head: bytes, payload: bytes | memoryview) -> bytes:

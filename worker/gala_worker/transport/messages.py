@@ -13,7 +13,7 @@ from typing import Final, Generic, TypeVar
 CHUNK_BYTES: Final = 1 << 20
 """The maximum payload of one frame."""
 MAX_FRAME_BYTES: Final = CHUNK_BYTES + (64 << 10)
-"""The maximum encoded size of a frame: one payload plus the progress map of the largest run."""
+"""The maximum encoded size of a frame: one payload plus the progress map and history of the largest run."""
 
 Progress = Mapping[int, int]
 """Steps completed, by rank. Entries never decrease; maps are merged by maximum."""
@@ -140,6 +140,8 @@ class Header:
     age_seconds: float
     """The time that the message was queued at the sender."""
     progress: Progress = field(default_factory=dict)
+    history: Progress = field(default_factory=dict)
+    """The steps that have gone into the parameters (see `gossip.history`); empty if the sender does not track them."""
 
 
 @dataclass(frozen=True, slots=True)

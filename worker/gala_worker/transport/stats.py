@@ -27,6 +27,8 @@ class Mixing:
     """||x - m|| before mixing. Measured at the first mixing and at every tenth after it."""
     relative_disagreement: float
     """||x - m|| / ||x||."""
+    is_replacement: bool = False
+    """Whether the only message was far ahead and has replaced the parameters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,3 +88,5 @@ class GossipStats:
     """Refusal counts by reason."""
     weight: float = 1.0
     """This learner's push-sum weight, excluding messages in transit."""
+    isolated_seconds: float = 0.0
+    """The time for which a gossip learner has had no in-peer, once that exceeds the peer timeout."""

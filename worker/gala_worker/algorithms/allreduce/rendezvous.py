@@ -108,6 +108,8 @@ class RendezvousServer:
         self._address = plan.learner(rank).address.gossip
         self._condition = threading.Condition()
         self._participants: dict[int, _Participant] = {}
+        self._incarnations: dict[int, int] = {}
+        """The newest process of each rank that has connected."""
         self._connections: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
         self._schema = ""
@@ -211,9 +213,9 @@ class RendezvousServer:
                 raise RefusedError("it belongs to a different run")
             if hello.schema != self._schema:
                 raise RefusedError("its model has a different parameter layout")
-            present = self._participants.get(hello.rank)
-            if present is not None and present.hello.incarnation > hello.incarnation:
-                raise RefusedError("a newer incarnation of this rank is connected")
+            if self._incarnations.get(hello.rank, 0) > hello.incarnation:
+                raise RefusedError("a newer incarnation of this rank has connected")
+            self._incarnations[hello.rank] = hello.incarnation
             self._participants[hello.rank] = participant
             self._condition.notify_all()
 

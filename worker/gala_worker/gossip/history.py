@@ -1,0 +1,95 @@
+"""The training history of a parameter vector, which decides whether a neighbour's parameters may be mixed in.
+
+The history is a vector clock: the steps of each rank that have gone into the parameters. It grows with local updates
+and by mixing. The progress map differs from it in that it also spreads without any parameters.
+
+Two neighbours in a working ring lack only each other's last few updates. A learner that started from the seed or an
+old checkpoint, was frozen, or trained apart lacks far more, and averaging would set the other one back. Of two such
+vectors, the one with more steps replaces the other.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final
+
+from gala.plan import RunPlan
+from gala_worker.transport.messages import Progress
+
+NEAR_ROUNDS: Final = 4
+"""Parameters that lack at most this many exchanges of the whole ring are always mixed."""
+MAX_LAG_FRACTION: Final = 0.25
+"""The share of a young run's training that parameters may lack."""
+MAX_LAG_TIMEOUTS: Final = 2.0
+"""The training time that parameters may lack, in peer timeouts."""
+
+
+class Standing(enum.Enum):
+    """How a message's parameters relate to the receiver's."""
+
+    NEAR = "near"
+    BEHIND = "behind"
+    AHEAD = "ahead"
+
+
+def max_lag_fraction(plan: RunPlan, wall_seconds: float) -> float:
+    """Return the share of a run's steps that parameters may lack after `wall_seconds` of training."""
+    seconds = MAX_LAG_TIMEOUTS * plan.spec.gossip.peer_timeout_seconds
+    return min(MAX_LAG_FRACTION, seconds / wall_seconds) if wall_seconds > 0 else MAX_LAG_FRACTION
+
+
+class History:
+    """The history of one learner's parameters. Owned by the learner thread."""
+
+    def __init__(self, rank: int, steps: Progress) -> None:
+        self._rank = rank
+        self.steps = dict(steps)
+        """The steps in the parameters, by rank."""
+        self._near_steps = 0
+        self._fraction = MAX_LAG_FRACTION
+
+    @classmethod
+    def estimate(cls, rank: int, progress: Progress, missed: int) -> History:
+        """Return the history of a checkpoint, which records only how many of the known steps it lacks."""
+        total = sum(progress.values())
+        return cls(rank, {peer: steps * (total - missed) // total for peer, steps in progress.items() if steps})
+
+    @property
+    def total(self) -> int:
+        """The steps of all ranks in the parameters."""
+        return sum(self.steps.values())
+
+    def add_update(self, steps: int, plan: RunPlan, wall_seconds: float) -> None:
+        """Record a local update of `steps` steps, and adapt the tolerance to it and to the run's training time."""
+        self.steps[self._rank] = self.steps.get(self._rank, 0) + steps
+        spec = plan.spec
+        rounds = NEAR_ROUNDS + (spec.learners.bit_length() if spec.topology.type == "OnePeerExponential" else 0)
+        self._near_steps = rounds * spec.learners * spec.gossip.every_updates * steps
+        self._fraction = max_lag_fraction(plan, wall_seconds)
+
+    def is_near(self, lacking: int, total: int) -> bool:
+        """Return whether parameters that lack `lacking` of `total` steps are up to date."""
+        return lacking <= max(self._near_steps, self._fraction * total)
+
+    def compare(self, other: Progress, sender: int) -> Standing:
+        """Return the standing of parameters with the history `other`, from the rank `sender`."""
+        own = self.steps
+        own_total, other_total = self.total, sum(other.values())
+        common = sum(min(steps, own.get(rank, 0)) for rank, steps in other.items())
+        total = max(own_total, other_total)
+        if self.is_near(total - common, total):
+            return Standing.NEAR
+        # A message is older than the receiver's parameters, so each of two equal sides would find the other behind.
+        allowance = self._near_steps if sender < self._rank else 0
+        return Standing.AHEAD if other_total + allowance > own_total else Standing.BEHIND
+
+    def merge(self, other: Progress) -> None:
+        """Record that parameters with the history `other` were mixed in."""
+        own = self.steps
+        for rank, steps in other.items():
+            if steps > own.get(rank, 0):
+                own[rank] = steps
+
+    def replace(self, other: Progress) -> None:
+        """Record that parameters with the history `other` have replaced the learner's."""
+        self.steps = dict(other)
