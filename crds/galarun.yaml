@@ -1773,6 +1773,12 @@ spec:
                     default: 1
                     minimum: 1
                     maximum: 1024
+                  lostNodeSeconds:
+                    description: Seconds from Kubernetes noticing that a node is lost until the run's pods and claims on it
+                      are replaced. The only copy of the training is never given up. 0 = never. Unset = 60.
+                    type: integer
+                    minimum: 0
+                    maximum: 2147483647
                   activeDeadlineSeconds:
                     description: Seconds that the run may be active before it fails; unset = no limit.
                     type: integer
@@ -1940,6 +1946,11 @@ spec:
                 description: Time at which the training figures were collected.
                 type: string
                 format: date-time
+              progressSeconds:
+                description: Interval at which the operator refreshes those figures while they change.
+                type: integer
+                minimum: 0
+                format: int32
               startTime:
                 description: Time at which the run was started or last resumed.
                 type: string
@@ -1969,7 +1980,7 @@ spec:
                       format: int32
                     state:
                       description: 'State of the learner: pending, starting, training, waiting, stopping, finished, backing
-                        off, failed.'
+                        off, failed, lost.'
                       type: string
                       maxLength: 64
                     ready:
@@ -2025,6 +2036,9 @@ spec:
                     gpuUtilization:
                       description: Utilisation of its GPU by all processes, from 0 to 1.
                       type: number
+                    isolated:
+                      description: True while it receives from no other learner; otherwise absent.
+                      type: boolean
                     failures:
                       description: Number of failures, as runPolicy.backoffLimit counts them.
                       type: integer
@@ -2080,6 +2094,42 @@ spec:
                 x-kubernetes-list-map-keys:
                 - rank
                 x-kubernetes-list-type: map
+              lostPods:
+                description: Pods that were lost with their nodes, until their successors are scheduled.
+                type: array
+                items:
+                  description: One pod.
+                  type: object
+                  required:
+                  - name
+                  properties:
+                    name:
+                      description: Name of the pod.
+                      type: string
+                      maxLength: 253
+                    podUID:
+                      description: UID of the lost pod; absent if only its claim seems to be lost.
+                      type: string
+                      maxLength: 128
+                    node:
+                      description: The node that it was on.
+                      type: string
+                      maxLength: 253
+                    time:
+                      description: Time from which the node counts as lost.
+                      type: string
+                      format: date-time
+                    steps:
+                      description: Environment steps of the run at that time.
+                      type: integer
+                      minimum: 0
+                      format: int64
+                    incarnation:
+                      description: Incarnation of the lost pod; its successor's is higher.
+                      type: integer
+                      minimum: 0
+                      format: int64
+                maxItems: 1025
               results:
                 description: Status of the pod that makes the final model.
                 type: object

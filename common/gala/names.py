@@ -110,6 +110,9 @@ ENV_INCARNATION: Final = "GALA_INCARNATION"
 """An integer that increases with every start of this rank, so that peers recognise a restart. Default: the start
 time."""
 
+ENV_LOST_RANKS: Final = "GALA_LOST_RANKS"
+"""For the results pod: ranks that were lost with their nodes, such as `1,4`. It need not wait for them."""
+
 ENV_HOLD: Final = "GALA_HOLD_SECONDS"
 """Seconds without a /status request after which a finished worker stops serving /files and waiting for POST /release,
 and exits; >= 0. Default: 0, as on one machine, where the run directory is shared."""

@@ -1,8 +1,8 @@
 """The output of `decide`: every action that the controller can take on a run.
 
-The controller performs `apply` in order, then `delete`, `create` and `annotate`, then `release`, `finalize` and
-`requests`, and then writes the status and posts the Events. A failed request ends the reconcile, and the next one
-decides afresh. A refused claim or disruption budget does not end it; only the pod of that claim is skipped.
+The controller performs `apply` in order, then `delete_claims`, then `delete`, `create` and `annotate`, then `release`,
+`finalize` and `requests`, and then writes the status and posts the Events. A failed request ends the reconcile, and the
+next one decides afresh. A refused claim or disruption budget does not end it; only the pod of that claim is skipped.
 """
 
 from __future__ import annotations
@@ -21,6 +21,16 @@ Manifest = Mapping[str, Any]
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DeletePod:
     """Deletion of a pod. The uid is a precondition, which protects a successor of the same name."""
+
+    name: str
+    uid: str
+    force: bool = False
+    """Remove it without waiting for its node to confirm that it has ended."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class DeleteClaim:
+    """Deletion of one of the run's own claims. The uid is a precondition."""
 
     name: str
     uid: str
@@ -88,3 +98,4 @@ class Actions:
     """Pod IPs whose learner is to make the final model: POST http://IP:7071/finalize. Best effort, idempotent."""
     requests: tuple[WorkerRequest, ...] = ()
     """For shared pods: each learner's /release and /finalize, and commands to their supervisors."""
+    delete_claims: tuple[DeleteClaim, ...] = ()

@@ -15,8 +15,8 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, RunEvent
-from gala_operator.kinds import POD, RUN
+from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, Manifest, RunEvent
+from gala_operator.kinds import CLAIM, POD, RUN
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.client import ApiError, KubeClient
 from gala_operator.kube.event_recorder import EventRecorder
@@ -39,7 +39,6 @@ MIN_REQUEUE_SECONDS: Final = 0.05
 """Minimum delay for a requeue time that is now or in the past."""
 CONFLICT_REQUEUE_SECONDS: Final = 2.0
 """Requeue delay after a write conflict, unless the run's watch event arrives first."""
-CLAIM: Final = "PersistentVolumeClaim"
 TRANSIENT_STATUSES: Final = frozenset({0, 409, 429})
 """HTTP statuses that say nothing about the request itself: no response, a conflict, overload."""
 OPTIONAL_KINDS: Final = frozenset({CLAIM, "PodDisruptionBudget"})
@@ -198,11 +197,19 @@ class Controller:
                 refusals.insert(0 if kind == CLAIM else len(refusals), error)  # report a claim first
                 if kind == CLAIM:
                     refused_claims.add(name)
+        try:
+            await _gather_all(*(self._delete_claim(run, deletion) for deletion in actions.delete_claims))
+        except ApiError as error:
+            if not error.is_refusal:
+                raise
+            refusals.insert(0, error)
+            refused_claims |= {deletion.name for deletion in actions.delete_claims}
         # A claim has the name of its pod.
+        delete = [deletion for deletion in actions.delete if deletion.force or deletion.name not in refused_claims]
         create = [manifest for manifest in actions.create if manifest["metadata"]["name"] not in refused_claims]
         # A refusal for one learner must not prevent the others from being replaced.
         await _gather_all(
-            *(self._delete(run, deletion) for deletion in actions.delete),
+            *(self._delete(run, deletion) for deletion in delete),
             *(self._create(key, run, manifest) for manifest in create),
             *(self._annotate(run, note) for note in actions.annotate),
         )
@@ -222,12 +229,22 @@ class Controller:
             await self._create(key, run, manifest)
 
     async def _delete(self, run: RunObject, deletion: DeletePod) -> None:
-        log.info("deleting pod %s", deletion.name)
-        left = await self._cluster.delete_pod(run.namespace, deletion.name, deletion.uid)
+        log.info("deleting pod %s%s", deletion.name, " by force: its node is lost" * deletion.force)
+        left = await self._cluster.delete_pod(run.namespace, deletion.name, deletion.uid, force=deletion.force)
+        self._note_deletion(POD, run, deletion, left)
+
+    async def _delete_claim(self, run: RunObject, deletion: DeleteClaim) -> None:
+        log.info("deleting claim %s: its node is lost", deletion.name)
+        left = await self._cluster.delete_claim(run.namespace, deletion.name, deletion.uid)
+        self._note_deletion(CLAIM, run, deletion, left)
+
+    def _note_deletion(
+        self, kind: str, run: RunObject, deletion: DeletePod | DeleteClaim, left: Mapping[str, Any] | None
+    ) -> None:
         if left is None:
-            self._cache.remove_uid(POD, (run.namespace, deletion.name), deletion.uid)
+            self._cache.remove_uid(kind, (run.namespace, deletion.name), deletion.uid)
         else:
-            self._cache.put(POD, left)
+            self._cache.put(kind, left)
 
     async def _create(self, key: Key, run: RunObject, manifest: Manifest) -> None:
         kind, name = manifest["kind"], manifest["metadata"]["name"]

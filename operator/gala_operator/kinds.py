@@ -11,6 +11,7 @@ FIELD_MANAGER: Final = "gala-operator"
 """Field manager of all writes. It must never change, or versions of the operator would conflict."""
 
 POD: Final = "Pod"
+CLAIM: Final = "PersistentVolumeClaim"
 RUN: Final = names.KIND
 
 

@@ -122,6 +122,9 @@ class _RunCollector(Collector):
         learners = GaugeMetricFamily(
             "galarun_run_learners", "Learners of a run by state.", labels=["namespace", "name", "state"]
         )
+        isolated = GaugeMetricFamily(
+            "galarun_run_isolated_learners", "Learners that receive from nobody.", labels=["namespace", "name"]
+        )
         numbers = {
             name: GaugeMetricFamily(metric, documentation, labels=["namespace", "name"])
             for name, (metric, documentation) in RUN_GAUGES.items()
@@ -136,10 +139,12 @@ class _RunCollector(Collector):
             learner_states = collections.Counter(entry.state or "unknown" for entry in run.recorded.learner_statuses)
             for learner_state, count in learner_states.items():
                 learners.add_metric([*key, learner_state], count)
+            if state in TRAINING_STATES:
+                isolated.add_metric(list(key), sum(bool(entry.isolated) for entry in run.recorded.learner_statuses))
             # Export 0 steps for learners that never answer, so that the alert on stalled runs fires.
             unknown = {"steps": 0} if state in TRAINING_STATES else {}
             for name, value in (unknown | run.recorded.pick(RUN_GAUGES)).items():
                 numbers[name].add_metric(list(key), float(value))
         for state, count in states.items():
             by_state.add_metric([state], count)
-        yield from (by_state, info, learners, *numbers.values())
+        yield from (by_state, info, learners, isolated, *numbers.values())

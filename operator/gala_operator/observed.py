@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from gala import names
 from gala.crd.status_schema import RunStatus
@@ -20,6 +20,10 @@ from gala.spec import GalaRun, parse
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
 ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PersistentVolumeClaim"]
 """Kinds of children other than pods, in the order of their creation."""
+_NODE_ENDINGS: Final = frozenset(
+    ["DeletionByPodGC", "DeletionByTaintManager", "NodeLost", "NodeShutdown", "Shutdown", "Terminated"]
+)
+"""Kubernetes's reasons for a pod that it ended because its node was deleted, unresponsive or shut down."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -117,6 +121,24 @@ class ObservedPod:
     """The conventions of its run; 0 if it does not record them."""
     last_learners: tuple[LearnerState, ...] = ()
     """For a terminated shared pod: its supervisor's last report, if it could write one."""
+    marked_time: datetime | None = None
+    """Time at which Kubernetes marked it as not ready because its node is; None if that is not its state now."""
+    is_forced: bool = False
+    """It was deleted without a grace period, so only a finalizer keeps it."""
+    incarnation: int = 0
+    """See `names.ENV_INCARNATION`."""
+    claim: str | None = None
+    """Name of the claim that its checkpoints are on."""
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether the worker's container has ended."""
+        return self.phase in ("Succeeded", "Failed")
+
+    @property
+    def has_ended_with_node(self) -> bool:
+        """Whether Kubernetes has ended the pod, or is ending it, because its node is gone."""
+        return self.disrupted and self.termination_reason in _NODE_ENDINGS
 
     def http_port(self, rank: int) -> int:
         """Return the HTTP port of one of its ranks, like `gala.placement.pods.http_port` but without a valid spec."""
@@ -134,6 +156,10 @@ class ObservedChild:
     annotations: Mapping[str, str] = field(default_factory=dict)
     """The annotations under gala.dev/: hashes and the plan epoch."""
     deleting: bool = False
+    uid: str = ""
+    created: datetime | None = None
+    node: str | None = None
+    """For a claim: the node that its volume was provisioned for, if it waited for a pod."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -186,6 +212,8 @@ class LearnerProgress:
     time_shares: TimeShares | None = None
     gpu_utilization: float | None = None
     """From 0 to 1."""
+    is_isolated: bool = False
+    """It has received from nobody for longer than `gossip.peerTimeoutSeconds`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -218,3 +246,5 @@ class Observed:
     """By name: the last pod of that name that was removed, if the cluster disrupted it."""
     supervisors: Mapping[str, SupervisorReport] = field(default_factory=dict)
     """The last response of each shared pod, by its name."""
+    silent_pods: frozenset[str] = frozenset()
+    """uids of the pods with a `marked_time` that have answered none of their last polls."""

@@ -148,12 +148,13 @@ class Poller:
 
     async def _cycle(self, key: Key, polled: _PolledRun) -> None:
         try:
+            was_silent = self._cache.silent_pods(key)
             answered = await self.poll(key, turn=polled.turn)
             polled.turn += 1
             # A starting learner is expected not to respond, so do not back off for it.
             silent = not answered and any(pod.ready for pod in self._cache.pods(key))
             polled.silent_cycles = min(polled.silent_cycles + 1, MAX_BACK_OFF_DOUBLINGS) if silent else 0
-            if answered:
+            if answered or self._cache.silent_pods(key) != was_silent:
                 polled.answered = True
                 self._add(key)
         except Exception:
@@ -168,6 +169,26 @@ class Poller:
         if run is None:
             return 0
         pods = [pod for pod in self._cache.pods(key) if _can_answer(pod, run)]
+        marked = [pod for pod in pods if pod.marked_time is not None]
+        others = [pod for pod in pods if pod.marked_time is None]
+        answers = await asyncio.gather(self._ask_marked(key, run, marked), self._ask_in_turn(key, run, others, turn))
+        return sum(answers)
+
+    async def _ask_marked(self, key: Key, run: RunObject, pods: list[ObservedPod]) -> int:
+        """Poll every pod whose node seems to be lost: only one that has stopped answering is replaced."""
+        is_shared = _read_capacity(run) > 1
+        answers = await asyncio.gather(
+            *(
+                self._ask_supervisor(key, pod)
+                if is_shared and pod.rank is not None
+                else self._ask(key, pod, pod.rank or 0)
+                for pod in pods
+            )
+        )
+        self._cache.put_misses(key, (pod.uid for pod, answered in zip(pods, answers, strict=True) if not answered))
+        return sum(answers)
+
+    async def _ask_in_turn(self, key: Key, run: RunObject, pods: list[ObservedPod], turn: int) -> int:
         learners = sorted((pod for pod in pods if pod.rank is not None), key=lambda pod: pod.rank or 0)
         targets, num_reports = [(pod, pod.rank or 0) for pod in learners], 0
         if _read_capacity(run) > 1:
@@ -315,6 +336,7 @@ def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str
         storage=worker_status.storage(answer),
         time_shares=worker_status.time_shares(answer),
         gpu_utilization=worker_status.gpu_utilization(answer),
+        is_isolated=(number(answer, worker_status.ISOLATED_SECONDS) or 0.0) > 0,
     )
 
 

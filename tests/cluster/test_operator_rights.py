@@ -13,6 +13,7 @@ Right = tuple[str, str, str]
 """API group, resource with subresource, verb."""
 
 NO_REQUEST: dict[Right, str] = {
+    ("", "persistentvolumeclaims", "delete"): "used when a claim is bound to a lost node",
     ("gala.dev", "galaruns/finalizers", "update"): "checked by an admission plugin when a child gets its owner",
     **{
         (group, resource, verb): why

@@ -38,6 +38,7 @@ class RunScenario:
         self.results: ResultsProgress | None = None
         self.disrupted_pods: dict[str, ObservedPod] = {}
         self.supervisors: dict[str, SupervisorReport] = {}
+        self.silent_pods: frozenset[str] = frozenset()
         self.seconds = 0.0
 
     @property
@@ -105,6 +106,21 @@ class RunScenario:
         if removed:
             self.disrupted_pods[pod.name] = self.pods.pop(pod.name)
 
+    def place(self, *nodes: str) -> RunScenario:
+        """Put the pods, in the order of their creation, on these nodes and on the run's volumes."""
+        volume = self.run.document["spec"].get("checkpoint", {}).get("volume")
+        for pod, node in zip(list(self.pods.values()), nodes, strict=True):
+            claim = volume and volume.get("claimName", pod.name)
+            self.pod(pod.rank, node=node, claim=claim, temporary_output=not volume)
+        return self
+
+    def lose(self, *nodes: str, silent: bool = True) -> None:
+        """Mark the ready pods of these nodes, as the node controller does. With `silent`, they answer no poll."""
+        for pod in list(self.pods.values()):
+            if pod.node in nodes and pod.ready:
+                self.pod(pod.rank, ready=False, marked_time=self.now)
+                self.silent_pods |= {pod.uid} if silent else set()
+
     def answer(self, rank: int, **fields: Any) -> None:
         """Set the learner's response to /status."""
         defaults: dict[str, Any] = {
@@ -147,6 +163,7 @@ class RunScenario:
             results=self.results,
             disrupted_pods=self.disrupted_pods,
             supervisors=self.supervisors,
+            silent_pods=self.silent_pods,
         )
         return decide(self.run, observed, self.now, self.settings)
 
@@ -160,9 +177,20 @@ class RunScenario:
                 name=metadata["name"],
                 owner_uid=metadata["ownerReferences"][0]["uid"],
                 annotations=metadata["annotations"],
+                uid=f"{metadata['name']} of {self.seconds}",
+                created=self.now,
+                node="its first node",
             )
         self.run = dataclasses.replace(self.run, status=copy.deepcopy(dict(actions.status)))
         return actions
+
+    def create(self) -> RunScenario:
+        """Advance until all learners' pods are running, but none is ready."""
+        self.step()
+        for rank in range(0, self.run.document["spec"]["learners"], self.per_pod):
+            self.pod(rank, ready=False)
+        self.step(after=20)
+        return self
 
     def start(self) -> RunScenario:
         """Advance until all learners are ready and connected."""

@@ -397,3 +397,24 @@ def test_a_number_that_the_status_could_not_hold_is_taken_for_none(steps: Any) -
     )
     assert progress is not None
     assert (progress.steps, progress.global_steps, progress.epoch, progress.staleness) == (0, 0, 0, None)
+
+
+def test_pods_on_a_lost_node_are_asked_in_every_cycle_and_are_silent_after_two() -> None:
+    async def scenario() -> None:
+        cache = cache_of(3 * SAMPLE, run_status=FORMED)
+        mark = [
+            {"type": "Ready", "status": "False", "lastTransitionTime": "2026-11-22T18:00:00Z"},
+            {"type": "ContainersReady", "status": "True"},
+        ]
+        for rank in (10, 11):
+            cache.put("Pod", pod_raw(rank, version=2, phase="Running", podIP=f"127.0.1.{rank + 1}", conditions=mark))
+        async with Learners().serving() as learners, poller_of(cache, learners.port) as poller:
+            learners.answer = lambda rank: status(rank, uid="another run's") if rank == 11 else status(rank)
+            for expected in (set(), {"pod-pong-11"}):
+                await poller.poll(KEY)
+                assert cache.observed(KEY).silent_pods == expected
+            learners.answer = status
+            await poller.poll(KEY)
+            assert cache.observed(KEY).silent_pods == set()
+
+    run(scenario)

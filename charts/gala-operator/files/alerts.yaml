@@ -83,6 +83,13 @@ runs:
     annotations:
       summary: "{{ $value }} learners of GalaRun {{ $labels.namespace }}/{{ $labels.name }} keep failing"
       description: "status.learnerStatuses shows each learner's last failure; the failed pods keep their logs."
+  - alert: GalaLearnerIsolated
+    expr: max by (namespace, name) (galarun_run_isolated_learners{job="__JOB__"}) > 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $value }} learners of GalaRun {{ $labels.namespace }}/{{ $labels.name }} receive from nobody"
+      description: "They train alone. status.learnerStatuses marks them as isolated; check DNS and the network between the pods."
   - alert: GalaRunNotProgressing
     expr: |
       max by (namespace, name) (changes(galarun_run_steps{job="__JOB__"}[30m])) == 0

@@ -62,10 +62,10 @@ app.kubernetes.io/component: operator
   resources: [galaruns/finalizers]
   verbs: [update]  # for blockOwnerDeletion, where OwnerReferencesPermissionEnforcement is on
 - apiGroups: [""]
-  resources: [pods]
-  verbs: [get, list, watch, create, patch, delete]
+  resources: [pods, persistentvolumeclaims]
+  verbs: [get, list, watch, create, patch, delete]  # a claim is deleted when its node is lost
 - apiGroups: [""]
-  resources: [services, configmaps, persistentvolumeclaims]
+  resources: [services, configmaps]
   verbs: [get, list, watch, create, patch]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]

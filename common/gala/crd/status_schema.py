@@ -35,7 +35,7 @@ CONDITIONS: Final[tuple[ConditionType, ...]] = get_args(ConditionType)
 """Condition types, in the order in which a status lists them."""
 LEARNER_STATES = (
     *("pending", "starting", "training", "waiting", "stopping"),
-    *("finished", "backing off", "failed"),
+    *("finished", "backing off", "failed", "lost"),
 )
 MAX_DEVICE: Final = 64
 """Maximum length of a learner's `device`."""
@@ -146,11 +146,25 @@ class LearnerStatus(Record):
     disagreement: Number | None = field("Relative distance of its parameters from its neighbours'.")
     time_shares: _TimeShares | None = field("Shares of its recent wall time, each from 0 to 1.")
     gpu_utilization: Number | None = field("Utilisation of its GPU by all processes, from 0 to 1.")
+    isolated: Switch | None = field("True while it receives from no other learner; otherwise absent.")
     failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
     last_failure: LastFailure | None = field("Most recent failure.")
     last_disruption: Termination | None = field(
         "Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures."
     )
+
+
+class LostPod(Record):
+    """One pod."""
+
+    required = ("name",)
+
+    name: str = field("Name of the pod.", str, maxLength=253)
+    pod_uid: str | None = field("UID of the lost pod; absent if only its claim seems to be lost.", maxLength=128)
+    node: str | None = field("The node that it was on.", maxLength=253)
+    time: Time | None = field("Time from which the node counts as lost.")
+    steps: Count64 | None = field("Environment steps of the run at that time.")
+    incarnation: Count64 | None = field("Incarnation of the lost pod; its successor's is higher.")
 
 
 class RequestedSize(Record):
@@ -239,10 +253,16 @@ class RunStatus(Record):
     )
     ends_at_return: Number | None = field("Value of evaluation.stopAtReturn when it was reached.")
     progress_time: Time | None = field("Time at which the training figures were collected.")
+    progress_seconds: Count32 | None = field(
+        "Interval at which the operator refreshes those figures while they change."
+    )
     start_time: Time | None = field("Time at which the run was started or last resumed.")
     finishing_time: Time | None = field("Time at which the first learner finished.")
     completion_time: Time | None = field("Time at which the run ended.")
     learner_statuses: list[OnErrorOmit[LearnerStatus]] = _list_by("rank", "Status of each learner.", names.MAX_LEARNERS)
+    lost_pods: list[OnErrorOmit[LostPod]] | None = field(
+        "Pods that were lost with their nodes, until their successors are scheduled.", maxItems=names.MAX_LEARNERS + 1
+    )
     results: ResultsStatus = field("Status of the pod that makes the final model.", ResultsStatus.empty)
     final_model: FinalModel | None = field("The averaged model and its score.")
     refusal: Refusal | None = field("Reason why the operator's last request for a child failed; absent if none did.")

@@ -24,6 +24,7 @@ STATE_STYLES = {
     "stopping": "yellow",
     "backing off": "red",
     "silent": "red",
+    "lost": "red",
     "given up": "bold red",
     "failed": "bold red",
 }

@@ -39,8 +39,8 @@ BACKOFF: Final = "backoff"
 FINISHED: Final = "finished"
 """The process has exited with 0, after its release."""
 FAILED: Final = "failed"
-"""It exited with `EXIT_MISCONFIGURED`, or has more failures than `backoffLimit`. Raising the limit restarts the
-latter."""
+"""It exited with `EXIT_MISCONFIGURED` before any learner had trained, or has more failures than `backoffLimit`. Raising
+the limit restarts the latter."""
 STOPPED: Final = "stopped"
 """The process has exited after `STOP`, or after a signal to the supervisor."""
 STATES: Final = (STARTING, RUNNING, BACKOFF, FINISHED, FAILED, STOPPED)
@@ -58,6 +58,8 @@ MAX_TERMINATION_BYTES: Final = 4096
 """The kubelet keeps no more of a termination message."""
 
 ENV_FAILURES: Final = "GALA_FAILURES"
+ENV_HAS_TRAINED: Final = "GALA_HAS_TRAINED"
+"""Set on a pod that is created after a learner of the run has trained. Exit code 2 is then a failure like any other."""
 _MISCONFIGURED: Final = "misconfigured"
 
 

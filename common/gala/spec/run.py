@@ -201,6 +201,10 @@ class Evaluation(Section):
     )
 
 
+DEFAULT_LOST_NODE_SECONDS: Final = 60
+"""With Kubernetes's own 50 s, it outlasts a restart of the kubelet and leaves a minute to start within three."""
+
+
 class RunPolicy(Section):
     """Suspension, failure handling and cleanup."""
 
@@ -213,6 +217,11 @@ class RunPolicy(Section):
     min_learners: Annotated[Integer, Field(ge=1, le=names.MAX_LEARNERS)] = Field(
         default=1,
         description="The run fails when fewer learners than this remain after the others have used up their restarts.",
+    )
+    lost_node_seconds: Annotated[Integer, Field(ge=0, le=2**31 - 1)] | None = Field(
+        default=None,
+        description="Seconds from Kubernetes noticing that a node is lost until the run's pods and claims on it are"
+        f" replaced. The only copy of the training is never given up. 0 = never. Unset = {DEFAULT_LOST_NODE_SECONDS}.",
     )
     active_deadline_seconds: Positive | None = Field(
         default=None, description="Seconds that the run may be active before it fails; unset = no limit."

@@ -7,7 +7,7 @@ loop's thread.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
@@ -29,6 +29,9 @@ from gala_operator.observed import (
 
 MAX_GONE: Final = 8192
 """Number of removed uids that are remembered, so that a late response cannot restore an object."""
+
+SILENT_POLLS: Final = 2
+"""Unanswered polls in a row after which a pod counts as silent."""
 
 ObjectName = tuple[str, str]
 """(namespace, name) of any object."""
@@ -57,6 +60,8 @@ class _RunObjects:
     disrupted_pods: dict[str, ObservedPod] = field(default_factory=dict)
     """See `Observed.disrupted_pods`: an evicted pod may be gone before the next reconcile."""
     supervisors: dict[str, SupervisorReport] = field(default_factory=dict)
+    misses: dict[str, int] = field(default_factory=dict)
+    """By uid: the unanswered polls in a row of each pod whose node seems to be lost."""
 
 
 class Cache:
@@ -137,6 +142,7 @@ class Cache:
             results=objects.results,
             disrupted_pods=dict(objects.disrupted_pods),
             supervisors=dict(objects.supervisors),
+            silent_pods=self.silent_pods(key),
         )
 
     def pods(self, key: Key) -> tuple[ObservedPod, ...]:
@@ -201,6 +207,17 @@ class Cache:
             is_down = now is None or now.state in (pod_status.BACKOFF, pod_status.FAILED, pod_status.STOPPED)
             if is_down or (now is not None and now.restarts != before.learners.get(rank, now).restarts):
                 objects.progress[rank] = replace(progress, pod_uid="")
+
+    def put_misses(self, key: Key, missed: Iterable[str]) -> None:
+        """Count an unanswered poll for the pods with these uids, and forget those of all others."""
+        if key in self._stored[RUN]:
+            objects = self._get_objects(key)
+            objects.misses = {uid: objects.misses.get(uid, 0) + 1 for uid in missed}
+
+    def silent_pods(self, key: Key) -> frozenset[str]:
+        """Return `Observed.silent_pods`."""
+        misses = self._objects[key].misses if key in self._objects else {}
+        return frozenset(uid for uid, missed in misses.items() if missed >= SILENT_POLLS)
 
     def supervisor(self, key: Key, pod: ObservedPod) -> SupervisorReport | None:
         """Return the last response of this pod's supervisor, if there is one."""

@@ -22,7 +22,7 @@ from kubernetes.aio.config import ConfigException, load_incluster_config, load_k
 from gala import names
 from gala.errors import GalaError
 from gala.support.safe_json import json_object
-from gala_operator.kinds import FIELD_MANAGER, POD, RESOURCES, RUN, Resource
+from gala_operator.kinds import CLAIM, FIELD_MANAGER, POD, RESOURCES, RUN, Resource
 from gala_operator.kube.clock import ClusterClock
 
 Raw = dict[str, Any]
@@ -160,13 +160,18 @@ class KubeClient:
                 return None
             raise
 
-    async def delete_pod(self, namespace: str, name: str, uid: str) -> Raw | None:
-        """Delete the pod with this uid. Return the terminating pod, or None if it is gone."""
-        return await self._delete(POD, namespace, name, {"uid": uid})
+    async def delete_pod(self, namespace: str, name: str, uid: str, *, force: bool = False) -> Raw | None:
+        """Delete the pod with this uid, with `force` at once. Return the terminating pod, or None if it is gone."""
+        options = {"gracePeriodSeconds": 0} if force else {}
+        return await self._delete(POD, namespace, name, {"uid": uid}, **options)
+
+    async def delete_claim(self, namespace: str, name: str, uid: str) -> Raw | None:
+        """Delete the claim with this uid. Return the terminating claim, or None if it is gone."""
+        return await self._delete(CLAIM, namespace, name, {"uid": uid})
 
     async def delete_run(self, namespace: str, name: str, version: str) -> None:
         """Delete this resourceVersion of a GalaRun with its children. Do nothing if it has changed or is gone."""
-        await self._delete(RUN, namespace, name, {"resourceVersion": version}, propagation="Background")
+        await self._delete(RUN, namespace, name, {"resourceVersion": version}, propagationPolicy="Background")
 
     async def annotate_pod(self, namespace: str, name: str, uid: str, annotations: Mapping[str, str]) -> Raw | None:
         """Annotate the pod with this uid. Return the pod, or None if it is gone."""
@@ -220,12 +225,8 @@ class KubeClient:
                 yield item["metadata"]
             following = page.get("metadata", {}).get("continue") or None
 
-    async def _delete(
-        self, kind: str, namespace: str, name: str, preconditions: Raw, *, propagation: str | None = None
-    ) -> Raw | None:
-        body: Raw = {"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions}
-        if propagation is not None:
-            body["propagationPolicy"] = propagation
+    async def _delete(self, kind: str, namespace: str, name: str, preconditions: Raw, **options: Any) -> Raw | None:
+        body: Raw = {"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions, **options}
         left = await self._request_unless_gone("delete", kind, namespace, name, body=body)
         return left if left is not None and left.get("kind") == kind else None
 

@@ -58,6 +58,10 @@ TERMINATION_TARGET: Final = "TerminationTarget"
 """Kueue's equivalent, set before it deletes a pod that it pre-empts."""
 DEADLINE_EXCEEDED: Final = "DeadlineExceeded"
 """`status.reason` of a pod that exceeded its activeDeadlineSeconds, possibly before any container started."""
+READINESS_GATES: Final = "ReadinessGatesNotReady"
+"""The kubelet's reason for a pod that is not ready although its containers are."""
+SELECTED_NODE: Final = "volume.kubernetes.io/selected-node"
+"""The scheduler's annotation on a claim whose volume is to be provisioned."""
 IMAGE_PROBLEMS: Final = frozenset(
     {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError"}
 )
@@ -125,6 +129,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
     phase = _derive_phase(status, ended, lingering=lingering)
     scheduled = conditions.get("PodScheduled", {})
     volumes = items(spec, "volumes")
+    output = next((each for each in volumes if each.get("name") == OUTPUT_VOLUME), {})
     deleting = bool(meta.get("deletionTimestamp"))
     # On a pod that keeps running the condition is stale: the announced deletion did not happen.
     target = _disruption_target(conditions) if deleting or phase in ("Succeeded", "Failed") else {}
@@ -162,11 +167,15 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         ready_duration=_measure_ready_duration(ended, conditions.get("Ready", {})),
         node=_optional_text(spec.get("nodeName")),
         lingering=lingering,
-        temporary_output=any(each.get("name") == OUTPUT_VOLUME and "emptyDir" in each for each in volumes),
+        temporary_output="emptyDir" in output,
         secrets=tuple(filter(None, (text(mapping(each, "secret").get("secretName")) for each in volumes))),
         deletion_deadline=iso_time(meta, "deletionTimestamp"),
         finalizers=_finalizers(meta),
         last_learners=pod_status.parse_termination(text(ended, "message")),
+        marked_time=_find_marked_time(conditions) if phase == "Running" else None,
+        is_forced=deleting and meta.get("deletionGracePeriodSeconds") == 0,
+        incarnation=_read_incarnation(spec),
+        claim=_optional_text(mapping(output, "persistentVolumeClaim").get("claimName")),
     )
 
 
@@ -187,6 +196,23 @@ def parse_child(kind: ChildKind, raw: Raw) -> ObservedChild | None:
             if isinstance(key, str) and isinstance(value, str) and key.startswith(f"{names.GROUP}/")
         },
         deleting=bool(meta.get("deletionTimestamp")),
+        uid=text(meta, "uid"),
+        created=iso_time(meta, "creationTimestamp"),
+        node=_optional_text(mapping(meta, "annotations").get(SELECTED_NODE)),
+    )
+
+
+def _find_marked_time(conditions: Mapping[str, Raw]) -> datetime | None:
+    """Return the time at which the node controller turned Ready off. Unlike a kubelet, it leaves ContainersReady on."""
+    ready = conditions.get("Ready", {})
+    is_marked = ready.get("status") == "False" and conditions.get("ContainersReady", {}).get("status") == "True"
+    return iso_time(ready, "lastTransitionTime") if is_marked and ready.get("reason") != READINESS_GATES else None
+
+
+def _read_incarnation(spec: Raw) -> int:
+    variables = (variable for container in items(spec, "containers") for variable in items(container, "env"))
+    return _parse_integer(
+        next((each.get("value") for each in variables if each.get("name") == names.ENV_INCARNATION), 0)
     )
 
 

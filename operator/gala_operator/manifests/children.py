@@ -40,7 +40,7 @@ def build_children(
 ) -> tuple[Manifest, ...]:
     """Build all children other than pods, in the order in which they are applied.
 
-    `num_failed` is the number of pods whose learners have all failed permanently.
+    `num_failed` is the number of pods that are not expected back: they have failed permanently, or stay lost.
 
     Raises:
         SpecError: see `build_plan_config_map`.
@@ -162,8 +162,8 @@ def build_network_policy(owner: RunObject, plan: RunPlan, settings: OperatorSett
 def build_disruption_budget(owner: RunObject, *, num_failed: int = 0, num_pods: int | None = None) -> Manifest:
     """Build the PodDisruptionBudget that allows one pod to be evicted at a time, and unready ones always.
 
-    Kubernetes reads the expected number of pods from the GalaRun's scale subresource, so permanently failed learners
-    always count as unavailable. The budget is raised by `num_failed` for them.
+    Kubernetes reads the expected number of pods from the GalaRun's scale subresource, so failed and lost learners
+    count as unavailable. The budget is raised by `num_failed` for them.
 
     That subresource counts learners, so a run whose learners share pods gives `num_pods`, and the budget is a minimum.
     """

@@ -51,11 +51,13 @@ def build_learner_pod(
     created: datetime,
     settings: OperatorSettings,
     failures: str = "",
+    has_trained: bool = False,
 ) -> Manifest:
     """Build the pod whose first learner is `rank`.
 
     `attempt` counts its failed predecessors, and `created` gives its incarnation. `failures` tells the supervisor of a
-    shared pod about its learners' earlier failures, in the format of `gala.formats.pod_status`.
+    shared pod about its learners' earlier failures, in the format of `gala.formats.pod_status`, and `has_trained` that
+    the run has made steps.
     """
     worker, tls_secret = _size_worker(run.spec, rank, settings), run.spec.gossip.tls.secret_name
     capacity, gpus = pods.pod_capacity(run.spec), pods.pod_gpus(run.spec, rank)
@@ -74,6 +76,7 @@ def build_learner_pod(
             names.ENV_HOLD: str(HOLD_SECONDS),
             **(tls if tls_secret else {}),
             **({pod_status.ENV_FAILURES: failures} if failures else {}),
+            **({pod_status.ENV_HAS_TRAINED: "1"} if has_trained and capacity > 1 else {}),
         },
         gpus=gpus,
         resources=overlay.build_resources(worker, with_gpus=gpus > 0),
@@ -95,11 +98,12 @@ def build_results_pod(
     reduced_limits: bool = False,
     claim: str | None = None,
     copy_from: str | None = None,
+    lost_ranks: Sequence[int] = (),
 ) -> Manifest:
     """Build the pod that collects, averages, evaluates and serves the learners' final models. It requests no GPU.
 
     For `small_requests` and `reduced_limits` see `overlay.build_results_resources`. To serve an existing model, the pod
-    mounts `claim`, or copies the result from the address `copy_from`.
+    mounts `claim`, or copies the result from the address `copy_from`. It does not wait for `lost_ranks`.
     """
     worker, is_stored = _size_worker(run.spec, 0, settings), run.spec.storage is not None
     volume = run.spec.checkpoint.volume if claim is None else CheckpointVolume.model_validate({"claimName": claim})
@@ -115,7 +119,12 @@ def build_results_pod(
         container=names.CONTAINER_RESULTS,
         module="gala_worker.results",
         worker=worker,
-        environment={names.ENV_INCARNATION: str(int(created.timestamp() * 1000))},
+        environment={
+            names.ENV_INCARNATION: str(int(created.timestamp() * 1000)),
+            **({names.ENV_LOST_RANKS: ",".join(map(str, lost_ranks))} if lost_ranks else {}),
+        },
+        # Kubernetes shows the loss of a node only on its ready pods, so the pod that makes the model is ready at once.
+        readiness_path="/healthz" if claim is None and copy_from is None else "/readyz",
         gpus=0,
         resources=overlay.build_results_resources(worker, small_requests=small_requests, reduced_limits=reduced_limits),
         scheduling=overlay.build_results_scheduling(worker),
@@ -151,6 +160,7 @@ class _PodVariant:
     capacity: int = 1
     """The number of learners that it has ports for. Above 1, a supervisor runs them and answers the probes."""
     arguments: tuple[str, ...] = ()
+    readiness_path: str = "/readyz"
     tls_secret: str | None = None
     """Name of the Secret with the certificate, if it gossips over TLS."""
 
@@ -223,7 +233,7 @@ def _build_container(
         },
         "startupProbe": _build_probe("/healthz", probed, every=2, failures=start_seconds // 2),
         "livenessProbe": _build_probe("/healthz", probed, every=10, failures=3),
-        "readinessProbe": _build_probe("/readyz", probed, every=5, failures=2),
+        "readinessProbe": _build_probe(variant.readiness_path, probed, every=5, failures=2),
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
     }

@@ -20,7 +20,7 @@ from gala.support.safe_json import text
 from gala_operator import times
 from gala_operator.actions import Actions, DeletePod, RunEvent, WorkerRequest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
-from gala_operator.reconcile import conditions, context, results_serving, status, storage
+from gala_operator.reconcile import conditions, context, lost_nodes, results_serving, status, storage
 from gala_operator.reconcile.learners import is_ready
 from gala_operator.reconcile.results_serving import ServingState
 from gala_operator.settings import OperatorSettings
@@ -42,13 +42,14 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
     is_stored = bool(before.final_model and before.final_model.uri)
     workers = own if is_stored else context.select_learner_pods(run, observed)
     running = [pod for pod in workers if pod.phase not in ("Succeeded", "Failed")]
-    requeue: list[datetime] = []
+    losses = lost_nodes.assess_losses(run, observed, now, holds_only_copy=lambda pod, _: _holds_only_model(run, pod))
+    requeue = list(losses.due)
     delete_run = False
     if policy.ttl_seconds_after_finished is not None:
         expires = end + max(MIN_TTL, timedelta(seconds=policy.ttl_seconds_after_finished))
         delete_run = expires <= now
         requeue.append(expires)
-    served = None if delete_run else results_serving.assess_serving(run, observed, now, settings)
+    served = None if delete_run else results_serving.assess_serving(run, observed, now, settings, losses)
     if served is not None and served.requeue_at is not None:
         requeue.append(served.requeue_at)
     # The learner that made the model is released only when it no longer serves it.
@@ -67,16 +68,23 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
     overdue = [pod for pod in running if pod not in kept]
     superfluous = () if exiting else _apply_clean_pod_policy(policy, own, overdue, lingering)
     release, requests = _plan_releases(run, exiting, kept if now < end + exit_time else ())
+    after = _build_ended_status(run, observed, served, now)
     return Actions(
         release=release,
         requests=requests,
         create=() if served is None else served.create,
-        delete=superfluous if served is None else (*superfluous, *served.delete),
+        delete=losses.add_deletions(superfluous if served is None else (*superfluous, *served.delete)),
         delete_run=delete_run,
-        status=(_build_ended_status(run, observed, served, now) | RunStatus(completion_time=end)).to_json(),
+        status=(after | RunStatus(completion_time=end, lost_pods=losses.to_status())).to_json(),
         events=(_expiry_event(run),) if delete_run else _derive_serving_events(run, served),
         requeue_at=min((at for at in requeue if at > now), default=None),
     )
+
+
+def _holds_only_model(run: RunObject, pod: ObservedPod) -> bool:
+    """Return whether a pod serves a model that is on no claim and not stored. Once it is deleted, the model is gone."""
+    model = run.recorded.final_model
+    return model is not None and model.location == f"pod/{pod.name}" and not model.claim_name and not pod.deleting
 
 
 def _plan_releases(
@@ -120,7 +128,12 @@ def decide_deleted(run: RunObject, observed: Observed, now: datetime) -> Actions
     table.set("Progressing", False, "Deleted", message)
     after |= status.restate(run, after.state if after.has_ended else "Suspended", message)
     after |= RunStatus(conditions=table.to_list())
-    return Actions(delete=plan_deletions(context.select_run_pods(run, observed)), status=after.to_json())
+    losses = lost_nodes.assess_losses(run, observed, now)
+    return Actions(
+        delete=losses.add_deletions(plan_deletions(context.select_run_pods(run, observed))),
+        status=after.to_json(),
+        requeue_at=min((at for at in losses.due if at > now), default=None),
+    )
 
 
 def _apply_clean_pod_policy(

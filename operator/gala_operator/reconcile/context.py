@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from gala import names
@@ -15,6 +15,7 @@ from gala.spec import GalaRun, RunSpec
 from gala_operator.observed import Observed, ObservedPod, RunObject, SupervisorReport
 from gala_operator.reconcile import failure_policy
 from gala_operator.reconcile.failure_policy import FailureHistory
+from gala_operator.reconcile.lost_nodes import Losses
 from gala_operator.settings import OperatorSettings
 
 
@@ -33,6 +34,9 @@ class ReconcileContext:
     """The run's pods by name, without those of an earlier run of the same name."""
     entries: Mapping[int, LearnerStatus]
     """`status.learnerStatuses` by rank."""
+    has_trained: bool = False
+    """Whether a learner has made steps, which shows that the run's configuration can work."""
+    losses: Losses = field(default_factory=Losses)
 
     @property
     def spec(self) -> RunSpec:
@@ -65,12 +69,20 @@ class ReconcileContext:
 
     @property
     def num_failed(self) -> int:
-        """Number of pods whose learners have all failed permanently."""
+        """Number of pods that a drain must not wait for: all their learners have failed permanently, or they were lost
+        with their nodes and have no successor in sight.
+        """
         limit = self.spec.run_policy.backoff_limit
         return sum(
-            all(self.history(rank).is_final(limit) for rank in pods.ranks_in_pod(self.spec, first))
+            self._stays_lost(self.pod_name(first))
+            or all(self.history(rank).is_final(limit) for rank in pods.ranks_in_pod(self.spec, first))
             for first in pods.first_ranks(self.spec)
         )
+
+    def _stays_lost(self, name: str) -> bool:
+        pod = self.pods.get(name)
+        finds_no_node = self.recorded.refusal is not None if pod is None else pod.scheduling_problem is not None
+        return name in self.losses.kept or (self.losses.is_lost(name) and finds_no_node)
 
     def pod_name(self, rank: int) -> str:
         """Return the name of the pod that holds a rank."""
@@ -106,11 +118,17 @@ class ReconcileContext:
         if pod is None or history.has_counted(pod):
             return history
         if not self.is_shared:
-            return history.with_failure(pod, self.now) if failure_policy.has_failed(pod) else history
+            return (
+                history.with_failure(pod, self.now, has_trained=self.has_trained)
+                if failure_policy.has_failed(pod)
+                else history
+            )
         if (report := self.supervised(rank)) is not None:
-            history = history.with_report(pod, report, self.now)
+            is_used_up = self.has_trained and report.failures > self.spec.run_policy.backoff_limit
+            history = history.with_report(pod, report, self.now, is_used_up=is_used_up)
         if failure_policy.has_failed(pod) and self._was_running_in(pod, rank, history):
-            return history.with_failure(replace(pod, attempt=0), self.now)  # the attempt is not this rank's
+            # The attempt is not this rank's.
+            return history.with_failure(replace(pod, attempt=0), self.now, has_trained=self.has_trained)
         return history
 
     def _was_running_in(self, pod: ObservedPod, rank: int, history: FailureHistory) -> bool:
@@ -123,6 +141,11 @@ class ReconcileContext:
     def is_name_taken(self, name: str) -> bool:
         """Return whether a pod of an earlier run still has that name. The garbage collector will delete it."""
         return any(pod.name == name and pod.run_uid != self.run.uid for pod in self.observed.pods)
+
+
+def has_trained(run: RunObject, observed: Observed) -> bool:
+    """Return whether a learner of the run has made steps."""
+    return bool(run.recorded.steps) or any(progress.global_steps for progress in observed.progress.values())
 
 
 def select_run_pods(run: RunObject, observed: Observed) -> tuple[ObservedPod, ...]:

@@ -5,7 +5,8 @@ must outlive a reconcile is in the cluster, in the run's status and children. A 
 late or see a stale cache, and the operator may restart at any point:
 
 - Names are fixed, so an object that is not yet in the cache is not created twice (409 counts as success).
-- A pod is deleted by uid, and only if it has terminated, its rank has left the plan, or the run stops.
+- A pod is deleted by uid, and only if it has terminated, its rank has left the plan, the run stops, or its node or
+  claim is lost.
 - A failure is written to the status before its pod is deleted, so it counts exactly once.
 - The default storage is written to the status before any child is created.
 - A terminal state is written to the status before any cleanup, and never changes.
@@ -16,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 
 from gala import names
 from gala.errors import SpecError
@@ -28,9 +30,12 @@ from gala_operator.reconcile import (
     children,
     cleanup,
     context,
+    copies,
     events,
     invalid_spec,
     learners,
+    lost_claims,
+    lost_nodes,
     pod_diagnosis,
     results,
     results_serving,
@@ -77,9 +82,13 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
             settings=settings,
             pods={pod.name: pod for pod in context.select_run_pods(run, observed)},
             entries=run.recorded.learners_by_rank(),
+            has_trained=context.has_trained(run, observed),
         )
         if document.spec.run_policy.suspend:
-            return _decide_suspended(ctx)
+            return _decide_suspended(replace(ctx, losses=lost_nodes.assess_losses(run, observed, now)))
+        holds_only_copy = partial(copies.holds_only_copy, ctx)
+        losses = lost_nodes.assess_losses(run, observed, now, holds_only_copy=holds_only_copy, is_polled=True)
+        ctx = replace(ctx, losses=lost_claims.assess_claims(ctx, losses))
         wanted = manifests.build_children(document, run, ctx.plan, settings, num_failed=ctx.num_failed)
     except SpecError as error:
         return invalid_spec.reject_invalid(run, observed, now, error)
@@ -92,11 +101,12 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
 
 def _decide_suspended(ctx: ReconcileContext) -> Actions:
     after = status.build_suspended_status(ctx)
+    due = (pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now), *ctx.losses.due)
     return Actions(
-        delete=plan_deletions(ctx.pods.values()),
+        delete=ctx.losses.add_deletions(plan_deletions(ctx.pods.values())),
         status=after.to_json(),
         events=events.derive_events(ctx.recorded, after),
-        requeue_at=pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now),
+        requeue_at=min((at for at in due if at is not None and at > ctx.now), default=None),
     )
 
 
@@ -119,6 +129,7 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
         after = results_serving.with_availability(after, served, generation=ctx.run.generation, now=now)
         return Actions(status=after.to_json(), events=run_events, requeue_at=now + timedelta(seconds=1))
     requeue_at = [numbers_due, _compute_deadline(ctx), pod_diagnosis.next_diagnosis_time(ctx.pods.values(), now)]
+    requeue_at += ctx.losses.due
     if diff.conflict is not None or diff.claims:
         requeue_at.append(now + timedelta(seconds=5))
     if finish is None:
@@ -134,12 +145,15 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     # The results claim is created with its pod: until then it would only use quota that a learner may need.
     results_name = names.results_name(ctx.run.name)
     needs_claim = any(manifest["metadata"]["name"] == results_name for manifest in create)
+    if (waiting := ctx.pods.get(results_name)) is not None and waiting.claim == results_name:  # the user deleted it
+        needs_claim |= not waiting.deleting
     return Actions(
         apply=tuple(each for each in diff.apply if needs_claim or each["metadata"]["name"] != results_name),
         finalize=() if finish is None else finish.finalize,
         requests=requests,
         create=create,
-        delete=delete,
+        delete=ctx.losses.add_deletions(delete),
+        delete_claims=ctx.losses.delete_claims,
         annotate=_plan_epoch_annotations(ctx),
         status=after.to_json(),
         events=run_events,
@@ -190,9 +204,10 @@ def _plan_creations(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -
             ctx.plan,
             members[0].rank,
             attempt=min(learner.history.failures for learner in members),
-            created=ctx.now,
+            created=ctx.losses.start_time(ctx.pod_name(members[0].rank), ctx.now),
             settings=ctx.settings,
             failures=shared_pods.encode_failures(ctx, members),
+            has_trained=ctx.has_trained,
         )
         for members in groups
         if any(learner.create for learner in members)

@@ -7,7 +7,7 @@ from typing import Literal
 
 from gala.crd.status_schema import GPU_STARVED, GPU_UNUSED, STORAGE_UNAVAILABLE, ConditionType, LearnerStatus, RunStatus
 from gala_operator.actions import RunEvent
-from gala_operator.reconcile import pod_diagnosis
+from gala_operator.reconcile import pod_diagnosis, ring
 from gala_operator.reconcile.failure_policy import FailureHistory
 from gala_operator.reconcile.learners import FAILED, WORKING, LearnerAssessment
 
@@ -57,6 +57,8 @@ def _derive_run_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent
         yield RunEvent(type="Warning", reason=ready.reason, message=ready.message)
     if became("RingFormed", "True"):
         yield RunEvent(type="Normal", reason="RingFormed", message=message_of("RingFormed"))
+    if after.condition("RingFormed").reason == ring.ISOLATED != before.condition("RingFormed").reason:
+        yield RunEvent(type="Warning", reason=ring.ISOLATED, message=message_of("RingFormed"))
     if became("GPUsInUse", "False"):
         yield RunEvent(type="Warning", reason=GPU_UNUSED, message=message_of("GPUsInUse"))
     if became("CPUSufficient", "False"):

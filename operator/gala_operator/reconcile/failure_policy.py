@@ -19,7 +19,11 @@ from gala_operator.observed import ObservedPod
 from gala_operator.settings import OperatorSettings
 
 USAGE_EXIT_CODE: Final = 2
-"""A worker's exit code for a configuration error, which a restart cannot fix."""
+"""A worker's exit code for a configuration error, which a restart cannot fix.
+
+Once a learner of the run has trained, the configuration is known to work. The cause may then be a passing outage of a
+package index or a credential service, so the failure counts like any other.
+"""
 MISCONFIGURED: Final = "Misconfigured"
 """Reason of such a failure."""
 FIRST_RESTART: Final = timedelta(seconds=1)
@@ -92,22 +96,27 @@ class FailureHistory:
         """Return whether this pod's failure is already counted."""
         return self.last is not None and self.last.pod_uid == pod.uid and self.last.process is None
 
-    def with_failure(self, pod: ObservedPod, now: datetime) -> FailureHistory:
+    def with_failure(self, pod: ObservedPod, now: datetime, *, has_trained: bool = False) -> FailureHistory:
         """Return the history including this pod's failure. The pod's attempt is a lower bound if the status
-        was lost.
+        was lost. For `has_trained` see `USAGE_EXIT_CODE`.
         """
         if self.has_counted(pod):
             return self
         # A node's clock may be ahead of ours.
         time = min(pod.finished_at or now, now)
         message = _failure_message(pod.termination_message, pod.exit_code, pod.rank or 0)
-        failure = Failure(pod_uid=pod.uid, reason=_failure_reason(pod), message=message, time=time)
+        failure = Failure(pod_uid=pod.uid, reason=_failure_reason(pod, has_trained), message=message, time=time)
         # Only learners are forgiven after a healthy period; every failure of the results pod counts.
         is_forgiven = pod.rank is not None and pod.ready_duration.total_seconds() >= names.HEALTHY_SECONDS
         return FailureHistory(failures=1 if is_forgiven else max(self.failures, pod.attempt) + 1, last=failure)
 
-    def with_report(self, pod: ObservedPod, report: pod_status.LearnerState, now: datetime) -> FailureHistory:
-        """Return the history according to the supervisor of the learner's pod."""
+    def with_report(
+        self, pod: ObservedPod, report: pod_status.LearnerState, now: datetime, *, is_used_up: bool = False
+    ) -> FailureHistory:
+        """Return the history according to the supervisor of the learner's pod.
+
+        `is_used_up` says that it gave up for the number of failures, whatever the last exit code.
+        """
         failures, process = min(report.failures, MAX_COUNT), min(report.restarts, MAX_COUNT)
         if not process and report.state != pod_status.FAILED:
             return FailureHistory(failures=failures, last=self.last if failures else None)
@@ -118,7 +127,8 @@ class FailureHistory:
             return FailureHistory(failures=max(failures, self.failures), last=last)
         if self.last is not None and (self.last.pod_uid, self.last.process) == (pod.uid, process):
             return replace(self, failures=failures)
-        reason = MISCONFIGURED if report.exit_code == USAGE_EXIT_CODE else "Error"
+        is_refused = report.exit_code == USAGE_EXIT_CODE and report.state == pod_status.FAILED and not is_used_up
+        reason = MISCONFIGURED if is_refused else "Error"
         message = _failure_message(report.message, report.exit_code, report.rank)
         last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process)
         return FailureHistory(failures=failures, last=last)
@@ -159,10 +169,16 @@ class RestartDecision:
 
 
 def decide_restart(
-    pod: ObservedPod, before: FailureHistory, *, limit: int, now: datetime, settings: OperatorSettings
+    pod: ObservedPod,
+    before: FailureHistory,
+    *,
+    limit: int,
+    now: datetime,
+    settings: OperatorSettings,
+    has_trained: bool = False,
 ) -> RestartDecision:
     """Decide how to handle a failed pod, given the history `before` it. More than `limit` failures are final."""
-    history = before.with_failure(pod, now)
+    history = before.with_failure(pod, now, has_trained=has_trained)
     if history.is_final(limit):
         return RestartDecision(history=history, is_final=True)
     if not before.has_counted(pod):
@@ -205,8 +221,8 @@ def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
     )
 
 
-def _failure_reason(pod: ObservedPod) -> str:
-    if pod.exit_code == USAGE_EXIT_CODE:
+def _failure_reason(pod: ObservedPod, has_trained: bool) -> str:
+    if pod.exit_code == USAGE_EXIT_CODE and not has_trained:
         return MISCONFIGURED
     return (pod.termination_reason or "Error")[:MAX_REASON]
 

@@ -24,6 +24,8 @@ WORKING: Final = frozenset({"training", "waiting"})
 FINISHED: Final = "finished"
 FAILED: Final = "failed"
 BACKING_OFF: Final = "backing off"
+LOST: Final = "lost"
+"""State of a learner whose pod is on a lost node."""
 _RESTART_WINDOW: Final = timedelta(seconds=60)
 """Time after a restart for which the last failure explains why a learner is not ready."""
 
@@ -39,7 +41,7 @@ class LearnerAssessment:
     history: FailureHistory
     """Includes the failure of the current pod."""
     state: str
-    """pending, starting, training, waiting, stopping, finished, backing off or failed."""
+    """pending, starting, training, waiting, stopping, finished, backing off, failed or lost."""
     progress: LearnerProgress | None
     """The last poll of the current pod."""
     problem: PodProblem | None = None
@@ -63,6 +65,12 @@ class LearnerAssessment:
         return is_ready(self.pod) and self.is_process_ready
 
 
+def is_isolated(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
+    """Return whether a training learner receives from nobody. Until it is polled, the status remembers."""
+    known = bool(ctx.entry(learner.rank).isolated) if learner.progress is None else learner.progress.is_isolated
+    return known and learner.ready and learner.state in WORKING
+
+
 def is_ready(pod: ObservedPod | None) -> bool:
     """Return whether a pod is running, ready and not being deleted."""
     return pod is not None and pod.ready and pod.phase == "Running" and not pod.deleting
@@ -74,18 +82,31 @@ def assess_learner(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> Lear
 
 
 def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> LearnerAssessment:
-    """Return the assessment with the last disruption of the learner's pod."""
+    """Return the assessment with the last disruption of the learner's pod, and the loss of its node or claim."""
     # A rank that joins a shared pod must not take an old disruption for a new one.
     last = Failure.from_status(ctx.entry(pods.first_rank(ctx.spec, learner.rank)).last_disruption)
-    pod = learner.pod
-    removed = ctx.observed.disrupted_pods.get(ctx.pod_name(learner.rank))
-    victim = pod if pod is not None and pod.disrupted else removed
-    is_new = victim is not None and (last is None or last.pod_uid != victim.uid)
-    if victim is not None and is_new:
-        last = failure_policy.record_disruption(victim, ctx.now)
+    pod, name = learner.pod, ctx.pod_name(learner.rank)
+    found = _find_disruption(ctx, name, pod)
+    is_new = found is not None and (last is None or last.pod_uid != found.pod_uid)
     # The successor may exist already, if the status write of the reconcile that created it was lost.
-    disrupted = victim is not None and (is_new or pod is None or pod is victim)
-    return replace(learner, disrupted=disrupted, last_disruption=last)
+    disrupted = found is not None and (is_new or pod is None or pod.uid == found.pod_uid)
+    learner = replace(learner, disrupted=disrupted, last_disruption=found if is_new else last)
+    if (problem := ctx.losses.problems.get(name)) is None or learner.state == FAILED:
+        return learner
+    is_there = pod is not None and pod.node is not None and learner.state not in (FINISHED, "stopping")
+    return replace(learner, state=LOST if is_there else learner.state, problem=problem, command=None)
+
+
+def _find_disruption(ctx: ReconcileContext, name: str, pod: ObservedPod | None) -> Failure | None:
+    """Return the disruption of the pod of that name, or of its predecessor."""
+    victim = pod if pod is not None and pod.disrupted else ctx.observed.disrupted_pods.get(name)
+    if victim is not None:
+        return failure_policy.record_disruption(victim, ctx.now)
+    lost = next((each for each in ctx.recorded.lost_pods or () if each.name == name), None)
+    if lost is None or not lost.pod_uid or (pod is not None and pod.uid == lost.pod_uid):
+        return None
+    message = f"node {lost.node} stopped responding"
+    return Failure(pod_uid=lost.pod_uid, reason=pod_diagnosis.NODE_LOST, message=message, time=lost.time or ctx.now)
 
 
 def _assess_pod(ctx: ReconcileContext, rank: int, diff: ChildrenDiff) -> LearnerAssessment:
@@ -147,7 +168,7 @@ def assess_missing(ctx: ReconcileContext, rank: int, history: FailureHistory, di
     conflict = diff.claims.get(pod_name)
     if ctx.is_name_taken(pod_name):
         conflict = f"pod {pod_name} of an earlier run still exists"
-    if conflict is not None:
+    if conflict is not None and not (pod_name in diff.claims and pod_name in ctx.losses.records):  # being replaced
         why = PodProblem(reason=pod_diagnosis.NAME_CONFLICT, message=conflict)
     create = conflict is None and diff.conflict is None
     if create and (refusal := conditions.get_refusal(ctx.recorded)):
@@ -161,7 +182,9 @@ def assess_missing(ctx: ReconcileContext, rank: int, history: FailureHistory, di
 
 def _assess_failed(ctx: ReconcileContext, rank: int, pod: ObservedPod, before: FailureHistory) -> LearnerAssessment:
     limit = ctx.spec.run_policy.backoff_limit
-    after = failure_policy.decide_restart(pod, before, limit=limit, now=ctx.now, settings=ctx.settings)
+    after = failure_policy.decide_restart(
+        pod, before, limit=limit, now=ctx.now, settings=ctx.settings, has_trained=ctx.has_trained
+    )
     return LearnerAssessment(
         rank=rank, name=pod.name, pod=pod, history=after.history, state=FAILED if after.is_final else BACKING_OFF,
         progress=None, problem=pod_diagnosis.diagnose_failures(pod.name, after.history, limit), delete=after.delete,

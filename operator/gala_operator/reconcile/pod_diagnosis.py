@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -28,6 +29,7 @@ BACKOFF_LIMIT_EXCEEDED: Final = "BackoffLimitExceeded"
 OOM_KILLED: Final = "OOMKilled"
 CRASH_LOOP: Final = "CrashLoopBackOff"
 NODE_LOST: Final = "NodeLost"
+VOLUME_LOST: Final = "VolumeLost"
 FINALIZER: Final = "HeldByFinalizer"
 OVERDUE: Final = timedelta(seconds=60)
 """Time after its grace period at which a terminating pod's node counts as lost."""
@@ -39,8 +41,10 @@ SLOW_START: Final = timedelta(minutes=5)
 A large image takes minutes. For a missing volume, Secret or runtime the kubelet retries for ever, and says so only in
 Events.
 """
+FULL_NODES: Final = re.compile(r"\b(Insufficient|Too many pods)\b")
+"""Matches the scheduler's message about nodes that are suitable but full."""
 WARNING_REASONS: Final = frozenset(
-    {*_WAITING.values(), UNSCHEDULABLE, GATED, NAME_CONFLICT, NODE_LOST, FINALIZER, *PREPARING}
+    {*_WAITING.values(), UNSCHEDULABLE, GATED, NAME_CONFLICT, NODE_LOST, VOLUME_LOST, FINALIZER, *PREPARING}
 )
 """Reasons that need intervention, and are therefore posted as Warning Events."""
 
@@ -95,14 +99,10 @@ def _slow_start_time(pod: ObservedPod) -> datetime | None:
 
 
 def diagnose_deletion(pod: ObservedPod, now: datetime) -> PodProblem | None:
-    """Return the reason why a deleted pod still exists: a lost node, or a finalizer.
-
-    Only the node, or an administrator who knows that it is down, can confirm that the process has exited. Such a pod is
-    never force-deleted, since its successor could write to the same volume under the same name.
-    """
+    """Return the reason why a deleted pod still exists: a finalizer, or a lost node (see `lost_nodes`)."""
     if not pod.deleting or pod.deletion_deadline is None or now < pod.deletion_deadline + OVERDUE:
         return None
-    if pod.finalizers and pod.phase in ("Succeeded", "Failed") and not pod.lingering:
+    if pod.finalizers and (pod.is_forced or (pod.has_exited and not pod.lingering)):
         return PodProblem(
             reason=FINALIZER,
             message=f"{pod.name} has ended, and is kept by the finalizer {', '.join(pod.finalizers)}; it is replaced"
@@ -112,8 +112,7 @@ def diagnose_deletion(pod: ObservedPod, now: datetime) -> PodProblem | None:
     due = times.format_time(pod.deletion_deadline)
     return PodProblem(
         reason=NODE_LOST,
-        message=f"{pod.name} should have terminated by {due}, but {node} has not confirmed it; it is replaced"
-        " when the node responds again or is removed from the cluster",
+        message=f"{pod.name} should have terminated by {due}, but {node} has not confirmed it",
     )
 
 

@@ -23,7 +23,8 @@ from gala_operator.observed import ObservedPod, ResultsProgress
 from gala_operator.reconcile import conditions, failure_policy, pod_diagnosis, shared_pods
 from gala_operator.reconcile.context import ReconcileContext
 from gala_operator.reconcile.failure_policy import FailureHistory
-from gala_operator.reconcile.learners import FAILED, FINISHED, WORKING, LearnerAssessment
+from gala_operator.reconcile.learners import FAILED, FINISHED, LOST, WORKING, LearnerAssessment
+from gala_operator.reconcile.pod_diagnosis import FULL_NODES
 
 STRAGGLER_TIMEOUT: Final = timedelta(seconds=60)
 """Time from the first finished learner until unfinished ones are left out of the final model.
@@ -48,8 +49,6 @@ LIMIT_RANGE: Final = re.compile(r" per (Container|Pod) is ")
 """Matches a refusal by a LimitRange."""
 QUOTA_OF_LIMITS: Final = re.compile(r"exceeded quota: .*requested: \S*limits\.")
 """Matches a refusal by a ResourceQuota that concerns a limit, not only a request."""
-FULL_NODES: Final = re.compile(r"\b(Insufficient|Too many pods)\b")
-"""Matches the scheduler's message about nodes that are suitable but full."""
 LEARNER_REQUESTS_NOTE: Final = "its pod has a learner's requests"
 REDUCED_LIMITS_NOTE: Final = "its pod has lower limits than a learner"
 
@@ -114,6 +113,7 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         learner
         for learner in stateful
         if learner.state != FINISHED
+        and not ctx.losses.is_lost(ctx.pod_name(learner.rank))
         and (learner.ready or (_keeps_checkpoints(ctx, learner) and _has_not_started(ctx, learner)))
     ]
     finish = _assess_host(ctx, since, pod, finished) or _assess_results_pod(ctx, since, pod)
@@ -229,7 +229,7 @@ def _has_not_started(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
     has started and is not ready may only be saving its model, or have missed a probe.
     """
     pod = learner.pod
-    if pod is None or (pod.ready and learner.is_process_ready) or learner.state == FAILED:
+    if pod is None or (pod.ready and learner.is_process_ready) or learner.state in (FAILED, LOST):
         return False
     if (report := ctx.supervised(learner.rank)) is not None and report.state == pod_status.STOPPED:
         return False
@@ -345,8 +345,9 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             ctx.document,
             ctx.run,
             ctx.plan,
-            created=now,
+            created=ctx.losses.start_time(names.results_name(ctx.run.name), now),
             settings=ctx.settings,
+            lost_ranks=[rank for rank in ctx.plan.ranks if ctx.losses.is_lost(ctx.pod_name(rank))],
             **chosen._asdict(),
         )
         free = not ctx.is_name_taken(names.results_name(ctx.run.name))
@@ -354,7 +355,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             since=since, message=message, history=before, create=(manifest,) if free else (), size=chosen
         )
     if pod.deleting:
-        problem = pod_diagnosis.diagnose_deletion(pod, now)
+        problem = ctx.losses.problems.get(pod.name) or pod_diagnosis.diagnose_deletion(pod, now)
         if problem is not None:
             message = f"The final model cannot be made yet: {problem.reason}: {problem.message}"
         requeue_at = pod_diagnosis.next_diagnosis_time([pod], now)
@@ -365,7 +366,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
         at = failure_policy.replaceable_at(pod)
         delete = plan_deletions([pod]) if at <= now else ()
         return FinishState(since=since, message=message, history=before, delete=delete, requeue_at=at)
-    problem = pod_diagnosis.diagnose_startup(pod, now)
+    problem = ctx.losses.problems.get(pod.name) or pod_diagnosis.diagnose_startup(pod, now)
     if problem is not None:
         message = f"The final model cannot be made yet: {problem.reason}: {problem.message}"
     next_place = pod.created + STRAGGLER_TIMEOUT + _count_places_to_free(now, pod.created) * FREE_ROOM_INTERVAL
@@ -381,7 +382,9 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
 
 def _assess_failed_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod, before: FailureHistory) -> FinishState:
     limit = MAX_FAILURES - 1
-    after = failure_policy.decide_restart(pod, before, limit=limit, now=ctx.now, settings=ctx.settings)
+    after = failure_policy.decide_restart(
+        pod, before, limit=limit, now=ctx.now, settings=ctx.settings, has_trained=ctx.has_trained
+    )
     why = pod_diagnosis.diagnose_failures(pod.name, after.history, limit)
     assert why is not None  # it has just been counted
     if after.is_final:
@@ -410,7 +413,9 @@ def _with_answer(
             ctx.spec.storage is not None and answer.state in (worker_status.STORING, "ready") and answer.uri is None
         )
         outcome = None if is_storing else _read_outcome(ctx, pod, answer)
-    return replace(finish, message=STORING_MESSAGE, is_storing=True) if is_storing else replace(finish, outcome=outcome)
+    if is_storing:
+        return replace(finish, message=finish.message if finish.problem else STORING_MESSAGE, is_storing=True)
+    return replace(finish, outcome=outcome)
 
 
 def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgress) -> RunOutcome | None:

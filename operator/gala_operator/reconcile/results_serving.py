@@ -35,6 +35,7 @@ from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile import children, conditions, context, failure_policy, pod_diagnosis
 from gala_operator.reconcile.failure_policy import FailureHistory
 from gala_operator.reconcile.learners import is_ready
+from gala_operator.reconcile.lost_nodes import Losses
 from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size
 from gala_operator.reconcile.status import MAX_MESSAGE
 from gala_operator.settings import OperatorSettings
@@ -78,7 +79,7 @@ class ServingState:
 
 
 def assess_serving(
-    run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings
+    run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings, losses: Losses | None = None
 ) -> ServingState | None:
     """Decide how the final model is served; return None if there is no model, or the spec is invalid."""
     if (model := run.recorded.final_model) is None:
@@ -90,7 +91,7 @@ def assess_serving(
         document = run.parse()
     except SpecError:
         return None
-    server = _ServingAssessor(run, document, observed, now, settings)
+    server = _ServingAssessor(run, document, observed, now, settings, losses or Losses())
     served = server.assess()
     return replace(served, location=served.location or server.results_name, claim=server.claim)
 
@@ -119,8 +120,15 @@ class _ServingAssessor:
     """The inputs of one `assess_serving` call, and its cases."""
 
     def __init__(
-        self, run: RunObject, document: GalaRun, observed: Observed, now: datetime, settings: OperatorSettings
+        self,
+        run: RunObject,
+        document: GalaRun,
+        observed: Observed,
+        now: datetime,
+        settings: OperatorSettings,
+        losses: Losses,
     ) -> None:
+        self._losses = losses
         self._run, self._document, self._observed, self._now, self._settings = run, document, observed, now, settings
         self._pods: Mapping[str, ObservedPod] = {pod.name: pod for pod in context.select_run_pods(run, observed)}
         self._model = run.recorded.final_model or FinalModel()
@@ -164,15 +172,17 @@ class _ServingAssessor:
         return replace(served, reason=RESULT_GONE, detail=detail)
 
     def _from_host(self, host: ObservedPod, results: ObservedPod | None) -> ServingState:
+        if (why := self._losses.problems.get(host.name)) is not None:
+            return ServingState(history=self._tally, problem=_describe_obstacle(why), location=host.name)
         detail = f"{host.name} serves the model, and keeps its resources until {self.results_name} can take over."
         port = host.http_port(self._run.recorded.results.host_rank or host.rank or 0)
         if self.claim:
             copying = ServingState(history=self._tally, requeue_at=self._end + HOST_SERVES)
         elif results is None:
             source = f"{names.learner_host(self._run.name, self._run.namespace, host.rank or 0)}:{port}"
-            others = [pod for pod in self._pods.values() if pod is not host and not _has_ended(pod)]
+            others = [pod for pod in self._pods.values() if pod is not host and not pod.has_exited]
             copying = ServingState(history=self._tally) if others else self._create(copy_from=source)
-        elif _has_ended(results):
+        elif results.has_exited:
             copying = _assess_terminated_pod(results, self._tally, self._now, self._settings)
         else:
             copying = ServingState(history=self._tally)
@@ -180,14 +190,16 @@ class _ServingAssessor:
 
     def _from_results_pod(self) -> ServingState:
         pod = self._pods.get(self.results_name)
-        if not self.claim and (pod is None or pod.deleting or _has_ended(pod)):
+        if not self.claim and (pod is None or pod.deleting or pod.has_exited):
             return self._lost(self.results_name)
         if pod is None:
             host = self._pods.get(self._run.recorded.results.host or "")
-            is_mounted = host is not None and not _has_ended(host)  # the claim may be ReadWriteOnce
+            is_mounted = host is not None and not host.has_exited  # the claim may be ReadWriteOnce
             served = ServingState(history=self._tally) if is_mounted else self._create()
-        elif _has_ended(pod):
+        elif pod.has_exited:
             served = _assess_terminated_pod(pod, self._tally, self._now, self._settings)
+        elif (why := self._losses.problems.get(pod.name)) is not None:
+            served = ServingState(history=self._tally, problem=_describe_obstacle(why))
         elif pod.phase == "Running" and not pod.deleting and (pod.ready or self._is_probe_due(pod)):
             requeue_at = None if pod.ready else self._end + PROBE_DELAY
             detail = f"{pod.name} serves the model."
@@ -237,7 +249,7 @@ class _ServingAssessor:
             self._document,
             run,
             children.compute_plan(run, self._document, self._observed),
-            created=now,
+            created=self._losses.start_time(self.results_name, now),
             settings=self._settings,
             claim=self.claim or None,
             copy_from=copy_from,
@@ -245,12 +257,8 @@ class _ServingAssessor:
         )
         # A terminated learner pod is kept only for its log.
         is_counted = POD_COUNT_QUOTA in conditions.get_refusal(run.recorded)
-        terminated = [pod for pod in self._pods.values() if _has_ended(pod)] if is_counted else []
+        terminated = [pod for pod in self._pods.values() if pod.has_exited] if is_counted else []
         return ServingState(history=history, create=(manifest,), size=chosen, delete=plan_deletions(terminated[-1:]))
-
-
-def _has_ended(pod: ObservedPod) -> bool:
-    return pod.phase in ("Failed", "Succeeded")
 
 
 def compose_message(run: RunObject, served: ServingState | None) -> str:
@@ -267,9 +275,13 @@ def read_end_message(run: RunObject) -> str:
     return (succeeded if succeeded.is_true else run.recorded.condition("Failed")).message or run.recorded.message
 
 
+def _describe_obstacle(why: pod_diagnosis.PodProblem) -> str:
+    return f"The result cannot be fetched at present: {why.reason}: {why.message}"
+
+
 def _assess_unready_pod(pod: ObservedPod, history: FailureHistory, now: datetime) -> ServingState:
     why = pod_diagnosis.diagnose_deletion(pod, now) or pod_diagnosis.diagnose_startup(pod, now)
-    problem = "" if why is None else f"The result cannot be fetched at present: {why.reason}: {why.message}"
+    problem = "" if why is None else _describe_obstacle(why)
     return ServingState(history=history, problem=problem, requeue_at=pod_diagnosis.next_diagnosis_time([pod], now))
 
 
@@ -279,7 +291,9 @@ def _assess_terminated_pod(
     if not failure_policy.has_failed(pod):
         at = failure_policy.replaceable_at(pod)
         return ServingState(history=before, delete=plan_deletions([pod]) if at <= now else (), requeue_at=at)
-    after = failure_policy.decide_restart(pod, before, limit=MAX_FAILURES - 1, now=now, settings=settings)
+    after = failure_policy.decide_restart(
+        pod, before, limit=MAX_FAILURES - 1, now=now, settings=settings, has_trained=True
+    )
     return ServingState(
         history=after.history,
         problem=_describe_final_failure(pod.name, after.history) if after.is_final else "",

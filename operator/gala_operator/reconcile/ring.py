@@ -13,10 +13,12 @@ from typing import Final
 from gala.placement import pods
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.context import ReconcileContext
-from gala_operator.reconcile.learners import FAILED, FINISHED, LearnerAssessment
+from gala_operator.reconcile.learners import FAILED, FINISHED, LearnerAssessment, is_isolated
 
 FORMING: Final = "Forming"
 """Reason until the ring is first complete. Any other reason means that it has been."""
+ISOLATED: Final = "Isolated"
+"""Reason while a learner says that it receives from nobody."""
 ESSENTIAL_AWAY: Final = "EssentialLearnerAway"
 """Reason of Progressing while the others wait for an essential rank."""
 ESSENTIAL_FAILED: Final = "EssentialLearnerFailed"
@@ -52,6 +54,9 @@ def assess_ring(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
         return RingCondition(formed=False, reason=FORMING, message="Learners are starting.")
     if not ready:
         return RingCondition(formed=False, reason="NoLearners", message="No learner is ready.")
+    if alone := [learner.name for learner in ready if is_isolated(ctx, learner)]:
+        who = f"{alone[0]} receives" if len(alone) == 1 else f"{alone[0]} and {len(alone) - 1} more receive"
+        return RingCondition(formed=False, reason=ISOLATED, message=f"{who} from nobody.")
     silent: LearnerAssessment | None = None
     for learner in ready:
         progress = learner.progress

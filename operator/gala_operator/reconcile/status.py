@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
@@ -26,7 +27,8 @@ from gala_operator.observed import RunObject
 from gala_operator.reconcile import pod_diagnosis, ring, storage
 from gala_operator.reconcile.conditions import Conditions
 from gala_operator.reconcile.context import ReconcileContext
-from gala_operator.reconcile.learners import FAILED, LearnerAssessment
+from gala_operator.reconcile.failure_policy import MAX_COUNT
+from gala_operator.reconcile.learners import FAILED, LearnerAssessment, is_isolated
 from gala_operator.reconcile.progress import RUN_FIELDS, STARTING, collect_progress, collect_remarks
 from gala_operator.reconcile.results import FINISHING, FinishState, RunOutcome
 from gala_operator.reconcile.ring import RingCondition
@@ -68,12 +70,15 @@ def build_active_status(
     if finish is None or not ring_condition.was_formed or ring_condition.formed:
         table.set("RingFormed", ring_condition.formed, ring_condition.reason, ring_condition.message)
     end = outcome or finish
-    silent = _describe_unreachable(ctx, learners)
+    isolation = ring_condition.message if ring_condition.reason == ring.ISOLATED else None
+    remark = isolation or _describe_unreachable(ctx, learners)
     message = (
         end.message
         if end is not None
-        else _compose_message(state, learners, ready, conflict, waiting, pods_ready, silent)
+        else _compose_message(state, learners, ready, conflict, waiting, pods_ready, remark)
     )
+    if isolation is not None and end is None and state != "Running":
+        message = f"{message.removesuffix('.')}. {isolation}"
     _set_progressing(table, state, f"{ready} of {len(learners)} learners are ready.", finish, outcome, waiting)
     _set_suspended(table, before)
     devices = {learner.rank: _find_device(ctx, learner) for learner in learners}
@@ -90,6 +95,7 @@ def build_active_status(
         conditions=table.to_list(),
         start_time=times.not_after(before.start_time, now),
         **figures.run,
+        progress_seconds=min(math.ceil(ctx.settings.poll_seconds + ctx.settings.status_seconds), MAX_COUNT),
         learner_statuses=[
             LearnerStatus(
                 rank=learner.rank,
@@ -97,6 +103,7 @@ def build_active_status(
                 ready=learner.ready,
                 device=devices[learner.rank].name,
                 gpu_problem=devices[learner.rank].problem,
+                isolated=(outcome is None and is_isolated(ctx, learner)) or None,
                 last_disruption=None if learner.last_disruption is None else learner.last_disruption.to_status(),
                 **figures.learners[learner.rank],
                 **learner.history.to_status(),
@@ -117,7 +124,11 @@ def build_active_status(
 def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready: int) -> RunStatus:
     """Return the fields that the statuses of an active and a suspended run share."""
     asked, version = ctx.spec.learners, ctx.plan.spec.environment.conventions
-    planned = RunStatus(learners=asked, conventions=None if version == conventions.ORIGINAL else version)
+    planned = RunStatus(
+        learners=asked,
+        conventions=None if version == conventions.ORIGINAL else version,
+        lost_pods=ctx.losses.to_status(),
+    )
     return build_header(ctx, state, message) | build_readiness(ready, asked) | planned | collect_remarks(ctx)
 
 
@@ -188,7 +199,10 @@ def build_suspended_status(ctx: ReconcileContext) -> RunStatus:
     """Return the status of a suspending or suspended run. Failure counts are reset."""
     before, asked = ctx.recorded, ctx.spec.learners
     gone = not ctx.pods
-    lost = next(filter(None, (pod_diagnosis.diagnose_deletion(pod, ctx.now) for pod in ctx.pods.values())), None)
+    problems = (
+        ctx.losses.problems.get(name) or pod_diagnosis.diagnose_deletion(pod, ctx.now) for name, pod in ctx.pods.items()
+    )
+    lost = next(filter(None, problems), None)
     table = Conditions(before, generation=ctx.run.generation, now=ctx.now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
     loss = _find_suspension_loss(ctx)
@@ -362,12 +376,12 @@ def _compose_message(
     conflict: str | None,
     waiting: str | None,
     pods_ready: tuple[bool, str, str],
-    silent: str | None,
+    remark: str | None,
 ) -> str:
     """Return `status.message` for a run that is not finishing."""
     if state == "Running":
-        if silent is not None:
-            return f"All learners are ready; {silent}"
+        if remark is not None:
+            return f"All learners are ready; {remark}"
         return "All learners are training." if len(learners) > 1 else "The learner is training."
     message_text = f"{ready} of {len(learners)} learners are ready"
     if waiting is not None:

@@ -337,3 +337,16 @@ def test_a_disruption_condition_counts_once_the_pod_is_deleted_or_has_exited(con
     pod = parse.parse_pod(raw)
     expected = (True, "Why", "words") if disrupted else (False, None, None)
     assert (pod.disrupted, pod.termination_reason, pod.termination_message) == expected
+
+
+@pytest.mark.parametrize(
+    ("containers", "reason", "is_marked"),
+    [("True", "", True), ("False", "ContainersNotReady", False), ("True", "ReadinessGatesNotReady", False)],
+)
+def test_only_the_node_controllers_mark_shows_a_lost_node(containers: str, reason: str, is_marked: bool) -> None:
+    ready = {"type": "Ready", "status": "False", "reason": reason, "lastTransitionTime": CREATED}
+    pod = parse.parse_pod(
+        pod_raw(phase="Running", conditions=[ready, {"type": "ContainersReady", "status": containers}])
+    )
+    assert pod is not None
+    assert pod.marked_time == (pod.created if is_marked else None)

@@ -146,13 +146,14 @@ def test_a_pod_is_stamped_with_what_it_was_made_from() -> None:
 
 
 def test_probes_ask_the_workers_http_server_and_give_it_time_to_start() -> None:
-    for pod in (learner_of(run_with()), results_of(run_with())):
+    making, serving = results_of(run_with()), results_of(run_with(), claim="pong-0")
+    for pod, readiness in ((learner_of(run_with()), "/readyz"), (making, "/healthz"), (serving, "/readyz")):
         container = container_of(pod)
         probes = {kind: container[f"{kind}Probe"] for kind in ("startup", "liveness", "readiness")}
         assert {kind: probe["httpGet"]["path"] for kind, probe in probes.items()} == {
             "startup": "/healthz",
             "liveness": "/healthz",
-            "readiness": "/readyz",
+            "readiness": readiness,
         }
         assert probes["startup"]["periodSeconds"] * probes["startup"]["failureThreshold"] >= 300
         assert {"name": "http", "containerPort": names.PORT_HTTP, "protocol": "TCP"} in container["ports"]

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from action_names import deleted
+from action_names import deleted, variables
 from gala import names
 from gala_operator.reconcile.failure_policy import MAX_LINE
 from gala_operator.reconcile.pod_diagnosis import SLOW_START
@@ -132,12 +132,35 @@ def test_a_higher_limit_gives_a_learner_that_was_left_out_another_try(scene: Any
 
 
 def test_a_misconfigured_learner_is_not_restarted(scene: Any) -> None:
-    run = scene().start()
+    run = scene().create()
     fail(run, 1, exit_code=2, termination_message="spec.environment.id: no such environment")
     assert (run.entry(1)["state"], run.entry(1)["lastFailure"]["reason"]) == ("failed", "Misconfigured")
     assert run.condition("PodsReady")["reason"] == "Misconfigured"
     assert "spec.environment.id: no such environment" in run.status["message"]
     assert run.decide(after=1000).delete == ()
+
+
+@pytest.mark.parametrize("rank", [1, None])
+def test_exit_code_2_is_retried_once_a_learner_has_trained(scene: Any, rank: int | None) -> None:
+    run = scene().start()
+    run = run.finish() if rank is None else run
+    pod = run.fail(rank, exit_code=2, termination_message="the package index answered 503")
+    run.step()
+    record = run.status["results"] if rank is None else run.entry(rank)
+    assert (record["failures"], record["lastFailure"]["reason"]) == (1, "Error")
+    assert "503; exit code 2" in run.status["message"]
+    assert deleted(run.step(after=1)) == [pod.name]
+
+
+def test_a_shared_pod_is_told_that_the_run_has_trained_and_its_retry_is_not_taken_for_final(scene: Any) -> None:
+    run = scene(learners=4, worker={"learnersPerPod": 2})
+    assert not any("GALA_HAS_TRAINED" in variables(pod) for pod in run.decide().create)
+    run.start().supervise(3, "backoff", restarts=1, failures=1, exit_code=2)
+    run.step()
+    assert (run.entry(3)["state"], run.entry(3)["lastFailure"]["reason"]) == ("backing off", "Error")
+    del run.pods["pong-2"]
+    (pod,) = run.step(after=10).create
+    assert (variables(pod)["GALA_HAS_TRAINED"], variables(pod)["GALA_FAILURES"]) == ("1", "3=1")
 
 
 def test_too_few_learners_fail_the_run(scene: Any) -> None:

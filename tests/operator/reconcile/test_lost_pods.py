@@ -17,7 +17,7 @@ def event_reasons(actions: Actions) -> list[str]:
 
 
 def test_a_pod_whose_node_does_not_confirm_its_end_is_a_lost_node(scene: Any) -> None:
-    run = scene().start()
+    run = scene(runPolicy={"lostNodeSeconds": 0}).start()
     run.pod(1, deleting=True, ready=False, deletion_deadline=run.at(50), node="gpu-7")
     actions = run.step()
     assert (run.condition("PodsReady")["reason"], actions.requeue_at) == ("Waiting", run.at(110))
@@ -60,7 +60,7 @@ def test_once_the_pod_on_a_lost_node_is_gone_its_successor_is_made_and_nothing_i
     del run.pods["pong-1"]
     assert made(run.step()) == ["pong-1"]
     assert run.entry(1)["failures"] == 0
-    assert run.condition("PodsReady")["reason"] == "Waiting"
+    assert run.condition("PodsReady")["reason"] == "Disrupted"
 
 
 def test_a_run_that_cannot_be_suspended_for_a_lost_node_says_so(scene: Any) -> None:

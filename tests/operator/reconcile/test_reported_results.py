@@ -37,7 +37,7 @@ def test_the_network_and_each_notice_are_shown_once_and_outlive_their_learner(sc
 
 
 def test_a_failed_environment_check_ends_the_run_without_restarts_and_keeps_the_whole_remedy(scene):
-    run = scene().start()
+    run = scene().create()
     message = f"spec.environment: {'the shapes differ; ' * 20}use this remedy{' with care' * 20}"
     for rank in range(3):
         run.fail(rank, exit_code=2, termination_message=message)

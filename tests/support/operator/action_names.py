@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gala_operator.actions import Actions
+from gala_operator.actions import Actions, Manifest
 
 
 def made(actions: Actions) -> list[str]:
@@ -11,3 +11,11 @@ def made(actions: Actions) -> list[str]:
 
 def deleted(actions: Actions) -> list[str]:
     return [deletion.name for deletion in actions.delete]
+
+
+def forced(actions: Actions) -> list[str]:
+    return [deletion.name for deletion in actions.delete if deletion.force]
+
+
+def variables(pod: Manifest) -> dict[str, str]:
+    return {each["name"]: each.get("value", "") for each in pod["spec"]["containers"][0]["env"]}

@@ -158,13 +158,17 @@ class FakeCluster:
             return None
         return self.put(manifest)
 
-    async def delete_pod(self, namespace: str, name: str, uid: str) -> Raw | None:
-        self._called("delete", "Pod", name)
-        stored = self.objects.get(("Pod", namespace, name))
-        if stored is None or stored["metadata"]["uid"] != uid:
-            return None
-        del self.objects["Pod", namespace, name]
-        return None
+    async def delete_pod(self, namespace: str, name: str, uid: str, *, force: bool = False) -> None:
+        self._delete("Pod", namespace, name, uid)
+
+    async def delete_claim(self, namespace: str, name: str, uid: str) -> None:
+        self._delete("PersistentVolumeClaim", namespace, name, uid)
+
+    def _delete(self, kind: str, namespace: str, name: str, uid: str) -> None:
+        self._called("delete", kind, name)
+        stored = self.objects.get((kind, namespace, name))
+        if stored is not None and stored["metadata"]["uid"] == uid:
+            del self.objects[kind, namespace, name]
 
     async def delete_run(self, namespace: str, name: str, version: str) -> None:
         self._called("delete", names.KIND, name)

@@ -188,3 +188,12 @@ def test_a_process_that_cannot_be_started_is_retried():
     pod.spawn_error = None
     pod.supervisor.poll(10)
     assert pod.starts() == {3: 1, 4: 1}
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+def test_a_usage_error_is_retried_once_a_learner_has_trained(is_inherited):
+    pod = Pod(has_trained=is_inherited)
+    if not is_inherited:
+        pod.probe(4, at=0.0)
+    pod.exit(3, 2)
+    assert (pod.learner(3).state, pod.learner(3).failures, pod.learner(3).exit_code) == ("backoff", 1, 2)

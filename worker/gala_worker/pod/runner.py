@@ -67,6 +67,7 @@ class PodRunner:
             first_rank=config.rank,
             inherited_failures=failures,
             inherited_misconfigured=set(misconfigured),
+            has_trained=pod_status.ENV_HAS_TRAINED in os.environ,
         )
         grace = (self._plan.spec.worker.pod_template or PodTemplate()).spec.termination_grace_period_seconds
         self._supervisor.timeouts = replace(self._supervisor.timeouts, stop=grace)

@@ -3,7 +3,7 @@
 Unlike the local `Supervisor` it sees only a part of the run, so one learner's end never affects another:
 
     running --exit 0 after logging its completion--> finished
-       |  '--exit 2--> given up
+       |  '--exit 2 before any learner has trained--> given up
        '--any other exit, or a hang--> backing off --> running again, or given up until the backoff limit is raised
     any but given up --the operator's stop--> stopped --the operator's start--> running
     running --rank removed from the plan--> leaving --exit--> removed
@@ -102,6 +102,9 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
     """Failure counts from the pod's predecessors. Each is used once, so a rank that leaves and returns starts at 0."""
     inherited_misconfigured: set[int] = field(default_factory=set)
     """Likewise, the ranks that exited with code 2."""
+    has_trained: bool = False
+    """Whether a learner has been ready, here or before this pod. The configuration then works, and exit code 2 may
+    come from a passing outage."""
 
     def apply_plan(self, plan: RunPlan, now: float) -> None:
         """Start the pod's ranks that are new in `plan` or within its backoff limit again, and let the others leave."""
@@ -131,6 +134,7 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
 
     def record_probes(self, learner: PodLearner, *, health_error: str | None, is_ready: bool, now: float) -> None:
         """Record the answers of the learner's current process to /healthz and /readyz, and terminate it if it hangs."""
+        self.has_trained |= is_ready
         learner.readiness.record(is_ready, now)
         learner.health.record(health_error is None, now)
         limit = UNHEALTHY_SECONDS if learner.health.has_passed else START_SECONDS
@@ -197,7 +201,7 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
 
     def _on_failure(self, learner: PodLearner, process: GuardedProcess, code: int, now: float) -> None:
         cause = learner.hang or describe_crash(process, code)
-        if code == EXIT_USAGE_ERROR:
+        if code == EXIT_USAGE_ERROR and not self.has_trained:
             learner.phase, learner.is_misconfigured = "given up", True
             learner.failures += 1
             learner.failed_processes += 1
