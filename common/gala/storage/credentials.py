@@ -14,6 +14,7 @@ from gala.storage.uri import Location
 
 MIN_REDACTED_LENGTH: Final = 4
 """Replacing a shorter value would garble the message."""
+FIRMWARE: Final = Path("/sys/class/dmi/id")
 
 _ENDPOINT: Final = re.compile(r"https?://([-.\w]+|\[[:.\w]+\])(:\d{1,5})?(/[-./\w]*)?")
 
@@ -29,6 +30,10 @@ class _Provider:
     endpoints: tuple[str, ...]
     usual: str
     """The variables to suggest."""
+    prefix: str
+    """The start of the names of all its variables."""
+    firmware: tuple[str, str]
+    """A file in `FIRMWARE`, and its content on the provider's own machines."""
 
 
 _PROVIDERS: Final = {
@@ -43,6 +48,8 @@ _PROVIDERS: Final = {
         flags=("AWS_SKIP_SIGNATURE",),
         endpoints=("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"),
         usual="AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+        prefix="AWS_",
+        firmware=("sys_vendor", "Amazon EC2"),
     ),
     "gs": _Provider(
         switch="NO_GCE_CHECK",
@@ -55,6 +62,8 @@ _PROVIDERS: Final = {
         flags=("GOOGLE_SKIP_SIGNATURE",),
         endpoints=("GOOGLE_BASE_URL",),
         usual="GOOGLE_APPLICATION_CREDENTIALS or GOOGLE_SERVICE_ACCOUNT_KEY",
+        prefix="GOOGLE_",
+        firmware=("product_name", "Google Compute Engine"),
     ),
     "az": _Provider(
         switch="AZURE_IMDS_DISABLED",
@@ -70,6 +79,8 @@ _PROVIDERS: Final = {
         flags=("AZURE_USE_AZURE_CLI", "AZURE_SKIP_SIGNATURE"),
         endpoints=("AZURE_STORAGE_ENDPOINT", "AZURE_ENDPOINT"),
         usual="AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY",
+        prefix="AZURE_",
+        firmware=("chassis_asset_tag", "7783-7084-3265-9085-8269-3286-77"),
     ),
 }
 
@@ -91,6 +102,32 @@ def check_credentials(location: Location) -> None:
             f"{location}: there are no credentials, and {provider.switch} forbids the machine's own; "
             f"set {describe_variables(location.scheme)}"
         )
+
+
+def is_in_pod() -> bool:
+    """Return whether this process runs in Kubernetes. The kubelet sets the variable even without an API token."""
+    return "KUBERNETES_SERVICE_HOST" in os.environ
+
+
+def may_have_metadata_service(scheme: str) -> bool:
+    """Return whether a silent metadata service may yet respond: in a pod, or on a machine of the provider."""
+    name, content = _PROVIDERS[scheme].firmware
+    try:
+        return is_in_pod() or (FIRMWARE / name).read_bytes().strip() == content.encode()
+    except OSError:
+        return False
+
+
+def is_agent(url: str) -> bool:
+    """Return whether `url` is where ECS or EKS Pod Identity hands out a container's credentials."""
+    full, relative = (os.environ.get(f"AWS_CONTAINER_CREDENTIALS_{kind}_URI") for kind in ("FULL", "RELATIVE"))
+    return bool((full and url.rstrip("/") == full.rstrip("/")) or (relative and url.endswith(relative)))
+
+
+def identify_settings(scheme: str) -> int:
+    """Return a hash of the provider's variables, which is valid within this process."""
+    prefix = _PROVIDERS[scheme].prefix if scheme in _PROVIDERS else ()
+    return hash(frozenset(each for each in os.environ.items() if each[0].startswith(prefix) and each[1]))
 
 
 def describe_variables(scheme: str) -> str:
@@ -117,7 +154,7 @@ def check_variables(location: Location) -> None:
     The provider's empty variables are removed: CI systems pass an undefined secret so, and obstore would use it.
     """
     endpoints = _PROVIDERS[location.scheme].endpoints
-    prefix = {"s3": "AWS_", "gs": "GOOGLE_", "az": "AZURE_"}[location.scheme]
+    prefix = _PROVIDERS[location.scheme].prefix
     for name in [name for name, value in os.environ.items() if name.startswith(prefix) and not value]:
         os.environ.pop(name, None)
     for name in (*endpoints, *CREDENTIAL_VARIABLES, "AWS_REGION", "AWS_DEFAULT_REGION"):

@@ -29,6 +29,10 @@ class StorageRefusedError(UsageError):
     """A retry will not help: the credentials or the bucket are wrong, or the location belongs to another run."""
 
 
+class RequestRefusedError(StorageRefusedError):
+    """The storage responds, but does not permit or implement this kind of request."""
+
+
 class LeaseLostError(StorageRefusedError):
     """Another writer has taken over the stored run. This one must write nothing more."""
 

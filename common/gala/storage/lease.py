@@ -24,6 +24,7 @@ from gala.formats.conventions import CURRENT
 from gala.spec import RunSpec, add_name_suffix
 from gala.storage.claims import CLAIMS, Claim, check_takeover, claim_path, list_differences, read_claim
 from gala.storage.errors import LeaseLostError, StorageError, StorageRefusedError, pause
+from gala.storage.probe import probe
 from gala.storage.store import Store
 from gala.support import safe_json
 
@@ -162,6 +163,7 @@ def acquire(
     def wait_for_writers(generation: int) -> bool:
         return _wait_for_expiry(store, generation, name, times, report, should_stop)
 
+    probe(store, member, report)
     claim = read_claim(store)
     while claim is None or claim.writer != writer or claim.uids[-1] != uid or list_differences(claim, spec):
         generation = 0 if claim is None else claim.generation
