@@ -2,16 +2,20 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
+import s3_server
 from gala import names, spec, storage
-from gala.code import ENV_DIRECTORY, bundle
+from gala.code import ENV_DIRECTORY, ENV_PACKAGES, bundle
 from gala.errors import UsageError
 from gala.plan import plan
 from gala_worker import bootstrap
+from scripted_server import Response, serve
 from user_project import build_document, use_only_index, write_files, write_index
 
 PROBE = """
@@ -34,9 +38,9 @@ def temporary_folder(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
 
 
-def write_plan(folder, *, requirements=(), **section):
+def write_plan(folder, *, requirements=(), uri=None, **section):
     code = {"requirements": list(requirements), "bundle": {"sha256": PACKED.sha256, **section}}
-    document = build_document(code=code, storage={"uri": (folder / "bucket").as_uri()})
+    document = build_document(code=code, storage={"uri": uri or (folder / "bucket").as_uri()})
     return write_files(folder, {names.PLAN_FILE: plan(spec.parse(document)).to_json()}) / names.PLAN_FILE
 
 
@@ -94,3 +98,55 @@ def test_a_pod_waits_for_a_bundle_that_is_still_being_uploaded(tmp_path, monkeyp
             bootstrap.set_up(*arguments)
     monkeypatch.setattr(bootstrap.time, "sleep", lambda seconds: upload(tmp_path))
     assert bundle.is_copy(PACKED.data, tmp_path / bootstrap.set_up(*arguments)[ENV_DIRECTORY])
+
+
+@pytest.mark.processes
+def test_a_pod_outlasts_an_outage_of_the_index_and_a_download_that_breaks_off(tmp_path, monkeypatch, caplog):
+    folder, broken_off = write_index(tmp_path / "index"), Response(200, b"PK", headers=(("Content-Length", "900"),))
+    faults = {"index.html": Response(503), "maze_prizes-1.0-py3-none-any.whl": broken_off}
+
+    def respond(request):
+        file = folder / (request.path + "index.html" * request.path.endswith("/")).lstrip("/")
+        if file.name in faults:
+            return faults.pop(file.name)
+        return Response(200, file.read_bytes(), "text/html" if file.suffix == ".html" else "application/zip")
+
+    upload(tmp_path)
+    monkeypatch.setattr(bootstrap, "backoff_seconds", lambda *_: 0)
+    with serve(respond) as index, mock.patch.dict(os.environ, use_only_index(index.url, os.environ), clear=True):
+        os.environ["PIP_RESUME_RETRIES"] = "0"  # newer versions of pip would resume the download themselves
+        variables = bootstrap.set_up(write_plan(tmp_path, requirements=["maze-prizes"]), tmp_path / "output", tmp_path)
+    assert (tmp_path / variables[ENV_PACKAGES] / "maze_prizes.py").is_file()
+    first, second = (line for line in caplog.messages if line.startswith("waiting for the package index"))
+    assert "responds with 503" in first
+    assert "maze_prizes-1.0" in second
+
+
+def describe_pod(folder, server):
+    """Return the variables of a pod whose bundle is on an S3 server."""
+    plan_file = write_plan(folder, uri="s3://bucket/runs")
+    paths = {names.ENV_PLAN_FILE: str(plan_file), names.ENV_OUTPUT_DIR: str(folder / "output")}
+    return os.environ | s3_server.build_environment(server.url) | paths
+
+
+@pytest.mark.parametrize(("status", "exit_code"), [(503, 1), (403, 2)])
+def test_only_a_mistake_exits_with_2(tmp_path, monkeypatch, capsys, status, exit_code):
+    monkeypatch.setattr(bootstrap, "OUTAGE_SECONDS", 0)
+    monkeypatch.setattr(bootstrap.signal, "signal", lambda *_: None)
+    monkeypatch.setattr(bootstrap.logging, "basicConfig", lambda **_: None)
+    with serve(lambda request: Response(status)) as server, mock.patch.dict(os.environ, describe_pod(tmp_path, server)):
+        assert bootstrap.main(["probe"]) == exit_code
+    assert str(status) in capsys.readouterr().err.splitlines()[-1]
+
+
+@pytest.mark.processes
+def test_a_waiting_pod_says_what_it_awaits_and_stops_on_sigterm(tmp_path):
+    command = [sys.executable, "-P", "-m", "gala_worker.bootstrap", "probe"]
+    with (
+        serve(lambda request: Response(503)) as server,
+        subprocess.Popen(command, env=describe_pod(tmp_path, server), stderr=subprocess.PIPE, text=True) as pod,
+    ):
+        line = pod.stderr.readline()
+        pod.terminate()
+        assert "waiting for the storage of the code bundle" in line
+        assert pod.wait() == 128 + signal.SIGTERM

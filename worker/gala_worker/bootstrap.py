@@ -3,6 +3,8 @@
 It fetches the bundle, checks its hash, unpacks it and installs the requirements, all below the temporary folder. Then
 it becomes `python -m MODULE [ARGS]`, with the code as its working directory.
 
+Outages of the storage and of the package index are waited out for as long as the pod's startup probe allows.
+
 Exit codes: 2 if the code cannot be used, with the reason as the last line of stderr; 1 if a retry may help.
 """
 
@@ -14,26 +16,33 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from gala import names, spec, storage
 from gala.code import Bundle, activation, bundle
-from gala.errors import GalaError, RunError, UsageError, describe_io_error
+from gala.code.requirements import IndexUnavailableError
+from gala.errors import GalaError, UsageError, describe_io_error
 from gala.plan import RunPlan
 from gala.spec.code import SETUP_SECONDS
+from gala.storage.errors import backoff_seconds
 from gala.support import atomic
 from gala_worker.config import ResultsConfig
 
 log = logging.getLogger("gala_worker.bootstrap")
 
 DOWNLOAD_SECONDS: Final = 420.0
-"""Time allowed for the storage to provide the bundle. With the operator's default storage, `gala submit` can upload it
-only after the run exists."""
+"""Time allowed for the bundle to appear in the storage. With the operator's default storage, `gala submit` can upload
+it only after the run exists."""
 INSTALL_SECONDS: Final = SETUP_SECONDS - DOWNLOAD_SECONDS - 120
 """pip is stopped before the startup probe gives up, so that its last lines are reported."""
+OUTAGE_SECONDS: Final = SETUP_SECONDS - 120
+"""No attempt begins later than this after the start, so that the pod ends with the outage as its last line."""
+MAX_BACKOFF_SECONDS: Final = 60.0
 POLL_SECONDS: Final = 2.0
+
+_Result = TypeVar("_Result")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -69,11 +78,11 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
     code = plan.spec.code
     if code is None:
         return {}
-    packed = None
-    if code.bundle is not None:
-        data = _read_mounted(code.bundle, mount) if code.bundle.config_map_names else _download(plan, code.bundle)
-        packed, kept = Bundle(data=data), output_dir / bundle.locate(code.bundle.sha256)
-        log.info("code: %s, sha256 %s", bundle.format_size(len(data)), code.bundle.sha256)
+    packed, deadline = None, time.monotonic() + OUTAGE_SECONDS
+    if (section := code.bundle) is not None:
+        data = _read_mounted(section, mount) if section.config_map_names else _download(plan, section, deadline)
+        packed, kept = Bundle(data=data), output_dir / bundle.locate(section.sha256)
+        log.info("code: %s, sha256 %s", bundle.format_size(len(data)), section.sha256)
         if not kept.is_file() or kept.read_bytes() != data:
             atomic.make_folder(kept.parent)
             # Pods may share this volume and all be process 1, so the usual temporary name would not be unique.
@@ -81,7 +90,26 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
                 atomic.write_file(Path(private, kept.name), data)
                 Path(private, kept.name).replace(kept)
     cache = Path(tempfile.gettempdir(), "gala-code")
-    return activation.set_up(code, packed, cache, echo=log.info, seconds=INSTALL_SECONDS)
+    return _outlast_outages(
+        lambda: activation.set_up(code, packed, cache, echo=log.info, seconds=INSTALL_SECONDS),
+        "the package index",
+        deadline,
+    )
+
+
+def _outlast_outages(action: Callable[[], _Result], awaited: str, deadline: float) -> _Result:
+    """Call `action` until it meets no outage. At the monotonic time `deadline`, raise the outage's error."""
+    failures = 0
+    while True:
+        try:
+            return action()
+        except (storage.StorageError, IndexUnavailableError) as error:
+            failures += 1
+            seconds = backoff_seconds(failures, MAX_BACKOFF_SECONDS)
+            if time.monotonic() + seconds >= deadline:
+                raise
+            log.warning("waiting for %s, next attempt in %.0f s: %s", awaited, seconds, error)
+        time.sleep(seconds)
 
 
 def _read_mounted(section: spec.Bundle, mount: Path) -> bytes:
@@ -99,28 +127,23 @@ def _read_mounted(section: spec.Bundle, mount: Path) -> bytes:
     return data
 
 
-def _download(plan: RunPlan, section: spec.Bundle) -> bytes:
+def _download(plan: RunPlan, section: spec.Bundle, deadline: float) -> bytes:
     if plan.spec.storage is None:
         raise UsageError("spec.code.bundle: has no configMapName, and the run has no storage; use `gala submit`")
     store, path = (
         storage.open_store(storage.run_uri(plan.spec.storage.uri, plan.run_name)),
         bundle.locate(section.sha256),
     )
-    deadline, reported = time.monotonic() + DOWNLOAD_SECONDS, ""
-    while True:
-        failure: GalaError
-        try:
-            if (data := store.read(path)) is not None:
-                bundle.verify(data, section.sha256, f"{store.uri}/{path}")
-                return data
-            failure = UsageError(f"spec.code.bundle: {store.uri}/{path} is missing; submit the run from its folder")
-        except storage.StorageError as error:
-            failure = RunError(f"the code bundle cannot be downloaded: {error}")
-        if time.monotonic() >= deadline:
-            raise failure
-        if reported != (reported := str(failure)):
-            log.warning("waiting for the code bundle: %s", failure)
+    due, is_reported = time.monotonic() + DOWNLOAD_SECONDS, False
+    while (data := _outlast_outages(lambda: store.read(path), "the storage of the code bundle", deadline)) is None:
+        if time.monotonic() >= due:
+            raise UsageError(f"spec.code.bundle: {store.uri}/{path} is missing; submit the run from its folder")
+        if not is_reported:
+            log.warning("waiting for the code bundle to appear at %s/%s", store.uri, path)
+            is_reported = True
         time.sleep(POLL_SECONDS)  # the storage sends no notifications
+    bundle.verify(data, section.sha256, f"{store.uri}/{path}")
+    return data
 
 
 if __name__ == "__main__":

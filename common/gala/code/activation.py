@@ -73,7 +73,7 @@ def prepare_local(
         files: further contents for the bundle, by their paths in it.
         echo: receives the lines that say what is packed and installed.
 
-    Raises: SpecError, UsageError.
+    Raises: SpecError, UsageError, IndexUnavailableError.
     """
     _deselect()
     if run.spec.code is None and run.spec.storage is None:
@@ -102,7 +102,9 @@ def select(run_dir: Path, spec: RunSpec, *, echo: Echo = print_to_stderr) -> Pat
 
     Returns the code's folder, or None if the run has no files. The working directory is not changed.
 
-    Raises: UsageError if the bundle is missing or damaged, or the requirements cannot be installed.
+    Raises:
+        UsageError: the bundle is missing or damaged, or the requirements cannot be installed.
+        IndexUnavailableError: an outage keeps them from being installed.
     """
     code = spec.code
     if code is None:
@@ -128,7 +130,7 @@ def set_up(
 
     Returns the environment variables that activate them. `seconds` limits the installation.
 
-    Raises: SpecError, UsageError.
+    Raises: SpecError, UsageError, IndexUnavailableError.
     """
     if problems := code_spec.list_problems(code):
         raise SpecError(problems)

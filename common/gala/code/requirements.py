@@ -19,7 +19,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import Final
 
-from gala.errors import Problem, SpecError, UsageError
+from gala.code import pip_log
+from gala.errors import GalaError, Problem, RunError, SpecError, UsageError
 from gala.spec.code import CREDENTIALS_REMEDY, URL_CREDENTIALS, Code
 from gala.support.installation import DISTRIBUTIONS
 
@@ -30,8 +31,13 @@ _INCLUDE: Final = re.compile(r"(?:-[rc]|--requirement|--constraint)[\s=]*(\S+)")
 _LOCAL: Final = re.compile(r"(?:-e\s*|--editable[\s=]+)?(\.[^\s\[;]*|[^\s:]+\.whl$)")
 _VARIABLES: Final = re.compile(r"([\w.-]*:)?\$\{[A-Z0-9_]+\}:?")
 """Credentials that pip takes from the environment: `${TOKEN}`, `user:${TOKEN}` or `${USER}:${TOKEN}`."""
+_HASH: Final = re.compile(r"--hash\b|[#&](sha\d+|md5)=")
 _QUERY: Final = re.compile(r"(://[^\s?]+\?)\S+")
 _PIP_NOISE: Final = ("[notice]", "Requirement already satisfied", "To fix this", "1. ", "2. ", "note: ", "hint: ")
+
+
+class IndexUnavailableError(RunError):
+    """A package index, or a server of its files, is unreachable or failing; a retry may help."""
 
 
 def list_files(code: Code, root: Path, packed: Collection[str]) -> list[Path]:
@@ -98,11 +104,15 @@ def install(code: Code, folder: Path, environment: Path, *, seconds: float | Non
 
     Raises:
         UsageError: pip has failed. The message is one line with pip's last lines, without credentials.
+        IndexUnavailableError: likewise, but an outage may be the reason.
         OSError: the folder cannot be written.
     """
     shutil.rmtree(environment, ignore_errors=True)
     venv.EnvBuilder(symlinks=True).create(environment)
-    outer = [entry for entry in sys.path if Path(entry).is_absolute()]
+    # To build a package, pip removes the linked folders from the path, so they must not include the standard library.
+    library = Path(sysconfig.get_path("stdlib"))
+    standard = (library, library / "lib-dynload")
+    outer = [entry for entry in sys.path if Path(entry).is_absolute() and Path(entry) not in standard]
     link = find_site_packages(environment) / "gala-outer-packages.pth"
     link.write_text("".join(f"{entry}\n" for entry in outer), encoding="utf-8")
     constraints = environment / "constraints.txt"
@@ -115,25 +125,30 @@ def install(code: Code, folder: Path, environment: Path, *, seconds: float | Non
         *("--", *(code.requirements or ())),
     ]
     variables = {key: value for key, value in os.environ.items() if key not in ("PIP_TARGET", "PIP_PREFIX", "PIP_ROOT")}
+    log_file = environment / "pip.log"
     try:
         result = subprocess.run(
             command,
             cwd=folder,
-            env=variables | {"PYTHONUNBUFFERED": "1", "PYTHONSAFEPATH": "1"},
+            # The variable, unlike --log, also reaches the pip that installs a package's build requirements.
+            env=variables | {"PYTHONUNBUFFERED": "1", "PYTHONSAFEPATH": "1", "PIP_LOG": os.fspath(log_file)},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             timeout=seconds,
             check=False,
         )
+        if result.returncode < 0:
+            what = f"pip was ended by signal {-result.returncode}, perhaps for lack of memory"
+            raise _describe_failure(what, result.stdout, pip_log.Findings())
+        if result.returncode != 0:
+            findings = pip_log.read(log_file, has_own_hashes=any(map(_HASH.search, _list_lines(code, folder))))
+            raise _describe_failure("pip has failed", result.stdout, findings)
     except subprocess.TimeoutExpired as error:
-        raise _describe_failure(f"pip has not finished in {error.timeout:.0f} s", error.output or b"") from None
-    if result.returncode < 0:
-        raise _describe_failure(
-            f"pip was ended by signal {-result.returncode}, perhaps for lack of memory", result.stdout
-        )
-    if result.returncode != 0:
-        raise _describe_failure("pip has failed", result.stdout)
+        what = f"pip has not finished in {error.timeout:.0f} s"
+        raise _describe_failure(what, error.output or b"", pip_log.read(log_file, is_cut_short=True)) from None
+    finally:
+        log_file.unlink(missing_ok=True)  # its URLs may hold tokens
     link.unlink()  # the learners have those folders already, in their own order
     installed = re.search(r"^Successfully installed (.*)", result.stdout.decode(errors="replace"), re.MULTILINE)
     return installed[1].strip() if installed else "nothing"
@@ -208,13 +223,16 @@ def _find_python_with_pip() -> str:
     return sys.executable if importlib.util.find_spec("pip") else getattr(sys, "_base_executable", sys.executable)
 
 
-def _describe_failure(what: str, output: bytes) -> UsageError:
-    lines = [" ".join(line.split()) for line in redact(output.decode(errors="replace")).splitlines()]
+def _describe_failure(what: str, output: bytes, findings: pip_log.Findings) -> GalaError:
+    text = pip_log.OMITTED_OUTPUT.sub(lambda _: findings.build_output, output.decode(errors="replace"))
+    lines = [" ".join(line.split()) for line in redact(text).splitlines()]
     lines = [line if len(line) <= 300 else f"{line[:180]} ... {line[-110:]}" for line in lines]
     lines = [line for line in lines if line and not line.startswith(_PIP_NOISE)][-12:]
+    if findings.outage:
+        what = f"the package index is unavailable ({findings.outage})"
     start = f"cannot install the requirements of spec.code: {what}: "
     is_torch = any("(constraint) torch==" in line for line in lines)
     end = "; the installed torch is never replaced: loosen the requirement, or use another image" if is_torch else ""
     while len(lines) > 1 and len(start + " | ".join(lines) + end) > MAX_MESSAGE:
         del lines[0]
-    return UsageError(start + " | ".join(lines) + end)
+    return (IndexUnavailableError if findings.outage else UsageError)(start + " | ".join(lines) + end)

@@ -14,6 +14,7 @@ from gala.code import ENV_DIRECTORY, list_own_import_path, prepare_local, requir
 from gala.code.activation import ENV_PACKAGES
 from gala.errors import UsageError
 from ports import free_ports
+from scripted_server import Response, serve
 from user_project import write_document, write_files
 
 
@@ -114,6 +115,30 @@ def test_a_requirement_that_needs_another_torch_fails_with_pips_reason(project):
 @pytest.mark.processes
 def test_a_failure_shows_no_credentials_of_the_index(project):
     os.environ["PIP_INDEX_URL"] = f"http://sesame:s%40same@127.0.0.1:{free_ports(1)[0]}/simple?key=sesame"
-    with pytest.raises(UsageError, match=r"127\.0\.0\.1.*No matching distribution found for maze-prizes") as error:
+    expected = r"127\.0\.0\.1:\d+ does not respond.*No matching distribution found for maze-prizes"
+    with pytest.raises(requirements.IndexUnavailableError, match=expected) as error:
         prepare(project, code={"requirements": ["maze-prizes"]})
     assert "same" not in str(error.value)
+
+
+@pytest.mark.processes
+def test_a_failed_build_is_a_mistake_and_shows_its_last_lines(project):
+    backend = "def get_requires_for_build_wheel(config_settings):\n    raise SystemExit('no compiler here')"
+    write_files(project, build_package("[]") | {"package/backend.py": backend})
+    with pytest.raises(UsageError, match="no compiler here"):
+        prepare(project, code={"path": ".", "requirements": ["./package"]})
+
+
+@pytest.mark.processes
+def test_an_outage_is_recognised_while_build_requirements_are_installed(project):
+    write_files(project, build_package('["maze-prizes"]'))
+    with serve(lambda request: Response(429)) as index:
+        os.environ["PIP_INDEX_URL"] = index.url
+        with pytest.raises(requirements.IndexUnavailableError, match="responds with 429") as error:
+            prepare(project, code={"path": ".", "requirements": ["./package"]})
+    assert error.value.exit_code == 1
+
+
+def build_package(requires):
+    system = f'[build-system]\nrequires = {requires}\nbuild-backend = "backend"\nbackend-path = ["."]'
+    return {"package/pyproject.toml": system}
