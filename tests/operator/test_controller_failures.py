@@ -7,7 +7,7 @@ import pytest
 
 from api_objects import child_raw, pod_raw, run_raw
 from controller_harness import KEY, STATUS, ControllerHarness, labelled
-from gala_operator.actions import Actions, AnnotatePod, DeletePod, RunEvent
+from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, RunEvent
 from gala_operator.kube.client import ApiError
 
 WEBHOOK = ApiError(500, "InternalError", "failed calling webhook: no endpoints available")
@@ -268,3 +268,15 @@ def test_an_event_of_a_creation_is_posted_only_when_it_is_not_refused() -> None:
     assert posted() == ["Refused", "LearnerDisrupted"]
     world.reconcile()
     assert "MadeAgain" in posted()
+
+
+def test_a_claim_that_may_not_be_deleted_keeps_its_pod_and_blocks_nothing_else() -> None:
+    deletions = (DeletePod(name="pong-0", uid="a"), DeletePod(name="pong-1", uid="b", force=True))
+    actions = Actions(delete=deletions, delete_claims=(DeleteClaim(name="pong-0", uid="c"),), status=STATUS)
+    harness = ControllerHarness(lambda run, observed: actions)
+    harness.see(run_raw())
+    harness.cluster.fail("delete", "PersistentVolumeClaim", ApiError(403, "Forbidden", "it may not delete claims"))
+    with pytest.raises(ApiError):
+        harness.reconcile()
+    assert [name for verb, kind, name in harness.cluster.writes if (verb, kind) == ("delete", "Pod")] == ["pong-1"]
+    assert "may not delete claims" in harness.cluster.objects["GalaRun", "lab", "pong"]["status"]["message"]

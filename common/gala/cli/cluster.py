@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -154,15 +153,15 @@ def status(
 
     seconds = _parse_timeout(timeout)
     cluster = _connect(kubeconfig, context, namespace)
-    now = datetime.now(UTC)
     if run is None:
         if follow or seconds is not None:
             raise UsageError("--follow and --timeout need the name of a run")
         runs = [view.RunView.from_document(item) for item in cluster.list_runs(all_namespaces=all_namespaces)]
         if runs:
+            now = cluster.now()
             typer.echo(view.format_list(runs, now, namespaces=all_namespaces), nl=False)
             for listed in runs:
-                for warning in () if listed.ended else listed.warnings.values():
+                for warning in () if listed.ended else listed.list_warnings(now).values():
                     typer.echo(f"warning: {listed.name}: {warning}", err=True)
         else:
             typer.echo("no runs" + ("" if all_namespaces else f" in namespace {cluster.namespace}"))
@@ -170,6 +169,7 @@ def status(
         _watch(cluster, run, table=follow, seconds=seconds)
     else:
         found = view.RunView.from_document(cluster.get(run))
+        now = cluster.now()
         availability = check_availability(cluster, found).describe(found, now, cluster.cli_flags)
         typer.echo(view.format_details(found, now, cluster.cli_flags, availability), nl=False)
 

@@ -183,6 +183,9 @@ class ResultsStatus(Record):
     host_rank: Count32 | None = field("That learner's rank, if learners share pods.")
     storing: Switch | None = field("Whether the final model is made, and waits to be stored.")
     host_release_time: Time | None = field("Time from which that learner pod is no longer needed.")
+    remake_claim: str | None = field(
+        "Learner's claim on which the model is made again, after its own was lost.", maxLength=253
+    )
     requested_size: RequestedSize | None = field("Size of the results pod; present while the operator is creating it.")
 
 

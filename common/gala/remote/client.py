@@ -7,6 +7,7 @@ are parsed as plain JSON, so the client's generated models need not match the se
 from __future__ import annotations
 
 import contextlib
+import email.utils
 import json
 import os
 import shlex
@@ -15,6 +16,7 @@ import ssl
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
@@ -82,6 +84,7 @@ class RemoteCluster:
         self._objects = client.CustomObjectsApi(api)
         self._core = client.CoreV1Api(api)
         self._configuration = configuration
+        self._clock_offset = timedelta()
         self.namespace = namespace
         self.cli_flags = cli_flags
         """Flags that select this cluster and namespace, such as ` --namespace team`; appended to suggested commands."""
@@ -143,6 +146,10 @@ class RemoteCluster:
     def server(self) -> str:
         """The API server's URL."""
         return str(self._configuration.host)
+
+    def now(self) -> datetime:
+        """Return the cluster's time, going by the last response. This machine's clock may be wrong."""
+        return datetime.now(UTC) + self._clock_offset
 
     def apply(self, document: Mapping[str, Any], *, dry_run: bool = False) -> dict[str, Any]:
         """Create or update a GalaRun by server-side apply and return the stored object.
@@ -308,7 +315,10 @@ class RemoteCluster:
 
     def _request_json(self, method: Callable[..., Any], **arguments: Any) -> dict[str, Any]:
         with self._translate_errors():
-            body = json.loads(self._request(method, timeout=TIMEOUT_SECONDS, **arguments).data)
+            response = self._request(method, timeout=TIMEOUT_SECONDS, **arguments)
+            body = json.loads(response.data)
+        with contextlib.suppress(ValueError, TypeError, OverflowError):  # a proxy may drop or garble the header
+            self._clock_offset = email.utils.parsedate_to_datetime(response.headers.get("Date", "")) - datetime.now(UTC)
         if not isinstance(body, dict):
             raise ClusterError(f"{self.server} does not respond like a Kubernetes API server")
         return body

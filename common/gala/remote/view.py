@@ -29,6 +29,12 @@ from gala.support.safe_json import count as integer
 from gala.support.safe_json import iso_time, items, mapping, number, text
 
 HINT: Final = "Ctrl-C stops watching; the run continues"
+FIND_OPERATOR: Final = "kubectl get pods -A -l app.kubernetes.io/name=gala-operator"
+OLD_FIGURES: Final = "old figures"
+MISSED_REFRESHES: Final = 4
+"""Refreshes of a training run's figures that the operator must have missed before they count as old."""
+DEFAULT_REFRESH_SECONDS: Final = 20
+"""Their interval with the operator's defaults, and the least that is assumed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -127,6 +133,13 @@ class RunView:
         return _text(ready, "reason") if _text(ready, "status") == "False" else ""
 
     @property
+    def isolation_warning(self) -> str:
+        """The operator's warning about learners that receive from nobody; empty if there are none."""
+        is_isolated = any(learner.get("isolated") is True for learner in self.learner_statuses)
+        ring = self.condition("RingFormed")
+        return _text(ring, "message") if is_isolated and _text(ring, "status") == "False" else ""
+
+    @property
     def gpu_warning(self) -> str:
         """The operator's explanation of why a requested GPU is unused; empty if none is."""
         condition = self.condition("GPUsInUse")
@@ -147,6 +160,7 @@ class RunView:
         """The current warnings, by the type of their condition."""
         outage = self.storage_outage and f"the storage is unavailable: {self.storage_outage}"
         found = {"GPUsInUse": self.gpu_warning, "CPUSufficient": self.starvation_warning, "StorageAvailable": outage}
+        found["RingFormed"] = self.isolation_warning
         return {kind: warning for kind, warning in found.items() if warning}
 
     @property
@@ -217,6 +231,28 @@ class RunView:
         except SpecError:
             return None
 
+    def describe_old_figures(self, now: datetime) -> str:
+        """Return a warning if the status says that the run makes steps but has stopped changing; else "".
+
+        The operator writes no heartbeat, but the figures of such a run change with every poll. `now` must be the
+        cluster's time.
+        """
+        taken = iso_time(self.status, "progressTime")
+        if taken is None or self.state not in ("Running", "Degraded") or not number(self.status, "stepsPerSecond"):
+            return ""
+        age, interval = (now - taken).total_seconds(), integer(self.status, "progressSeconds") or 0
+        if age <= MISSED_REFRESHES * max(interval, DEFAULT_REFRESH_SECONDS):
+            return ""
+        return (
+            f"the figures are {format_duration(age)} old: the operator is down, or the learners report no new steps;"
+            f" check with: {FIND_OPERATOR}"
+        )
+
+    def list_warnings(self, now: datetime) -> dict[str, str]:
+        """Return `warnings`, after that about old figures under the key `OLD_FIGURES`."""
+        old = self.describe_old_figures(now)
+        return ({OLD_FIGURES: old} if old else {}) | self.warnings
+
     def wall_seconds(self, now: datetime) -> float:
         """Return the time from the run's activation to its end, or to `now` if it has not ended."""
         start, end = iso_time(self.status, "startTime"), iso_time(self.status, "completionTime")
@@ -240,7 +276,7 @@ def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
         global_steps=steps,
         total_steps=max(ends_at, steps) if ends_at else integer(run.spec, "totalSteps") or 0,
         wall_seconds=run.wall_seconds(now),
-        note="" if run.state == "Running" else run.summary,
+        note=run.describe_old_figures(now) or ("" if run.state == "Running" else run.summary),
         hint=HINT,
         run_return=number(run.status, "meanReturn"),
         success_rate=number(run.status, "successRate"),
@@ -268,7 +304,7 @@ def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = Fa
         (
             run.namespace,
             run.name,
-            run.state,
+            f"{run.state} (old)" if run.describe_old_figures(now) else run.state,
             _format_ready(run),
             format_count(number(run.status, "steps")),
             format_count(number(run.status, "stepsPerSecond")),
@@ -312,7 +348,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
     if run.final_model:
         advice = availability or f"gala fetch {run.name}{cli_flags}"
         lines.append(f"  final model  {_format_scores(run)}; {advice}")
-    lines += [f"  warning      {warning}" for warning in run.warnings.values()]
+    lines += [f"  warning      {warning}" for warning in run.list_warnings(now).values()]
     if run.conditions:
         table = [("CONDITION", "STATUS", "REASON", "MESSAGE")]
         table += [

@@ -21,13 +21,10 @@ from gala.processes.signals import Interrupts
 from gala.remote.availability import describe_deadline, format_fetch_command, read_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.submit import list_warnings
-from gala.remote.view import RunView, build_snapshot, last_failures
+from gala.remote.view import FIND_OPERATOR, OLD_FIGURES, RunView, build_snapshot, last_failures
 from gala.support.safe_json import number, text
 
-NO_OPERATOR: Final = (
-    "no operator has reconciled the run yet; is one running? "
-    "kubectl get pods -A -l app.kubernetes.io/name=gala-operator"
-)
+NO_OPERATOR: Final = f"no operator has reconciled the run yet; is one running? {FIND_OPERATOR}"
 DEFAULT_STORAGE_SECONDS: Final = 3.0
 """Time allowed for a new run's first status, which says whether the operator gives it a default storage."""
 DEFAULT_STORAGE_POLL_SECONDS: Final = 0.1
@@ -96,7 +93,7 @@ def watch_run(
             if run is not None:
                 on_poll(run)
                 if table:
-                    display.show(build_snapshot(run, datetime.now(UTC)), now=now)
+                    display.show(build_snapshot(run, cluster.now()), now=now)
                 if run.ended or run.refusal:
                     break
             if timeout_seconds is not None and now - started >= timeout_seconds:
@@ -209,12 +206,15 @@ class _Watcher:
                 if identity and identity != self._failures.get(rank, ("", ""))[0]:
                     self._display.log(f"learner {rank} has failed" + (f", {reason}" if reason else ""))
         self._failures = failures
-        for kind, warning in run.warnings.items():
+        warnings = run.list_warnings(self._cluster.now())
+        for kind, warning in warnings.items():
             if kind not in self._warned:
                 self._display.log(f"warning: {warning}")
         if "StorageAvailable" in self._warned and text(run.condition("StorageAvailable"), "status") == "True":
             self._display.log("the storage is available again")
-        self._warned = set(run.warnings)
+        if OLD_FIGURES in self._warned and OLD_FIGURES not in warnings:
+            self._display.log("the figures are current again")
+        self._warned = set(warnings)
         if (
             not run.observed
             and not self._warned_no_operator

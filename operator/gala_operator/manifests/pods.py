@@ -132,6 +132,38 @@ def build_results_pod(
     return _build_pod(run, owner, plan, settings, variant)
 
 
+def build_files_pod(
+    run: GalaRun, owner: RunObject, plan: RunPlan, rank: int, *, settings: OperatorSettings, **size: bool
+) -> Manifest:
+    """Build a pod that serves the claim of the exited pod whose first learner is `rank`, under that pod's DNS name.
+
+    It has the role, and with the keywords `size` the resources, of the results pod that downloads from it.
+    """
+    worker, learner = _size_worker(run.spec, 0, settings), names.learner_name(owner.name, rank)
+    variant = _PodVariant(
+        name=files_pod_name(owner.name, rank),
+        hostname=learner,
+        labels=build_pod_labels(owner, names.ROLE_RESULTS),
+        annotations={},
+        volume=CheckpointVolume.model_validate({"claimName": learner}),
+        container=names.CONTAINER_RESULTS,
+        module="gala_worker.pod.files",
+        needs_code=False,
+        worker=worker,
+        environment={names.ENV_RANK: str(rank)},
+        readiness_path="/healthz",
+        gpus=0,
+        resources=overlay.build_results_resources(worker, **size),
+        scheduling=overlay.build_results_scheduling(worker),
+    )
+    return _build_pod(run, owner, plan, settings, variant)
+
+
+def files_pod_name(run_name: str, rank: int) -> str:
+    """Return the name of the pod from `build_files_pod`. No other pod's name ends like it."""
+    return f"{names.learner_name(run_name, rank)}-files"
+
+
 def _size_worker(spec: RunSpec, rank: int, settings: OperatorSettings) -> Worker:
     """Return `spec.worker` with the resources of the pod that holds `rank`."""
     sized = resources.resolve_resources(spec, rank, settings.resource_defaults)
@@ -140,7 +172,7 @@ def _size_worker(spec: RunSpec, rank: int, settings: OperatorSettings) -> Worker
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class _PodVariant:
-    """The fields in which a learner's pod and the results pod differ."""
+    """The fields in which the kinds of pods differ."""
 
     name: str
     labels: Mapping[str, str]
@@ -161,6 +193,10 @@ class _PodVariant:
     """The number of learners that it has ports for. Above 1, a supervisor runs them and answers the probes."""
     arguments: tuple[str, ...] = ()
     readiness_path: str = "/readyz"
+    hostname: str | None = None
+    """None for the pod's name."""
+    needs_code: bool = True
+    """Whether the run's code and requirements are set up first."""
     tls_secret: str | None = None
     """Name of the Secret with the certificate, if it gossips over TLS."""
 
@@ -187,7 +223,7 @@ def _build_pod(
         "metadata": build_metadata(owner, variant.name, labels, {**users_annotations, **stamps}),
         "spec": {
             "restartPolicy": "Never",
-            "hostname": variant.name,
+            "hostname": variant.hostname or variant.name,
             "subdomain": names.service_name(owner.name),
             # Workload identity does not need it: the providers project a token of their own, or use a metadata server.
             "automountServiceAccountToken": False,
@@ -211,7 +247,7 @@ def _build_container(
         **variant.environment,
     }
     worker, is_shared = variant.worker, variant.capacity > 1
-    bootstrap = ("gala_worker.bootstrap",) if spec.code else ()
+    bootstrap = ("gala_worker.bootstrap",) if spec.code and variant.needs_code else ()
     start_seconds = START_SECONDS + (code.SETUP_SECONDS if spec.code else 0)
     secret = spec.storage.secret_name if spec.storage else None
     probed = "supervisor" if is_shared else "http"

@@ -1,7 +1,7 @@
 """Cleanup after a run has ended: release the learners, apply `cleanPodPolicy`, delete the run after its TTL.
 
-Cleanup begins only once the terminal state is in the status. The results pod is the only object that is ever recreated
-for an ended run (see `results_serving`). If the model is in the run's storage, that pod is released like a learner.
+Cleanup begins only once the terminal state is in the status. Pods are created for an ended run only to serve its model
+(see `results_serving`). If the model is in the run's storage, the results pod is released like a learner.
 
 A deleted run that a finalizer keeps is handled here too.
 """
@@ -20,7 +20,7 @@ from gala.support.safe_json import text
 from gala_operator import times
 from gala_operator.actions import Actions, DeletePod, RunEvent, WorkerRequest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
-from gala_operator.reconcile import conditions, context, lost_nodes, results_serving, status, storage
+from gala_operator.reconcile import conditions, context, lost_nodes, remaking, results_serving, status, storage
 from gala_operator.reconcile.learners import is_ready
 from gala_operator.reconcile.results_serving import ServingState
 from gala_operator.settings import OperatorSettings
@@ -78,6 +78,7 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
         status=(after | RunStatus(completion_time=end, lost_pods=losses.to_status())).to_json(),
         events=(_expiry_event(run),) if delete_run else _derive_serving_events(run, served),
         requeue_at=min((at for at in requeue if at > now), default=None),
+        poll=served is not None and served.remake_claim is not None,
     )
 
 
@@ -169,7 +170,12 @@ def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple
         return ()
     if served.problem and run.recorded.message != results_serving.compose_message(run, served):
         return (RunEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
-    if served.create and served.reason != SERVED:
+    if served.new_model is not None:
+        message = (
+            f"The final model was made again on the claim {served.claim}; status.finalModel describes the new one."
+        )
+        return (RunEvent(type="Warning", reason=remaking.MADE_AGAIN, message=message),)
+    if served.create and served.reason != SERVED and served.remake_claim is None:
         message = f"{names.results_name(run.name)} is created to serve the result from its volume."
         return (RunEvent(type="Normal", reason=results_serving.SERVED_AGAIN, message=message, announces_creation=True),)
     return ()

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
+from gala import names
 from gala.crd.status_schema import LostPod
 from gala.spec.run import DEFAULT_LOST_NODE_SECONDS
 from gala.support.safe_json import count
@@ -51,7 +52,7 @@ class Losses:
 
     def to_status(self) -> list[LostPod] | None:
         """Return `status.lostPods`."""
-        return [self.records[name] for name in sorted(self.records)] or None
+        return [self.records[name] for name in sorted(self.records)[: names.MAX_LEARNERS + 1]] or None
 
     def add_deletions(self, others: Iterable[DeletePod]) -> tuple[DeletePod, ...]:
         """Return these deletions and the `others`, with one for each pod."""

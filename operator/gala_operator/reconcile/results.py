@@ -108,6 +108,10 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
     if not finished and (pod is None or pod.deleting):
         return None
     since = times.not_after(ctx.recorded.finishing_time, ctx.now)
+    if pod is not None and _has_lost_its_sources(ctx, pod, stateful):
+        # Without it the run is no longer finishing, so the learners are replaced and finish again.
+        message = "The learners were lost before their models were collected."
+        return FinishState(since=since, message=message, delete=plan_deletions([pod]))
     # A learner with a volume may come back with all its steps at once.
     active = [
         learner
@@ -148,6 +152,16 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
             replace(finish, requeue_at=min(finish.requeue_at, pod.created + HOST_DELAY)) if has_candidate else finish
         )
     return _append_note(finish, RAISED_TOO_LATE) if short else finish
+
+
+def _has_lost_its_sources(ctx: ReconcileContext, pod: ObservedPod, stateful: Sequence[LearnerAssessment]) -> bool:
+    """Return whether the results pod still collects models, and all learners that have one are lost with nodes."""
+    answer, losses = ctx.observed.results, ctx.losses
+    is_collecting = answer is not None and (answer.pod_uid, answer.state) == (pod.uid, "collecting")
+    return (is_collecting or pod.phase == "Pending") and all(
+        losses.is_lost(name := ctx.pod_name(learner.rank)) and (learner.pod is None or name in losses.kept)
+        for learner in stateful
+    )
 
 
 def _assess_host(
@@ -424,23 +438,12 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         return RunOutcome(succeeded=False, reason="NoFinalModel", message=f"There is no final model: {message}")
     if answer.state != "ready":
         return None
-    card = mapping(answer.card)
-    error = text(card, worker_status.EVALUATION_ERROR)[: failure_policy.MAX_MESSAGE]
-    greedy, sampled = (number(card, "evaluation", mode, "meanReturn") for mode in ("greedy", "sampled"))
-    model = FinalModel(
-        global_steps=count(card, "globalSteps"),
-        mean_return=greedy,
-        sampled_mean_return=sampled,
-        success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
-        evaluation_error=error if error and greedy is None else None,
-        sha256=None if answer.sha256 is None else answer.sha256[:64],
-        averaged=_parse_ranks(card.get("averaged")),
-        location=f"pod/{pod.name}" if ctx.spec.storage is None else None,
-        uri=None if ctx.spec.storage is None else answer.uri,
-    ).to_json()
+    place = FinalModel(location=f"pod/{pod.name}") if ctx.spec.storage is None else FinalModel(uri=answer.uri)
+    made = read_final_model(answer) | place
+    model, greedy, error = made.to_json(), made.mean_return, made.evaluation_error
     least = ctx.spec.evaluation.min_return
     message = f"The final model's mean return is {_format_score(greedy)}."
-    if error and greedy is None:
+    if error:
         unchecked = "" if least is None else f", so it does not meet evaluation.minReturn {least:g}"
         message = f"The final model is saved but has no score{unchecked}: {error.rstrip('. ')}."
     elif least is not None and (greedy is None or greedy < least):
@@ -451,6 +454,22 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         reached = f"The model of {ctx.plan.ends_at:,} steps"
         message = f"{reached} has reached evaluation.stopAtReturn. {message}"
     return RunOutcome(succeeded=True, reason="Completed", message=message, final_model=model)
+
+
+def read_final_model(answer: ResultsProgress) -> FinalModel:
+    """Return what the pod that has made the final model says about it, without the model's place."""
+    card = mapping(answer.card)
+    error = text(card, worker_status.EVALUATION_ERROR)[: failure_policy.MAX_MESSAGE]
+    greedy, sampled = (number(card, "evaluation", mode, "meanReturn") for mode in ("greedy", "sampled"))
+    return FinalModel(
+        global_steps=count(card, "globalSteps"),
+        mean_return=greedy,
+        sampled_mean_return=sampled,
+        success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
+        evaluation_error=error if error and greedy is None else None,
+        sha256=None if answer.sha256 is None else answer.sha256[:64],
+        averaged=_parse_ranks(card.get("averaged")),
+    )
 
 
 def _parse_ranks(value: Any) -> list[int] | None:

@@ -7,11 +7,13 @@ If a learner made the model (the host), the results pod takes over from it, so t
 
 - with a claim, the host exits first, and the results pod then mounts the host's claim;
 - without one, the results pod copies the result from the host, which exits when the copy is ready.
+
+If the model's claim is bound to a lost node, the model is made again from the learners' claims (see `remaking`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
@@ -28,15 +30,16 @@ from gala.crd.status_schema import (
     RunStatus,
 )
 from gala.errors import SpecError
+from gala.placement import pods
 from gala.spec import GalaRun
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
-from gala_operator.reconcile import children, conditions, context, failure_policy, pod_diagnosis
+from gala_operator.reconcile import children, conditions, context, failure_policy, pod_diagnosis, remaking
 from gala_operator.reconcile.failure_policy import FailureHistory
 from gala_operator.reconcile.learners import is_ready
 from gala_operator.reconcile.lost_nodes import Losses
-from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size
+from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size, read_final_model
 from gala_operator.reconcile.status import MAX_MESSAGE
 from gala_operator.settings import OperatorSettings
 
@@ -48,7 +51,7 @@ MAX_PROBLEM: Final = 512
 HOST_SERVES: Final = timedelta(seconds=30)
 """Time after the end for which a host with a claim serves, so that an immediate `gala fetch` need not wait."""
 PROBE_DELAY: Final = timedelta(seconds=30)
-"""Time after the end within which the results pod's readiness probe has noticed the result."""
+"""Time within which the results pod's readiness probe has noticed a new result."""
 POD_COUNT_QUOTA: Final = "requested: count/pods"
 """Part of a refusal by the only kind of quota that also counts terminated pods."""
 
@@ -76,6 +79,10 @@ class ServingState:
     """Name of the claim that holds the model; empty without one."""
     port: int = names.PORT_HTTP
     """The HTTP port in the pod `location`."""
+    remake_claim: str | None = None
+    """The claim on which the model is being made again."""
+    new_model: FinalModel | None = None
+    """The model that has just been made again."""
 
 
 def assess_serving(
@@ -93,7 +100,7 @@ def assess_serving(
         return None
     server = _ServingAssessor(run, document, observed, now, settings, losses or Losses())
     served = server.assess()
-    return replace(served, location=served.location or server.results_name, claim=server.claim)
+    return replace(served, location=served.location or server.results_name, claim=served.claim or server.claim)
 
 
 def with_availability(status: RunStatus, served: ServingState | None, *, generation: int, now: datetime) -> RunStatus:
@@ -105,12 +112,12 @@ def with_availability(status: RunStatus, served: ServingState | None, *, generat
     status |= RunStatus(conditions=table.to_list())
     if served.reason == STORED or status.final_model is None:
         return status
-    model = status.final_model | FinalModel(
+    model = (served.new_model or status.final_model) | FinalModel(
         location=f"pod/{served.location}",
         port=None if served.port == names.PORT_HTTP else served.port,
         claim_name=served.claim or status.final_model.claim_name,
     )
-    results = status.results
+    results = status.results | ResultsStatus(remake_claim=served.remake_claim)
     if results.host and results.host != served.location and results.host_release_time is None:
         results |= ResultsStatus(host_release_time=now)
     return status | RunStatus(final_model=model, results=results)
@@ -134,6 +141,8 @@ class _ServingAssessor:
         self._model = run.recorded.final_model or FinalModel()
         self._tally = FailureHistory.from_status(run.recorded.results)
         self._end = times.not_after(run.recorded.completion_time, now)
+        available = run.recorded.condition("ModelAvailable")
+        self._served_since = times.not_after(available.last_transition_time, now) if available.is_true else self._end
         self.results_name = names.results_name(run.name)
         self._location = (self._model.location or "").removeprefix("pod/") or self.results_name
         self.claim = self._find_claim()
@@ -141,6 +150,57 @@ class _ServingAssessor:
     def assess(self) -> ServingState:
         if self._document.spec.run_policy.clean_pod_policy == "All":
             return self._without_pods()
+        remake = remaking.choose_source(self._run, self._document.spec, self._observed, self._losses, self._now)
+        served = self._from_own_place() if remake.source is None else self._make_again(remake.source, remake.survivors)
+        needed = {manifests.files_pod_name(self._run.name, rank) for rank in remake.survivors if served.remake_claim}
+        needed.add(self.results_name)
+        surplus = [pod for pod in self._pods.values() if pod.rank is None and pod.name not in needed]
+        results = self._pods.get(self.results_name)
+        is_movable = results is not None and (remake.source is not None or results.node is None)
+        if results is not None and is_movable and results.claim not in (None, remake.source or self.claim):
+            surplus.append(results)
+        return replace(
+            served,
+            delete=(*served.delete, *plan_deletions(surplus)),
+            requeue_at=min(filter(None, (served.requeue_at, remake.due)), default=None),
+        )
+
+    def _make_again(self, source: str, survivors: Sequence[int]) -> ServingState:
+        """Run the results pod on the claim `source`, and a files pod on that of every other survivor."""
+        run, spec, pod = self._run, self._document.spec, self._pods.get(self.results_name)
+        answer = self._observed.results
+        if pod is not None and pod.claim == source and answer and (answer.pod_uid, answer.state) == (pod.uid, "ready"):
+            detail = f"{pod.name} serves the model."
+            return ServingState(
+                history=self._tally, reason=SERVED, detail=detail, claim=source, new_model=read_final_model(answer),
+                requeue_at=self._now + failure_policy.STATUS_WRITE_DELAY,
+            )  # fmt: skip
+        others = [first for first in survivors if names.learner_name(run.name, first) != source]
+        if pod is None:
+            served_ranks = {rank for first in others for rank in pods.ranks_in_pod(spec, first)}
+            served = self._create(claim=source, lost_ranks=sorted(set(range(spec.learners)) - served_ranks))
+        elif pod.has_exited:
+            served = _assess_terminated_pod(pod, self._tally, self._now, self._settings)
+        elif answer is not None and (answer.pod_uid, answer.state) == (pod.uid, "failed"):
+            served = ServingState(history=self._tally, problem=f"The model cannot be made again: {answer.message}")
+        else:
+            served = _assess_unready_pod(pod, self._tally, self._now)
+        if served.history.is_final(MAX_FAILURES - 1):
+            return replace(
+                served, reason=ON_VOLUME_ONLY, detail=f"{served.problem}. The model is on the claim {self.claim}."
+            )
+        plan, size = children.compute_plan(run, self._document, self._observed), choose_pod_size(run.recorded)
+        files = tuple(
+            manifests.build_files_pod(self._document, run, plan, first, settings=self._settings, **size._asdict())
+            for first in others
+            if manifests.files_pod_name(run.name, first) not in self._pods
+        )
+        detail = f"The claim {self.claim} is bound to a lost node; the model is made again from the learners' claims."
+        return replace(
+            served, create=(*files, *served.create), remake_claim=source, detail=f"{detail} {served.problem}".strip()
+        )
+
+    def _from_own_place(self) -> ServingState:
         if self._location == self.results_name:
             return self._from_results_pod()
         host = self._pods.get(self._location)
@@ -201,7 +261,7 @@ class _ServingAssessor:
         elif (why := self._losses.problems.get(pod.name)) is not None:
             served = ServingState(history=self._tally, problem=_describe_obstacle(why))
         elif pod.phase == "Running" and not pod.deleting and (pod.ready or self._is_probe_due(pod)):
-            requeue_at = None if pod.ready else self._end + PROBE_DELAY
+            requeue_at = None if pod.ready else self._served_since + PROBE_DELAY
             detail = f"{pod.name} serves the model."
             return ServingState(history=self._tally, reason=SERVED, detail=detail, requeue_at=requeue_at)
         else:
@@ -214,7 +274,7 @@ class _ServingAssessor:
     def _is_probe_due(self, pod: ObservedPod) -> bool:
         """Whether this is the pod that has just reported the result, which its readiness probe has yet to notice."""
         answer = self._observed.results
-        return answer is not None and answer.pod_uid == pod.uid and self._now < self._end + PROBE_DELAY
+        return answer is not None and answer.pod_uid == pod.uid and self._now < self._served_since + PROBE_DELAY
 
     def _lost(self, name: str) -> ServingState:
         """Report that the model was lost with the pod `name`. The cause is kept from the first report."""
@@ -234,7 +294,7 @@ class _ServingAssessor:
             return f"{name} has exited ({pod.termination_reason or pod.phase})"
         return f"{name} was deleted"
 
-    def _create(self, *, copy_from: str | None = None) -> ServingState:
+    def _create(self, *, copy_from: str | None = None, claim: str = "", lost_ranks: Sequence[int] = ()) -> ServingState:
         """Create the results pod, unless it is backing off or has failed too often."""
         run, history, now = self._run, self._tally, self._now
         if history.is_final(MAX_FAILURES - 1):
@@ -251,7 +311,8 @@ class _ServingAssessor:
             children.compute_plan(run, self._document, self._observed),
             created=self._losses.start_time(self.results_name, now),
             settings=self._settings,
-            claim=self.claim or None,
+            claim=claim or self.claim or None,
+            lost_ranks=lost_ranks,
             copy_from=copy_from,
             **chosen._asdict(),
         )

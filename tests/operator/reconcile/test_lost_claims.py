@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
-from action_names import deleted, made
+from action_names import deleted, made, variables
+from gala import names
 from gala_operator.actions import Actions
+from simulated_cluster import STATUS, check
 
 VOLUME = {"checkpoint": {"volume": {"size": "1Gi"}}}
 DEAD = (
@@ -132,3 +134,63 @@ def test_the_results_claim_is_replaced_while_the_learners_still_serve_their_mode
     del run.pods["pong-results"], run.children["PersistentVolumeClaim/pong-results"]
     actions = run.step()
     assert made(actions) == ["pong-results"] == [each["metadata"]["name"] for each in actions.apply]
+
+
+def ended_without_its_claim(scene: Any, *nodes: str, **spec: Any) -> Any:
+    """Return a run that has succeeded, whose learners have exited, and whose results claim is on the lost node z."""
+    run = scene(**VOLUME, **spec).start().end().place(*nodes, "z")
+    for pod in list(run.pods.values())[:-1]:
+        run.pod(pod.rank, phase="Succeeded", ready=False, exit_code=0)
+    strand(run, None, DEAD)
+    return run
+
+
+def claim_of(pod: Any) -> str:
+    return next(each for each in pod["spec"]["volumes"] if each["name"] == "gala-output")["persistentVolumeClaim"][
+        "claimName"
+    ]
+
+
+def test_after_the_end_the_model_is_made_again_from_the_claims_that_are_left(scene: Any) -> None:
+    run = ended_without_its_claim(scene, "z", "b", "c")
+    before = run.status["finalModel"]
+    actions = run.step(after=5)
+    assert (given_up(actions), deleted(actions), made(actions)) == ([], ["pong-results"], ["pong-2-files"])
+    (files,) = actions.create
+    assert (files["spec"]["hostname"], claim_of(files), variables(files)[names.ENV_RANK]) == ("pong-2", "pong-2", "2")
+    run.pods["pong-2-files"] = dataclasses.replace(
+        run.pods.pop("pong-results"), name="pong-2-files", uid="files", claim="pong-2"
+    )
+    (results,) = run.step().create
+    assert (claim_of(results), variables(results)[names.ENV_LOST_RANKS]) == ("pong-1", "0,1")
+
+    run.pod(None, uid="again", ready=False, node="b", claim="pong-1")
+    assert run.step().poll
+    assert (run.condition("ModelAvailable")["reason"], run.status["finalModel"]) == ("Restoring", before)
+    run.answer_results(score=9.0)
+    run.results = dataclasses.replace(run.results, sha256="cd" * 32)
+    actions = run.step(after=20)
+    assert ([event.reason for event in actions.events], deleted(actions)) == (["ResultMadeAgain"], ["pong-2-files"])
+    assert run.status["finalModel"] == before | {"claimName": "pong-1", "sha256": "cd" * 32, "meanReturn": 9.0}
+    check(dict(run.status), STATUS)
+    del run.pods["pong-2-files"]
+    actions = run.step(after=1)
+    assert (run.status["state"], run.condition("ModelAvailable")["reason"]) == ("Succeeded", "Served")
+    assert (made(actions), deleted(actions), actions.poll, actions.events) == ([], [], False, ())
+
+
+def test_every_learners_claim_is_tried_and_then_the_models_own_again(scene: Any) -> None:
+    run = ended_without_its_claim(scene, "a", "b", "c")
+    for seconds, expected in ((5, "pong-0"), (60, "pong-1"), (60, "pong-2"), (600, "pong-results")):
+        assert "pong-results" not in deleted(run.step(after=seconds - 1))
+        assert "pong-results" in deleted(run.step(after=1))
+        del run.pods["pong-results"]
+        assert claim_of(run.step().create[-1]) == expected
+        run.pod(None, uid=expected, phase="Pending", ready=False, scheduling_problem=DEAD, claim=expected)
+
+
+def test_a_model_whose_learners_claims_are_lost_too_waits_for_its_node(scene: Any) -> None:
+    run = ended_without_its_claim(scene, "z", "z", "z")
+    actions = run.step(after=86_400)
+    assert (given_up(actions), deleted(actions), made(actions)) == ([], [], [])
+    assert "The model is on the claim pong-results" in run.condition("ModelAvailable")["message"]

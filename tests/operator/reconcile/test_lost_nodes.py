@@ -241,3 +241,19 @@ def test_a_lost_pod_does_not_hold_up_what_the_user_asked_for(scene: Any, how: st
     actions = run.step()
     assert (forced(actions), actions.requeue_at <= run.at(80)) == ([], True)
     assert forced(run.step(after=60)) == ["pong-2"]
+
+
+@pytest.mark.parametrize(("state", "expected"), [("collecting", ["pong-results"]), ("evaluating", [])])
+def test_a_results_pod_with_nobody_to_collect_from_makes_way_for_the_learner(
+    scene: Any, state: str, expected: list[str]
+) -> None:
+    run = scene(learners=1, **VOLUME).start().finish().place("a", "b")
+    run.answer_results(state)
+    run.lose("a")
+    run.step()
+    assert deleted(run.step(after=60)) == ["pong-0"]
+    del run.pods["pong-0"]
+    assert deleted(run.step()) == expected
+    if expected:
+        del run.pods["pong-results"]
+        assert made(run.step()) == ["pong-0"]

@@ -15,7 +15,7 @@ import secrets
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
@@ -211,12 +211,28 @@ class BareApiServer:
         return namespace
 
     @contextlib.contextmanager
-    def run_controllers(self, *names: str) -> Iterator[None]:
+    def run_controllers(self, *names: str, flags: Sequence[str] = ()) -> Iterator[None]:
         """Run these controllers of kube-controller-manager, such as garbagecollector, resourcequota or disruption."""
         program = conda_forge.install_kubernetes(self.version) / "kube-controller-manager"
-        flags = [f"--kubeconfig={self.kubeconfig}", f"--controllers={','.join(names)}"]
+        flags = [f"--kubeconfig={self.kubeconfig}", f"--controllers={','.join(names)}", *flags]
         command = [str(program), *flags, "--leader-elect=false", "--secure-port=0"]
         with run_process(command, self.folder / "controller-manager.log", self.environment):
+            yield
+
+    @contextlib.contextmanager
+    def run_scheduler(self, name: str) -> Iterator[None]:
+        """Run kube-scheduler for the pods with this `schedulerName`."""
+        config = {
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
+            "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": str(self.kubeconfig)},
+            "leaderElection": {"leaderElect": False},
+            "profiles": [{"schedulerName": name}],
+        }
+        (self.folder / "scheduler.yaml").write_text(yaml.safe_dump(config))
+        program = conda_forge.install_kubernetes(self.version) / "kube-scheduler"
+        command = [str(program), f"--config={self.folder / 'scheduler.yaml'}", "--secure-port=0"]
+        with run_process(command, self.folder / "scheduler.log", self.environment):
             yield
 
 

@@ -12,6 +12,8 @@ import ssl
 import threading
 import uuid
 from collections.abc import Callable, Sequence
+from datetime import datetime
+from email.utils import format_datetime
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +55,8 @@ class FakeCluster:
         self.answers: list[tuple[int, Any]] = []
         """Responses that override the next requests. A string is sent verbatim, a mapping as a Status."""
         self.requests: list[tuple[str, str, dict[str, str], Any]] = []
+        self.time: datetime | None = None
+        """The time in the Date header of its responses; None for this machine's."""
         self.url = ""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._serve, name="fake cluster", daemon=True)
@@ -161,7 +165,10 @@ class FakeCluster:
             if isinstance(answer, str):
                 return web.Response(status=code, text=answer)
             return web.json_response({"kind": "Status", "code": code, **answer}, status=code)
-        return await handler(request)  # type: ignore[no-any-return]
+        response: web.StreamResponse = await handler(request)
+        if self.time is not None and not response.prepared:
+            response.headers["Date"] = format_datetime(self.time, usegmt=True)
+        return response
 
     async def _list(self, request: web.Request) -> web.Response:
         namespace = request.match_info.get("namespace")

@@ -44,7 +44,8 @@ def check(value: Any, schema: dict[str, Any], path: str = "status") -> None:
 
 def idle(actions: Actions) -> bool:
     """Return whether the actions do nothing but write the status."""
-    return not any((actions.apply, actions.create, actions.delete, actions.annotate, actions.release, actions.requests))
+    writes = (actions.apply, actions.create, actions.delete, actions.delete_claims, actions.annotate)
+    return not any((*writes, actions.release, actions.requests))
 
 
 class SimulatedCluster:

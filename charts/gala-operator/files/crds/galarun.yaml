@@ -2181,6 +2181,10 @@ spec:
                     description: Time from which that learner pod is no longer needed.
                     type: string
                     format: date-time
+                  remakeClaim:
+                    description: Learner's claim on which the model is made again, after its own was lost.
+                    type: string
+                    maxLength: 253
                   requestedSize:
                     description: Size of the results pod; present while the operator is creating it.
                     type: object

@@ -1,0 +1,82 @@
+"""Entry point of `python -m gala_worker.pod.files`: serves what a pod's learners have left on its volume.
+
+The operator runs it under the DNS name of a pod that has exited, so that a results pod can make the final model again.
+It takes a worker's `GALA_*` variables, serves each rank's /files as a finished learner does, and runs until a signal.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Iterable
+
+from aiohttp import web
+
+from gala import names
+from gala.errors import GalaError
+from gala.placement import pods
+from gala.plan import RunPlan
+from gala_worker.config import WorkerConfig
+from gala_worker.observability.downloads import Downloads, read_chunks
+from gala_worker.system.http_server import WorkerServer
+
+
+class FilesServer(WorkerServer):
+    """Serves one learner's folder."""
+
+    def __init__(self, address: str, downloads: Downloads) -> None:
+        """`address` is `host:port`."""
+        super().__init__(address)
+        self._downloads = downloads
+
+    def routes(self) -> Iterable[web.RouteDef]:
+        """Return all routes except /healthz, which the base class serves."""
+        return web.get("/files", self._get_files), web.get("/files/{path:.+}", self._get_file, allow_head=False)
+
+    async def _get_files(self, request: web.Request) -> web.Response:
+        return web.json_response(self._downloads.listing())
+
+    async def _get_file(self, request: web.Request) -> web.StreamResponse:
+        if (found := self._downloads.find(request.match_info["path"])) is None:
+            raise web.HTTPNotFound(text="no such file is served\n")
+        return await self.stream(
+            request, read_chunks(*found), num_bytes=found[1], content_type="application/octet-stream"
+        )
+
+
+async def serve(config: WorkerConfig) -> None:
+    """Serve the folders of the pod whose first learner is `config.rank`, until cancelled.
+
+    Raises:
+        GalaError: the plan is invalid, or a port cannot be bound.
+    """
+    plan = RunPlan.from_json(config.plan_file.read_text(encoding="utf-8"))
+    servers = [
+        FilesServer(plan.learner(rank).address.http, Downloads(config.output_dir / names.learner_directory(rank)))
+        for rank in pods.ranks_in_pod(plan.spec, config.rank)
+    ]
+    try:
+        for server in servers:
+            await server.start()
+        await asyncio.Event().wait()
+    finally:
+        for server in servers:
+            await server.stop()
+
+
+def main() -> int:
+    """Run the command, and return the exit code of an error."""
+    for number in (signal.SIGTERM, signal.SIGINT):  # PID 1 of a container ignores signals that it does not handle
+        signal.signal(number, lambda received, frame: os._exit(0))
+    try:
+        asyncio.run(serve(WorkerConfig.from_environment(os.environ)))
+    except GalaError as error:
+        sys.stderr.write(f"{error}\n")
+        return error.exit_code
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
