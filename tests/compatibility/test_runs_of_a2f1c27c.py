@@ -11,6 +11,7 @@ import gala
 from gala import report
 from gala.plan import RunPlan
 from gala.report.read import read_run
+from gala.storage import download_run
 from gala_worker.checkpointing import checkpoint
 from gala_worker.players import Player, evaluation_seed, load_newest, open_plan
 
@@ -82,6 +83,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, name):
     assert new_card["evaluation"].keys() == {"greedy", "sampled"}
     assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
     # The names of the tensors show the optimiser and the rule of the momentum.
+    if name == "stored":
+        download_run(run.as_uri(), run := Path("downloaded"), checkpoints="newest")
     latest = checkpoint.load_latest(run / "learner-0/checkpoints", card["schema"])
     assert latest.global_steps > card["globalSteps"]
     assert latest.tensors.keys() == tensors

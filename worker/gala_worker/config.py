@@ -71,6 +71,10 @@ class ResultsConfig:
     plan_file: Path
     output_dir: Path
     """The run folder to fill."""
+    incarnation: int | None = None
+    """Increases with every results pod of a run; the storage prefers the highest. None counts as the highest."""
+    lost_ranks: frozenset[int] = frozenset()
+    """Ranks whose nodes are lost. They are asked once, and not waited for."""
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> ResultsConfig:
@@ -82,6 +86,8 @@ class ResultsConfig:
         return cls(
             plan_file=Path(_required(environment, names.ENV_PLAN_FILE)),
             output_dir=Path(_required(environment, names.ENV_OUTPUT_DIR)),
+            incarnation=_whole_number(environment, names.ENV_INCARNATION, 0, default=_milliseconds),
+            lost_ranks=frozenset(map(int, filter(str.isdecimal, environment.get(names.ENV_LOST_RANKS, "").split(",")))),
         )
 
 

@@ -27,7 +27,7 @@ from torch import Tensor
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
-from gala.formats import worker_status
+from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
@@ -52,10 +52,9 @@ early, restarted from an old state near the end, or trained apart from the other
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-CARD_FORMAT: Final = 2
-"""A card without `format` is of format 1, which always has its scores and has no network and no notices."""
-CODE_CARD_FORMAT: Final = 3
-"""The format of a card with `code`, the SHA-256 of the bundle that the run trained with."""
+CARD_FORMAT: Final = 4
+"""A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
+`code`, the SHA-256 of the bundle that the run trained with, and format 4 `sha256`, that of the model file."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
@@ -90,6 +89,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     model_file.save_model(
         final / names.MODEL_FILE, tensors, schema.hash, plan.spec, record, description=schema.description
     )
+    card[model_card.SHA256] = model_card.hash_model(final / names.MODEL_FILE)
     best = best_model.publish(run_dir, plan, schema)
     _write_card(final, card | {worker_status.EVALUATION_ERROR: UNFINISHED})
 
@@ -223,7 +223,7 @@ def make_card(
     title = scores.atari_title(plan.spec.environment.id)
     bundle = plan.spec.code.bundle if plan.spec.code else None
     return {
-        "format": CARD_FORMAT if bundle is None else CODE_CARD_FORMAT,
+        "format": CARD_FORMAT,
         "run": plan.run_name,
         "uid": plan.run_uid,
         "spec": model_file.without_secrets(plan.spec),

@@ -125,5 +125,5 @@ class Worker:
         if self._config.is_in_cluster and learner.is_complete and not (learner.is_removed or stop.is_set()):
             hold = Hold(self._config, self._plan_file.plan, monitor)
             flush()
-            hold.wait(stop)
+            hold.wait(stop, storage.check if storage else lambda: None)
         flush()

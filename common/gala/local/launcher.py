@@ -448,6 +448,7 @@ class Launcher:
     def _check_lease(self, now: float) -> None:
         if self.stored is not None and self.stored.failure:
             self._failure = self.stored.failure
+            self.stored.stop_mirroring()
             self._note = "stopping: another writer has the run's storage"
             self._supervisor.stop(now)
 
@@ -662,6 +663,7 @@ class Launcher:
         finally:
             if not is_stored:
                 self._write_record("stopped")  # a finished run could not be resumed
+            if not (is_stored or stored.failure):
                 self._display.log(
                     f"the results are in {summaries.format_path(self.directory.path)} but not yet in {stored.uri}; "
                     f"{self._resume_command} stores them"

@@ -7,12 +7,13 @@ import hashlib
 import socket
 import time
 import uuid
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from gala import names, storage
-from gala.errors import UsageError
+from gala.errors import SupersededError, UsageError
 from gala.formats import conventions
 from gala.local.admission import foreign_directory_error
 from gala.run_folder.rundir import RunDirectory, RunRecord
@@ -20,6 +21,7 @@ from gala.run_folder.summaries import format_path
 from gala.spec import GalaRun
 from gala.storage import layout
 from gala.storage.claims import suggest_other_name
+from gala.storage.restoring import refuse_separate_history
 
 STOP_SECONDS: Final = 30.0
 """The time that a stopped or failed run waits for its last uploads. The next session makes up for the rest."""
@@ -48,7 +50,8 @@ class StoredRun:
         if not (directory.is_empty() or (directory.path / names.RUN_FILE).exists()):
             raise foreign_directory_error(directory)
         claim = storage.read_claim(store)
-        stored = claim if claim is not None and layout.has_results(store.list()) else None
+        files = storage.RunFiles(store)
+        stored = claim if layout.has_results(files.files) else None
         is_unrelated = stored is not None and record is not None and record.uid not in stored.uids
         if stored is not None and force:
             raise UsageError(f"{self.uri} holds a run, which --force never replaces; {suggest_other_name(name)}")
@@ -57,6 +60,8 @@ class StoredRun:
                 f"{self.uri} and {format_path(directory.path)} hold different runs of the same name; give the local "
                 "one another spec.storage.uri, or resume the stored one with another --output"
             )
+        if stored is not None and not is_unrelated:  # before the lease, so that a refused folder takes nothing over
+            refuse_separate_history(files, stored, directory.path)
         self.uid = stored.uids[-1] if stored else record.uid if record else str(uuid.uuid4())
         """The uid for the run, if it is new to the folder."""
         self._lease = storage.acquire(
@@ -69,7 +74,9 @@ class StoredRun:
             conventions=conventions.read(directory.path) if record and directory.has_results() else conventions.CURRENT,
             report=report,
         )
-        self._mirror = storage.Mirror(self._lease, directory.path, keep=run.spec.checkpoint.keep)
+        self._warnings: deque[str] = deque()
+        """From the mirror's thread."""
+        self._mirror = self._make_mirror(run.spec.checkpoint.keep)
         self._is_restored = stored is not None
         try:
             if stored is None and len(self._lease.uids) > 1:
@@ -82,9 +89,12 @@ class StoredRun:
             self.close()
             raise
 
+    def _make_mirror(self, keep: int) -> storage.Mirror:
+        return storage.Mirror(self._lease, self._directory.path, keep=keep, report=self._warnings.append)
+
     def _restore(self, run: GalaRun) -> None:
         directory = self._directory
-        if restored := storage.restore(self._lease, directory.path):
+        if restored := storage.restore(self._lease, directory.path, report=self._report):
             self._report(f"restored {len(restored):,} files from {self.uri}, at {directory.saved_steps():,} steps")
         # In a cluster, learners may have stored checkpoints although rank 0, which stores these files, never started.
         if conventions.read(directory.path) != self._lease.conventions:
@@ -95,7 +105,8 @@ class StoredRun:
         if record is None:
             directory.write_record(RunRecord(uid=self.uid, state="stopped", start_time=time.time()))
         elif record.state == "finished":  # its launcher may have been killed during the last uploads
-            with contextlib.closing(storage.Mirror(self._lease, directory.path, keep=self._mirror.keep)) as mirror:
+            with contextlib.closing(self._make_mirror(self._mirror.keep)) as mirror:
+                mirror.finish()
                 mirror.flush(STOP_SECONDS)
 
     def start_mirroring(self) -> None:
@@ -108,12 +119,13 @@ class StoredRun:
     @property
     def failure(self) -> str:
         """The reason to end the run, which is that another writer has it; else empty."""
-        return self._mirror.status().message if self._lease.is_lost and not self._mirror.status().healthy else ""
+        return self._lease.loss
 
     def describe_outage(self) -> str:
         """Return a note for the display while uploads fail, else "". Reports an outage's beginning and end."""
+        self._report_warnings()
         status = self._mirror.status()
-        if status.healthy != self._is_healthy and not self._lease.is_lost:
+        if status.healthy != self._is_healthy and not self._lease.loss:
             self._is_healthy = status.healthy
             self._report(
                 f"{self.uri} is available again" if status.healthy else f"{status.message}; uploads are retried"
@@ -123,8 +135,9 @@ class StoredRun:
     def store_results(self, should_stop: Callable[[], bool]) -> bool:
         """Wait until the whole folder is stored, however long that takes, and stop mirroring.
 
-        Returns False as soon as `should_stop` returns True. Raises: LeaseLostError.
+        Returns False as soon as `should_stop` returns True. Raises: SupersededError.
         """
+        self._mirror.finish()
         try:
             return self._mirror.flush(should_stop=should_stop)
         finally:
@@ -132,12 +145,20 @@ class StoredRun:
 
     def store_rest(self, should_stop: Callable[[], bool]) -> None:
         """Try to store the folder of a run that has stopped or failed, and report if that does not succeed."""
-        if not self._is_mirroring or self._lease.is_lost:
+        if not self._is_mirroring:
             return
-        with contextlib.suppress(storage.LeaseLostError):
-            if self._mirror.flush(STOP_SECONDS, should_stop=should_stop):
-                return
-        self._report(f"the latest files are not in {self.uri} yet; resuming the run from this folder stores them")
+        try:
+            is_stored = self._mirror.flush(STOP_SECONDS, should_stop=should_stop)
+        except SupersededError as error:
+            self._report(str(error))
+            return
+        self._report_warnings()
+        if not is_stored:
+            self._report(f"the latest files are not in {self.uri} yet; resuming the run from this folder stores them")
+
+    def _report_warnings(self) -> None:
+        while self._warnings:
+            self._report(self._warnings.popleft())
 
     def stop_mirroring(self) -> None:
         """Upload nothing more, such as when the folder no longer holds this run."""

@@ -162,10 +162,10 @@ def _try_update(update: Update, folder: Path) -> bool:
 
 def _download_stored_events(uri: str, folder: Path) -> None:
     """Download what the event files in the storage have beyond those in `folder`."""
-    store = storage.open_store(uri)
-    for path, file in store.list().items():
+    listed = storage.RunFiles(storage.open_store(uri))
+    for path, file in list(listed.files.items()):
         if _EVENT_PATH.fullmatch(path) and file.size > (offset := _size(folder / path)):
-            _append(folder / path, store.read(path, offset) or b"")
+            _append(folder / path, listed.read(path, offset) or b"")
 
 
 def _append(path: Path, content: bytes) -> None:

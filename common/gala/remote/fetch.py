@@ -5,7 +5,7 @@
     has not ended                its learners (`live`)
     has ended                    the pod that serves its results
 
-Checkpoints are left out.
+Only an unfinished run in a storage comes with checkpoints: each learner's newest.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from gala import names
 from gala.crd.status_schema import RESTORING, RESULT_GONE, SERVED
 from gala.display.remarks import list_remarks
 from gala.errors import ClusterError, GalaError, NotFoundError, UsageError
-from gala.formats import conventions
+from gala.formats import conventions, model_card
 from gala.plan import plan
 from gala.remote.archive import MAX_BYTES, extract_archive
 from gala.remote.availability import NO_MODEL, ModelAvailability, check_availability
@@ -84,7 +84,7 @@ def fetch_uri(uri: str, *, output: Path, force: bool, echo: Echo) -> Path:
     record = dataclasses.replace(stored.read_record(uri), worker_pids=[])  # they are processes of another machine
     uid = stored.find_local_uid(uri, record.uid, output / name)
     with open_destination(output / name, uid, force=force) as destination:
-        _download_stored(uri, destination, echo)
+        _download_stored(uri, destination, echo, is_finished=record.state == "finished")
         if not RunDirectory(destination.content).card_file.exists():
             _copy_best_model(destination.content, uid=None)
         destination.commit(record, echo)
@@ -105,6 +105,8 @@ def suggest_next_steps(path: Path) -> list[str]:
         return summaries.suggest_evaluation(
             directory, text(spec, "environment", "id"), has_trainer=bool(spec.get("trainer"))
         )
+    if directory.saved_steps():
+        return [f"  gala evaluate {shown}", "      score the newest checkpoints"]
     if (path / names.BEST_DIRECTORY / names.MODEL_FILE).exists():  # without checkpoints, only --best works
         return [f"  gala evaluate {shown} --best", "      score the best model so far"]
     return []
@@ -116,7 +118,7 @@ def _download_ended(cluster: RemoteCluster, run: RunView, destination: Destinati
         return
     try:
         stored.check_identity(run)
-        _download_stored(run.storage_uri, destination, echo)
+        _download_stored(run.storage_uri, destination, echo, is_finished=bool(run.final_model))
     except GalaError as error:
         if not run.final_model:
             raise UsageError(f"{_describe_no_model(cluster, run)}; nothing else can be fetched: {error}") from error
@@ -134,7 +136,7 @@ def _download_active(cluster: RemoteCluster, run: RunView, destination: Destinat
     if run.storage_uri and not run.storage_outage:
         try:
             stored.check_identity(run)
-            _download_stored(run.storage_uri, destination, echo)
+            _download_stored(run.storage_uri, destination, echo, is_finished=False)
         except GalaError as error:
             failure = error
         else:
@@ -157,8 +159,8 @@ def _download_active(cluster: RemoteCluster, run: RunView, destination: Destinat
     _write_definition(RunDirectory(destination.content), run)
 
 
-def _download_stored(uri: str, destination: Destination, echo: Echo) -> None:
-    stored.download_results(uri, destination.content)
+def _download_stored(uri: str, destination: Destination, echo: Echo, *, is_finished: bool) -> None:
+    stored.download_results(uri, destination.content, is_finished=is_finished, echo=echo)
     echo(f"received {_format_size(destination.content)} from {uri}")
 
 
@@ -257,13 +259,15 @@ def _refresh(cluster: RemoteCluster, run: RunView) -> RunView:
 
 
 def _verify_model(content: Path, run: RunView) -> None:
-    """Check that the downloaded model has the checksum recorded in the run's status."""
+    """Check that the downloaded model has the checksum recorded in the run's status and in its card."""
     expected = text(run.final_model, "sha256")
     model = content / names.FINAL_DIRECTORY / names.MODEL_FILE
     if not model.is_file():
         raise ClusterError(f"the download contains no {names.FINAL_DIRECTORY}/{names.MODEL_FILE}")
     if expected and (found := hash_file(model)) != expected:
         raise ClusterError(f"the downloaded model does not match status.finalModel.sha256: got {found}")
+    if damage := model_card.describe_damage(model):
+        raise ClusterError(f"the downloaded model of {run.name} {damage}")
 
 
 def _build_record(run: RunView) -> RunRecord:

@@ -1,29 +1,33 @@
-"""Object storage for runs: `<uri>/<name>/` has the layout of a local run folder.
+"""Object storage for runs: `<uri>/<name>/` holds the files of a run's folder.
 
 A writer calls `acquire`, which checks the storage and the run's identity and returns the `Lease`; then `restore`; and
-then keeps a `Mirror` running. A reader calls `download_run` or `download_model` and needs no lease.
+then keeps a `Mirror` running. A reader calls `download_run` or `download_model`, or lists `RunFiles`, without a
+lease. Only the files of `layout.is_public` can be read from a `Store` by their paths.
 
 All calls block and are thread-safe. obstore is imported by the first request.
 """
 
 from gala.storage.claims import Claim, read_claim
-from gala.storage.download import download_model, download_run, restore
-from gala.storage.errors import DeleteDeniedError, LeaseLostError, StorageError, StorageRefusedError, retry
+from gala.storage.download import download_model, download_run
+from gala.storage.errors import DeleteDeniedError, StorageError, StorageRefusedError, retry
 from gala.storage.lease import Lease, LeaseTimes, acquire
+from gala.storage.listing import RunFiles
 from gala.storage.mirror import Mirror, MirrorIntervals, MirrorStatus
 from gala.storage.reading import copy_for_evaluation, copy_for_loading, copy_for_report
+from gala.storage.restoring import restore
 from gala.storage.store import Store, StoredFile, open_store
 from gala.storage.uri import is_uri, run_uri
+from gala.storage.writing import copy_histories
 
 __all__ = [
     "Claim",
     "DeleteDeniedError",
     "Lease",
-    "LeaseLostError",
     "LeaseTimes",
     "Mirror",
     "MirrorIntervals",
     "MirrorStatus",
+    "RunFiles",
     "StorageError",
     "StorageRefusedError",
     "Store",
@@ -32,6 +36,7 @@ __all__ = [
     "copy_for_evaluation",
     "copy_for_loading",
     "copy_for_report",
+    "copy_histories",
     "download_model",
     "download_run",
     "is_uri",

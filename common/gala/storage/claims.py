@@ -2,7 +2,8 @@
 
     <run>/.gala/claims/000001.json, 000002.json, ...
 
-A claim is never changed. A new writer creates the next one with a conditional write, and the highest is in force.
+A new writer creates the next claim with a conditional write, and the highest is in force. A claim never changes, except
+that its writer raises its format.
 
 Two runs are the same if their names and their immutable fields are, as when `gala run` resumes a folder. The uid cannot
 decide that, because Kubernetes gives a new one to a run that comes from a laptop.
@@ -22,11 +23,13 @@ from gala.spec import GalaRun, RunSpec, add_name_suffix, immutable_fields, parse
 from gala.spec.checks.changes import changed_immutable_fields
 from gala.storage import layout
 from gala.storage.errors import StorageRefusedError
+from gala.storage.listing import RunFiles
 from gala.storage.store import Store
 from gala.support import safe_json
 
-FORMAT: Final = 1
-"""Format version of a claim."""
+FORMAT: Final = 2
+"""Format version of a claim and of the run's layout. In 1, every file is at its own path; 2 adds `sessions` and
+`versions`. A release refuses to write to a run of a later format."""
 CLAIMS: Final = ".gala/claims"
 DEPLOYMENT_FIELDS: Final = ("spec.gossip.tls", "spec.worker.learnersPerPod", "spec.storage.uri")
 """Fields that cannot change in a GalaRun, but may when a stored run moves to another launcher."""
@@ -48,12 +51,13 @@ class Claim:
     """The conventions that the run started with; see `gala.formats.conventions`."""
     spec: RunSpec
     """The immutable fields are the run's; others may be defaults."""
+    format: int = FORMAT
 
     def to_json(self) -> bytes:
         sections = {path.partition(".")[0] for path in immutable_fields()}
         spec = _wrap_spec(self.spec).document()["spec"]
         document = {
-            "format": FORMAT,
+            "format": self.format,
             "writer": self.writer,
             "uids": self.uids,
             "conventions": self.conventions,
@@ -84,7 +88,12 @@ def read_claim(store: Store) -> Claim | None:
     if not (version and started and uids) or spec is None:
         raise StorageRefusedError(f"{where} is damaged; restore it, or use another name for the run")
     return Claim(
-        generation=generation, writer=safe_json.text(document, "writer"), uids=uids, conventions=started, spec=spec
+        generation=generation,
+        writer=safe_json.text(document, "writer"),
+        uids=uids,
+        conventions=started,
+        spec=spec,
+        format=version,
     )
 
 
@@ -99,7 +108,7 @@ def check_takeover(store: Store, claim: Claim | None, name: str, spec: RunSpec) 
 
     Raises: StorageRefusedError if the location holds a different run, a finished one, or files that are no run's.
     """
-    paths = [path for path in store.list() if layout.is_run_file(path) and not layout.is_bundle(path)]
+    paths = [path for path in RunFiles(store).files if not layout.is_bundle(path)]
     if claim is None and paths:
         raise StorageRefusedError(f"{store.uri} has files that no run has stored there; {suggest_other_name(name)}")
     if claim is None or not layout.has_results(paths):

@@ -33,10 +33,6 @@ class RequestRefusedError(StorageRefusedError):
     """The storage responds, but does not permit or implement this kind of request."""
 
 
-class LeaseLostError(StorageRefusedError):
-    """Another writer has taken over the stored run. This one must write nothing more."""
-
-
 def backoff_seconds(failures: int, longest: float = MAX_BACKOFF_SECONDS) -> float:
     """Return the pause after this many consecutive failures. It is jittered, so that learners do not retry together."""
     return min(0.5 * 2.0 ** min(failures, 16), longest) * random.SystemRandom().uniform(0.5, 1.0)

@@ -7,14 +7,21 @@ from collections.abc import Iterable
 from typing import Final
 
 from gala import names
+from gala.formats import diagnostics
 
 CHECKPOINT_FILES: Final = (names.CHECKPOINT_TENSORS_FILE, names.CHECKPOINT_RECORD_FILE)
 """In the order of their upload. A stored checkpoint is complete if it has both."""
 SPARE_SUFFIX: Final = ".replaced"
-"""Suffix of the spare copy that exists while a checkpoint of the same step is replaced. Learners load it too."""
+"""Suffix of the spare copy that exists while a checkpoint of the same step is replaced on a disk, or in a run of claim
+format 1. Learners load it too."""
 RECORD_FILES: Final = (names.SPEC_FILE, names.PLAN_FILE, names.CONVENTIONS_FILE, names.RUN_FILE)
 """The top-level files with which either launcher resumes a run."""
+FINAL_MODEL: Final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
 
+_RECORDS: Final = {
+    names.CHECKPOINT_TENSORS_FILE: names.CHECKPOINT_RECORD_FILE,
+    names.MODEL_FILE: names.MODEL_RECORD_FILE,
+}
 _CHECKPOINT: Final = re.compile(rf"((?:.*/)?{names.CHECKPOINTS_DIRECTORY}/step-\d{{12,}}(?:\.replaced)?)/[^/]+")
 
 
@@ -31,6 +38,27 @@ def is_log(path: str) -> bool:
 def is_growing(path: str) -> bool:
     """Return whether a file is only ever appended to."""
     return is_log(path) or path.endswith(".jsonl") or ".tfevents." in path
+
+
+def is_public(path: str) -> bool:
+    """Return whether a file is stored at its own path, where users' programs read it."""
+    is_result = path.rpartition("/")[0] in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY) and not is_growing(path)
+    return is_result or path in (*RECORD_FILES, names.REPORT_FILE)
+
+
+def is_diagnostic(path: str) -> bool:
+    return f"/{diagnostics.DIRECTORY}/" in path
+
+
+def record_of(path: str) -> str | None:
+    """Return the JSON file that describes a learner's tensors, and is stored together with them."""
+    folder, _, name = path.rpartition("/")
+    return f"{folder}/{_RECORDS[name]}" if name in _RECORDS and not is_public(path) else None
+
+
+def folder_of(member: str) -> str:
+    """Return the folder outside which a member writes only public files and bundles; "" for the whole run."""
+    return member if member.startswith("learner-") else ""
 
 
 def is_bundle(path: str) -> bool:
@@ -51,6 +79,10 @@ def checkpoint_of(path: str) -> str | None:
     """Return the checkpoint folder that a file is in, if any."""
     match = _CHECKPOINT.fullmatch(path)
     return match[1] if match else None
+
+
+def files_of(checkpoint: str) -> list[str]:
+    return [f"{checkpoint}/{name}" for name in CHECKPOINT_FILES]
 
 
 def checkpoint_steps(checkpoint: str) -> int:

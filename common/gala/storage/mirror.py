@@ -7,23 +7,26 @@ memory and no disk, and the programs that write to the folder never wait.
 from __future__ import annotations
 
 import contextlib
+import logging
+import math
 import os
 import stat
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import IO, Any, Final, NamedTuple
+from typing import IO, Any, NamedTuple
 
 from gala import names
-from gala.errors import GalaError, describe_exception
+from gala.errors import GalaError, SupersededError, describe_exception
 from gala.formats import diagnostics
 from gala.storage import layout
-from gala.storage.errors import MAX_BACKOFF_SECONDS, LeaseLostError, backoff_seconds
+from gala.storage.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.lease import Lease
+from gala.storage.writing import FileWriter, copy_histories, find_end_of_lines
 
-MAX_LINE_BYTES: Final = 2**20
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -32,12 +35,11 @@ class MirrorIntervals:
 
     scan: float = 2.0
     growing: float = 15.0
-    """The least time between two uploads of a file that grows, such as metrics.jsonl."""
-    growing_bytes_per_second: float = 2**16
-    """Objects cannot be appended to, so such a file is uploaded whole, and less often as it grows. This bounds its
-    average traffic."""
+    """The least time between two segments of a file that grows, such as metrics.jsonl."""
     backoff: float = MAX_BACKOFF_SECONDS
     """The longest pause after a failure."""
+    deleting: float = 300.0
+    """The pause of deletions after one has failed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -68,10 +70,11 @@ class _Version(NamedTuple):
 
 
 class Mirror:
-    """Copies `folder` to `prefix` of the lease's store. Call `restore` first, or stored metrics may be replaced.
+    """Copies `folder` to `prefix` of the lease's store. Call `restore` first: only what a growing file has beyond
+    the stored size is uploaded.
 
-    It deletes only checkpoints beyond `keep` and diagnostics snapshots that the learner has deleted, so losing the
-    local folder loses nothing stored.
+    It removes only checkpoints beyond `keep` and diagnostics snapshots that the learner has deleted, so losing the
+    local folder loses nothing stored. A failed deletion is reported once, and holds nothing up.
     """
 
     def __init__(
@@ -83,11 +86,18 @@ class Mirror:
         keep: int,
         include: Callable[[str], bool] | None = None,
         intervals: MirrorIntervals | None = None,
+        report: Callable[[str], object] = log.warning,
     ) -> None:
-        """`keep` is `spec.checkpoint.keep`. `include` selects files by their paths relative to `folder`."""
+        """Prepare the mirror.
+
+        Args:
+            keep: `spec.checkpoint.keep`.
+            include: selects files by their paths relative to `folder`.
+            report: receives warnings, on the mirror's thread.
+        """
         self.keep = keep
         self._lease = lease
-        self._store = lease.store
+        self._report = report
         self._folder = folder
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
         self._include = include or (lambda _: True)
@@ -95,17 +105,19 @@ class Mirror:
         self._status = MirrorStatus()
         self._thread = threading.Thread(target=self._work, name="storage-mirror", daemon=True)
         # The thread's own state, by paths in the store.
-        self._stored: dict[str, int] = {}
-        """The sizes of the stored files."""
-        self._is_listed = False
+        self._writer: FileWriter | None = None
+        """None until the storage has been listed."""
+        self._sizes: dict[str, int] = {}
+        """The stored sizes of growing files, which outlast an outage."""
+        self._next_deletion = -math.inf
         self._uploaded: dict[str, _Version] = {}
         self._due: dict[str, float] = {}
         """The monotonic time before which a growing file is not uploaded again."""
         # Guarded by the condition.
         self._changed = threading.Condition()
-        self._is_woken = self._is_closed = False
+        self._is_woken = self._is_closed = self._has_finished = False
         self._flushes_requested = self._flushes_done = 0
-        self._lost: LeaseLostError | None = None
+        self._lost: SupersededError | None = None
 
     def start(self) -> None:
         """Start the thread, unless it has been started."""
@@ -127,7 +139,7 @@ class Mirror:
 
         `should_stop` is called several times a second.
 
-        Raises: LeaseLostError.
+        Raises: SupersededError.
         """
         self.start()
         deadline = time.monotonic() + (float("inf") if timeout_seconds is None else timeout_seconds)
@@ -146,6 +158,11 @@ class Mirror:
             if self._is_closed or time.monotonic() >= deadline or should_stop():
                 return False
 
+    def finish(self) -> None:
+        """Make every later flush also copy the run's histories to their own paths; see `copy_histories`."""
+        with self._changed:
+            self._has_finished = True
+
     def close(self) -> None:
         """Stop without a flush. An upload that has begun may still end, but no other begins."""
         with self._changed:
@@ -162,13 +179,13 @@ class Mirror:
             except Exception as error:  # whatever it is, the status must show it and the next pass may succeed
                 message = str(error) if isinstance(error, GalaError) else describe_exception(error)
                 self._status = replace(self._status, healthy=False, message=message)
-                if isinstance(error, LeaseLostError):
+                if isinstance(error, SupersededError):
                     with self._changed:
                         self._lost = error
                         self._changed.notify_all()
                     return
                 failures += 1
-                self._is_listed = False  # a request that failed may still have taken effect
+                self._writer = None  # a request that failed may still have taken effect
                 seconds = backoff_seconds(failures, self._intervals.backoff)
             else:
                 self._status = replace(self._status, healthy=True, message="")
@@ -184,25 +201,38 @@ class Mirror:
         local = self._scan()
         self._count_pending(local)
         self._lease.check()
-        if is_flush or not self._is_listed:  # a flush vouches for all files, and someone may have deleted some
-            self._stored = {path: file.size for path, file in self._store.list(self._prefix).items()}
-            self._uploaded = {path: version for path, version in self._uploaded.items() if path in self._stored}
-            self._is_listed = True
-        is_whole = True
+        if is_flush or self._writer is None:  # a flush vouches for all files, and someone may have deleted some
+            self._lease.confirm()
+            self._writer = FileWriter(self._lease, self._prefix.rstrip("/"))
+            stored = self._writer.stored.files
+            self._sizes = {path: file.intact_size for path, file in stored.items() if layout.is_growing(path)}
+            self._uploaded = {
+                path: version
+                for path, version in self._uploaded.items()
+                if path in stored and not layout.is_growing(path)
+            }
+        writer, is_whole = self._writer, True
         for folder, checkpoints in layout.group_checkpoints(local).items():
             for checkpoint in checkpoints[: self.keep]:  # the newest first, in case the next outage is near
-                if any(self._uploaded.get(path) != local[path] for path in _files_of(checkpoint)):
-                    is_whole &= self._upload_checkpoint(checkpoint) or checkpoint != checkpoints[0]
-            self._prune(folder, checkpoints)
-        for path in sorted(local, key=_upload_order):
-            is_due = is_flush or time.monotonic() >= self._due.get(path, 0.0)
-            if is_due and not layout.checkpoint_of(path) and self._uploaded.get(path) != local[path]:
-                self._upload_file(path)
+                is_whole &= self._upload(writer, layout.files_of(checkpoint), local) or checkpoint != checkpoints[0]
+            self._prune(writer, folder, checkpoints)
+        records = {path: record for path in local if (record := layout.record_of(path)) in local}
+        for path in sorted(local.keys() - set(records.values()), key=_upload_order):
+            if layout.is_growing(path):
+                if self._uploaded.get(path) != local[path] and (is_flush or time.monotonic() >= self._due.get(path, 0)):
+                    self._extend(writer, path)
+            elif not layout.checkpoint_of(path):
+                self._upload(writer, [path, records[path]] if path in records else [path], local)
         for path in self._uploaded.keys() - local.keys():
             if f"/{diagnostics.DIRECTORY}/snapshot-" in path and self._local_path(path).parent.is_dir():
-                self._delete(path)
-            self._uploaded.pop(path, None)
+                writer.remove(path)
+            del self._uploaded[path]
         self._count_pending(local)
+        if is_flush and self._has_finished:
+            copy_histories(self._lease)
+        self._clean(writer)
+        if is_flush:
+            self._lease.confirm()
         return is_whole
 
     def _scan(self) -> dict[str, _Version]:
@@ -221,98 +251,91 @@ class Mirror:
     def _count_pending(self, local: dict[str, _Version]) -> None:
         kept = {each for group in layout.group_checkpoints(local).values() for each in group[: self.keep]}
         pending = sum(
-            max(0, version.size - (self._stored.get(path, 0) if layout.is_growing(path) else 0))
+            max(0, version.size - self._sizes.get(path, 0))
             for path, version in local.items()
             if self._uploaded.get(path) != version and layout.checkpoint_of(path) in (None, *kept)
         )
         self._status = replace(self._status, pending_bytes=pending)
 
-    def _upload_file(self, path: str) -> None:
+    def _extend(self, writer: FileWriter, path: str) -> None:
         try:
             file = self._local_path(path).open("rb")
         except FileNotFoundError:
             return
         with file:
             version = _Version.of(os.fstat(file.fileno()))
-            size = _find_end_of_lines(file, version.size) if path.endswith(".jsonl") else version.size
-            if not (layout.is_growing(path) or layout.is_bundle(path)) or size > self._stored.get(path, -1):
-                self._upload(path, file, size)
-        self._uploaded[path] = version
-        if layout.is_growing(path):
-            wait = max(self._intervals.growing, size / self._intervals.growing_bytes_per_second)
-            self._due[path] = time.monotonic() + wait
+            self._check_not_closed()
+            writer.extend(
+                path, file, find_end_of_lines(file, version.size) if path.endswith(".jsonl") else version.size
+            )
+        self._uploaded[path], self._sizes[path] = version, writer.size(path) or 0
+        self._due[path] = time.monotonic() + self._intervals.growing
 
-    def _upload_checkpoint(self, checkpoint: str) -> bool:
-        """Store a checkpoint, its record last. Return False if the learner has deleted or replaced it."""
-        paths = _files_of(checkpoint)
+    def _upload(self, writer: FileWriter, paths: list[str], local: dict[str, _Version]) -> bool:
+        """Store a file, or tensors and their record, if changed. Return False if they were just deleted or replaced."""
+        if all(self._uploaded.get(path) == local[path] for path in paths):
+            return True
         with contextlib.ExitStack() as stack:
             try:  # open files outlive their deletion, so even a slow upload ends
                 files = [stack.enter_context(self._local_path(path).open("rb")) for path in paths]
                 versions = [_Version.of(os.fstat(file.fileno())) for file in files]
-                if _Version.of(self._local_path(paths[0]).stat()) != versions[0]:
+                if len(paths) > 1 and _Version.of(self._local_path(paths[0]).stat()) != versions[0]:
                     return False
             except FileNotFoundError:
                 return False
-            if not all(path in self._stored for path in paths):
-                targets = [checkpoint]
-            elif self._store.read(paths[1]) == files[1].read():  # the record has the checksum of the tensors
-                targets = []
-            else:  # the same step again; one complete checkpoint must exist at every moment
-                targets = [checkpoint + layout.SPARE_SUFFIX, checkpoint]
-            for target in targets:
-                self._delete(f"{target}/{names.CHECKPOINT_RECORD_FILE}")
-                for path, file, version in zip(_files_of(target), files, versions, strict=True):
-                    self._upload(path, file, version.size)
+            if not _is_stored(writer, paths, files, versions[0].size):
+                for path, file, version in zip(paths, files, versions, strict=True):
+                    self._check_not_closed()
+                    writer.put(path, file, version.size)
         self._uploaded.update(zip(paths, versions, strict=True))
         return True
 
-    def _prune(self, folder: str, local: list[str]) -> None:
-        """Delete incomplete checkpoints, and complete ones beyond `keep`.
+    def _prune(self, writer: FileWriter, folder: str, local: list[str]) -> None:
+        """Remove incomplete checkpoints, and complete ones beyond `keep`.
 
-        As on a disk, those after the learner's newest are neither counted nor deleted.
+        As on a disk, those after the learner's newest are neither counted nor removed.
         """
-        complete = layout.group_checkpoints(self._stored).get(folder, [])
+        paths = [path for path in writer.stored.files if path.startswith(f"{folder}/")]
+        complete = layout.group_checkpoints(paths).get(folder, [])
         spares = {each + layout.SPARE_SUFFIX for each in complete}
         distinct = [each for each in complete if each not in spares]
         later = [each for each in distinct if layout.checkpoint_steps(each) > layout.checkpoint_steps(local[0])]
         kept = distinct[: len(later) + self.keep]
-        for path in sorted(self._stored):  # state.json sorts first, so no partly deleted checkpoint looks complete
-            if path.startswith(f"{folder}/") and layout.checkpoint_of(path) not in (None, *kept):
-                self._delete(path)
+        for path in paths:
+            if layout.checkpoint_of(path) not in (None, *kept):
+                writer.remove(path)
 
-    def _upload(self, path: str, file: IO[bytes], size: int) -> None:
-        self._check_may_write()
-        self._store.upload_open(path, file, size)
-        self._stored[path] = size
+    def _clean(self, writer: FileWriter) -> None:
+        if writer.has_obsolete and time.monotonic() >= self._next_deletion:
+            self._check_not_closed()
+            if not writer.clean():
+                if self._next_deletion == -math.inf:
+                    self._report(
+                        f"warning: old checkpoints and other replaced files in {self._lease.store.uri} cannot be "
+                        "deleted, and stay there; uploads go on"
+                    )
+                self._next_deletion = time.monotonic() + self._intervals.deleting
 
-    def _delete(self, path: str) -> None:
-        if path in self._stored:
-            self._check_may_write()
-            self._store.delete(path)
-            del self._stored[path]
-
-    def _check_may_write(self) -> None:
+    def _check_not_closed(self) -> None:
         if self._is_closed:
             raise GalaError("the mirror is closed")
-        self._lease.check()
 
     def _local_path(self, path: str) -> Path:
         return self._folder / path.removeprefix(self._prefix)
 
 
-def _files_of(checkpoint: str) -> list[str]:
-    return [f"{checkpoint}/{name}" for name in layout.CHECKPOINT_FILES]
+def _is_stored(writer: FileWriter, paths: list[str], files: Sequence[IO[bytes]], size: int) -> bool:
+    """Return whether a bundle or a checkpoint is stored already. Its name or its record has the content's checksum."""
+    if writer.size(paths[0]) != size:
+        return False
+    if layout.checkpoint_of(paths[0]):
+        return writer.stored.read(paths[1]) == files[1].read()
+    return layout.is_bundle(paths[0])
 
 
 def _upload_order(path: str) -> tuple[bool, bool, str]:
     """Sort a model before the record that describes it, and run.json, which says that the run has finished, last."""
     return path == names.RUN_FILE, path.endswith((names.CARD_FILE, names.MODEL_RECORD_FILE)), path
-
-
-def _find_end_of_lines(file: IO[bytes], size: int) -> int:
-    """Return the size without a last line that is still being written."""
-    start = max(0, size - MAX_LINE_BYTES)
-    return start + os.pread(file.fileno(), size - start, start).rfind(b"\n") + 1
 
 
 def _raise_unless_missing(error: OSError) -> None:

@@ -47,8 +47,7 @@ def probe(store: Store, member: str, report: Callable[[str], object]) -> None:
     if not (may_delete and _delete(store, path)):
         report(
             f"warning: files in {store.uri} cannot be deleted, so every checkpoint stays there whatever "
-            "checkpoint.keep says, and another writer must wait for this one's lease to expire; grant the permission "
-            "to delete"
+            "checkpoint.keep says; grant the permission to delete"
         )
 
 

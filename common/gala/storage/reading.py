@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
 
 from gala import names
 from gala.errors import RunError, describe_io_error
-from gala.formats import diagnostics
 from gala.pickled import code_file
 from gala.storage import layout
-from gala.storage.download import download_model, download_run
+from gala.storage.download import MODEL_IN_RUN, download_model, download_run
 from gala.storage.errors import StorageRefusedError
 from gala.storage.store import open_store
 from gala.support.safe_json import json_file
-
-_MODEL_IN_RUN: Final = re.compile(
-    rf"(\w+://.+?)/((?:learner-\d+/)?(?:{names.FINAL_DIRECTORY}|{names.BEST_DIRECTORY}))(/{re.escape(names.MODEL_FILE)})?"
-)
 
 
 @contextlib.contextmanager
@@ -29,7 +22,7 @@ def copy_for_report(uri: str) -> Iterator[Path]:
     """Yield a run folder without models and checkpoints. Raises: GalaError."""
 
     def is_needed(path: str) -> bool:
-        is_model = path.endswith(".safetensors") and f"/{diagnostics.DIRECTORY}/" not in path
+        is_model = path.endswith(".safetensors") and not layout.is_diagnostic(path)
         return not (is_model or layout.is_bundle(path) or f"/{names.TENSORBOARD_DIRECTORY}/" in path)
 
     with _create_folder(uri) as folder:
@@ -41,7 +34,7 @@ def copy_for_report(uri: str) -> Iterator[Path]:
 @contextlib.contextmanager
 def copy_for_evaluation(uri: str, *, best: bool = False) -> Iterator[Path]:
     """Yield a run folder with the run's code, and its best model or else its newest parameters. Raises: GalaError."""
-    final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
+    final = layout.FINAL_MODEL
 
     def is_needed(path: str) -> bool:
         if path.endswith(names.MODEL_FILE):
@@ -59,7 +52,7 @@ def copy_for_evaluation(uri: str, *, best: bool = False) -> Iterator[Path]:
         if best and not any(path.endswith(f"{names.BEST_DIRECTORY}/{names.MODEL_FILE}") for path in copied):
             raise StorageRefusedError(f"{uri} has no best model: no periodic evaluation has been stored")
         if names.PLAN_FILE not in copied or not any(path.endswith(".safetensors") for path in copied):
-            raise RunError(f"{uri} has nothing to evaluate yet: no final model and no checkpoint has been stored")
+            raise RunError(f"{uri} has nothing to evaluate yet: no final model and no intact checkpoint is stored")
         yield folder
 
 
@@ -67,7 +60,7 @@ def copy_for_evaluation(uri: str, *, best: bool = False) -> Iterator[Path]:
 def copy_for_loading(uri: str, *, best: bool = False) -> Iterator[Path]:
     """Yield a run folder or, if `uri` names one model, that file with its run's code. Raises: GalaError."""
     store = open_store(uri)
-    in_run = _MODEL_IN_RUN.fullmatch(store.uri)
+    in_run = MODEL_IN_RUN.fullmatch(store.uri)
     is_file = store.uri.endswith(".safetensors")
     if not is_file and (in_run is None or store.stat(names.PLAN_FILE)):  # a run may be called "best"
         with copy_for_evaluation(uri, best=best) as folder:

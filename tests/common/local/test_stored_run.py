@@ -11,7 +11,7 @@ import pytest
 import s3_server
 from gala import storage
 from local_machine import DOCUMENT, Machine
-from stored_runs import take_lease, write_checkpoint
+from stored_runs import make_spec, read_run_file, read_run_files, store_folder, take_lease, write_checkpoint
 from waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
@@ -34,12 +34,12 @@ def test_a_run_outlives_its_folder_and_is_never_replaced(machine: Machine) -> No
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     write_checkpoint(machine.run / "learner-0", 900_000)
-    eventually(lambda: store.size("learner-0/checkpoints/step-000000900000/state.json"))
+    eventually(lambda: read_run_file(store, "learner-0/checkpoints/step-000000900000/state.json"))
     launcher.send_signal(signal.SIGINT)
     machine.wait_for_exit(launcher, 130)
     uid = machine.uid()
     assert json.loads(store.read("run.json"))["state"] == "stopped"
-    assert not store.list(".gala/heartbeats")
+    assert not storage.RunFiles(store).sessions.open
     shutil.rmtree(machine.run.parent)
 
     before = store.list()
@@ -69,7 +69,7 @@ def test_a_killed_launcher_is_resumed_without_a_wait_and_stops_when_it_loses_the
     write_checkpoint(machine.run / "learner-0", 900_000)
     launcher.kill()
     launcher.wait()
-    assert store.list(".gala/heartbeats")
+    assert storage.RunFiles(store).sessions.open
 
     launcher = machine.gala()
     machine.wait_for_start(0, 1, times=2)
@@ -80,10 +80,33 @@ def test_a_killed_launcher_is_resumed_without_a_wait_and_stops_when_it_loses_the
     assert json.loads(store.read("run.json"))["state"] == "running"
 
 
+def test_a_folder_that_has_lost_a_takeover_says_so_and_is_refused(machine: Machine) -> None:
+    store = use_storage(machine)
+    launcher = machine.gala()
+    machine.wait_for_start(0, 1)
+    write_checkpoint(machine.run / "learner-0", 100)
+    eventually(lambda: read_run_file(store, "learner-0/checkpoints/step-000000000100/state.json"))
+    launcher.send_signal(signal.SIGSTOP)
+    write_checkpoint(machine.run / "learner-0", 300)
+    other = {"name": "pole", "spec": make_spec(**ENVIRONMENT), "uid": machine.uid(), "member": "launcher"}
+    with storage.acquire(store, writer="other", times=storage.LeaseTimes(expiry=0), **other) as lease:
+        write_checkpoint(machine.folder / "other", 200)
+        (machine.folder / "other/metrics.jsonl").write_text("{}\n")
+        store_folder(lease, machine.folder / "other")
+    before = read_run_files(store.uri)
+    launcher.send_signal(signal.SIGCONT)
+    assert "another writer took over" in machine.wait_for_exit(launcher, 1).splitlines()[-1]
+    code, _, error = machine.call()
+    assert (code, "has trained separately" in error) == (2, True), error
+    assert storage.read_claim(store).writer == "other"
+    after = read_run_files(store.uri)
+    assert all(after.get(path) == before.get(path) for path in {*before, *after} if path.startswith("learner-"))
+
+
 def test_a_clusters_run_resumes_with_its_uid_and_conventions(machine: Machine) -> None:
     store = use_storage(machine)
     fields = ENVIRONMENT | {"gossip": {"tls": {"secretName": "certificates"}}}
-    with take_lease(store.uri, "of-the-cluster", fields=fields, conventions=1) as lease:
+    with take_lease(store.uri, "of-the-cluster", member="learner-1", fields=fields, conventions=1) as lease:
         write_checkpoint(machine.folder / "pod", 900_000)
         mirror = storage.Mirror(lease, machine.folder / "pod", prefix="learner-1", keep=2)
         assert mirror.flush()
@@ -117,7 +140,7 @@ def test_an_outage_is_shown_and_success_waits_for_the_storage(machine: Machine) 
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     write_checkpoint(machine.run / "learner-0", 900_000)
-    eventually(lambda: store.size("learner-0/checkpoints/step-000000900000/state.json"))
+    eventually(lambda: read_run_file(store, "learner-0/checkpoints/step-000000900000/state.json"))
     point_bucket_at("pole.yaml")  # not a folder, so every request fails
     read_until(launcher, "uploads are retried")
     machine.script("all", "finish")

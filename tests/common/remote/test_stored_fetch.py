@@ -18,6 +18,7 @@ from gala.run_folder.rundir import RunDirectory
 from gala.storage.claims import claim_path
 from remote_cluster import Gala
 from serving_learners import ServingLearners
+from stored_runs import write_checkpoint
 
 RUN = Path("runs/pole")
 MODEL = b"the final model"
@@ -80,6 +81,7 @@ def test_a_run_is_fetched_from_its_storage_during_and_after_training(
     assert "100 of 1,000 steps" in out
     assert (RUN / "best/model.safetensors").read_text() == "30"
     assert len(list(RUN.glob("learner-*/tensorboard/*"))) == 3
+    assert (RunDirectory(RUN).saved_steps(), "score the newest checkpoints" in out) == (100, True)
     (RUN / "notes.txt").write_text("mine")
     finish(learners, s3)
     code, out, _ = gala("fetch", "pole")
@@ -145,6 +147,28 @@ def test_a_stored_model_with_another_checksum_is_refused(gala: Gala, learners: S
     code, _, err = gala("fetch", "pole")
     assert code == 1
     assert "does not match status.finalModel.sha256" in err
+
+
+def test_a_final_model_that_is_not_its_cards_is_reported_by_its_uri(
+    gala: Gala, learners: ServingLearners, s3: Any
+) -> None:
+    uri, store = finish(learners, s3), storage.open_store(f"{s3.uri}/pole")
+    store.write("final/card.json", json.dumps({"sha256": hashlib.sha256(MODEL).hexdigest()}).encode())
+    store.write("final/model.safetensors", MODEL[:7])
+    code, _, err = gala("fetch", f"{s3.uri}/pole")
+    assert (code, f"{uri} is damaged" in err, RUN.exists()) == (1, True, False)
+
+
+def test_a_fetch_replaces_its_own_checkpoints_but_none_that_was_trained_here(
+    gala: Gala, learners: ServingLearners, s3: Any
+) -> None:
+    assert gala("fetch", f"{s3.uri}/pole")[0] == 0
+    write_checkpoint(learners.folder / "learner-0", 200)
+    upload(learners, s3)
+    assert gala("fetch", f"{s3.uri}/pole")[0] == 0
+    assert [each.name for each in RUN.glob("learner-0/checkpoints/*")] == ["step-000000000200"]
+    write_checkpoint(RUN / "learner-0", 300)
+    assert "has been trained on this machine" in gala("fetch", f"{s3.uri}/pole")[2]
 
 
 @pytest.mark.parametrize("state", ["Failed", "Suspended"])

@@ -8,9 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from gala import storage
+from gala.errors import SupersededError
+from gala.storage.conditional import ConditionalStore
 from stored_runs import take_lease, wait_for
 
-NEVER_RENEWED = storage.LeaseTimes(renew=3600, trust=0)
+NEVER_RENEWED = storage.LeaseTimes(renew=3600)
 QUICK = storage.LeaseTimes(renew=0.02, poll=0.02)
 
 
@@ -27,7 +29,7 @@ def store_run(uri, state="stopped", plan=None, **options):
 
 
 def age_heartbeats(tmp_path, seconds):
-    for heartbeat in (tmp_path / "pole/.gala/heartbeats").iterdir():
+    for heartbeat in (tmp_path / "pole/.gala").glob("*s/**/[01]*"):
         os.utime(heartbeat, (0, heartbeat.stat().st_mtime - seconds))
 
 
@@ -64,24 +66,57 @@ def test_a_silent_writer_is_waited_for_and_then_cannot_write(uri, tmp_path):
 
     def let_expire(message):
         waits.append(message)
-        age_heartbeats(tmp_path, 61)
+        age_heartbeats(tmp_path, 361)
 
     with (
         take_lease(uri, times=NEVER_RENEWED) as silent,
         take_lease(uri, "second", times=QUICK, report=let_expire) as new,
     ):
         assert len(waits) == 1
-        with pytest.raises(storage.LeaseLostError, match="another writer took over"):
-            silent.check()
-        assert silent.is_lost
+        with pytest.raises(SupersededError, match="another writer took over"):
+            silent.confirm()
+        assert silent.loss
         new.renew()
+
+
+def test_a_writer_beats_only_when_asked_and_a_silent_one_is_given_up_soon_after(uri, tmp_path):
+    with take_lease(uri, times=NEVER_RENEWED) as lease:
+        age_heartbeats(tmp_path, 100)
+        before = lease.store.stat(lease.session.heartbeat)
+        lease.renew()
+        assert lease.store.stat(lease.session.heartbeat) == before
+        with pytest.raises(storage.StorageRefusedError, match="another live run"):
+            take_lease(uri, "second", times=QUICK, report=lambda _: lease.renew())
+        take_lease(uri, "second", times=storage.LeaseTimes(expiry=0.1, poll=0.02)).release()
+
+
+def test_a_claim_of_format_1_is_raised_in_place_and_its_processes_keep_other_writers_out(uri, tmp_path):
+    store_run(uri)
+    claim = tmp_path / "pole/.gala/claims/000001.json"
+    claim.write_text(json.dumps(json.loads(claim.read_text()) | {"format": 1}))
+    storage.open_store(uri).write(".gala/heartbeats/1-learner-1", b"")
+    with pytest.raises(storage.StorageError, match="stopped while waiting"):
+        take_lease(uri, "second", should_stop=lambda: True)
+    with take_lease(uri) as lease:
+        assert (lease.claim.generation, json.loads(claim.read_text())["format"]) == (1, 2)
+
+
+def test_a_server_that_ignores_if_match_is_named_and_still_used(s3, monkeypatch):
+    warnings = []
+    take_lease(s3.uri, report=warnings.append).release()
+    assert warnings == []
+    monkeypatch.setattr(ConditionalStore, "_put_if", lambda *_: True)
+    with take_lease(s3.uri, report=warnings.append) as lease:
+        lease.replace("run.json", b"{}")
+    assert (["If-Match" in each for each in warnings], lease.store.read("run.json")) == ([True], b"{}")
 
 
 def test_an_idle_writer_notices_a_takeover(uri):
     with take_lease(uri, times=QUICK) as lease:
         lease.store.write(".gala/claims/000002.json", b"{}")
-        wait_for(lambda: lease.is_lost)
-    assert not lease.store.list(".gala/heartbeats")
+        wait_for(lambda: lease.loss)
+    with pytest.raises(SupersededError):
+        lease.check()
 
 
 def test_a_clock_that_is_ahead_does_not_expire_a_lease(uri, monkeypatch):
@@ -142,7 +177,7 @@ def test_files_of_no_run_are_refused_but_a_code_bundle_is_not(uri):
     take_lease(uri).release()
 
 
-@pytest.mark.parametrize(("content", "expected"), [(b"{", "is damaged"), (b'{"format": 2}', "upgrade GALA")])
+@pytest.mark.parametrize(("content", "expected"), [(b"{", "is damaged"), (b'{"format": 3}', "upgrade GALA")])
 def test_an_unreadable_claim_is_refused(uri, content, expected):
     storage.open_store(uri).write(".gala/claims/000001.json", content)
     with pytest.raises(storage.StorageRefusedError, match=expected):
@@ -152,5 +187,5 @@ def test_an_unreadable_claim_is_refused(uri, content, expected):
 def test_a_writer_stops_if_its_deleted_location_was_given_to_another_run(uri, tmp_path):
     with take_lease(uri, times=NEVER_RENEWED) as first:
         (tmp_path / "pole").rename(tmp_path / "deleted")
-        with take_lease(uri, "second"), pytest.raises(storage.LeaseLostError):
-            first.check()
+        with take_lease(uri, "second"), pytest.raises(SupersededError):
+            first.confirm()

@@ -1,14 +1,14 @@
 """Mirroring a folder, and restoring and downloading what was mirrored."""
 
-import contextlib
 import functools
 import shutil
 
 import pytest
 
 from gala import storage
-from gala.storage import layout
-from stored_runs import QUICK, list_run_files, take_lease, wait_for, write_checkpoint
+from gala.errors import SupersededError
+from gala.storage import layout, versions, writing
+from stored_runs import list_run_files, mirror_of, read_run_file, store_folder, take_lease, wait_for, write_checkpoint
 
 
 @pytest.fixture
@@ -18,7 +18,7 @@ def uri(tmp_path):
 
 @pytest.fixture
 def lease(uri):
-    with take_lease(uri) as lease:
+    with take_lease(uri, member="launcher") as lease:
         yield lease
 
 
@@ -28,31 +28,22 @@ def folder(tmp_path):
     return tmp_path / "local"
 
 
-def mirror_of(lease, folder, **options):
-    options = {"prefix": "learner-0", "keep": 2, "intervals": QUICK} | options
-    return contextlib.closing(storage.Mirror(lease, folder, **options))
-
-
-def store_folder(lease, folder, **options):
-    with mirror_of(lease, folder, **options) as mirror:
-        assert mirror.flush()
-
-
 def stored_steps(store):
-    groups = layout.group_checkpoints(store.list())
+    groups = layout.group_checkpoints(list_run_files(store))
     return [layout.checkpoint_steps(each) for each in groups.get("learner-0/checkpoints", [])]
 
 
-def record_changes(store, monkeypatch, observe):
+def record_changes(lease, monkeypatch, observe):
     """Return a list that gets `observe(path)` after each upload and deletion of a run's file."""
     seen = []
 
     def call(original, path, *arguments):
         original(path, *arguments)
-        seen.append(observe(path))
+        if layout.is_run_file(path := versions.parse_piece(path, 0)[0]):
+            seen.append(observe(path))
 
-    for name in ("upload_open", "delete"):
-        monkeypatch.setattr(store, name, functools.partial(call, getattr(store, name)))
+    for owner, name in ((lease.store, "write"), (lease.store, "delete"), (lease, "replace")):
+        monkeypatch.setattr(owner, name, functools.partial(call, getattr(owner, name)))
     return seen
 
 
@@ -61,7 +52,7 @@ def test_records_follow_what_they_describe_and_temporary_files_stay(lease, folde
     (folder / "final").mkdir()
     for name in ("run.json", "final/card.json", "final/model.safetensors", "launcher.lock", ".plan.json.7.partial"):
         (folder / name).touch()
-    order = record_changes(lease.store, monkeypatch, lambda path: path.rpartition("/")[2])
+    order = record_changes(lease, monkeypatch, lambda path: path.rpartition("/")[2])
     store_folder(lease, folder, prefix="")
     assert order == ["state.safetensors", "state.json", "model.safetensors", "card.json", "run.json"]
 
@@ -79,31 +70,124 @@ def test_keep_holds_across_processes_and_a_lost_folder_deletes_nothing(lease, fo
 
 
 def test_a_step_that_is_saved_again_is_never_without_a_complete_checkpoint(lease, folder, monkeypatch, tmp_path):
+    def count_intact():
+        return len(storage.download_run(lease.store.uri, tmp_path / "copy", checkpoints="all"))
+
     with mirror_of(lease, folder, keep=1) as mirror:
         write_checkpoint(folder, 5, b"old")
         assert mirror.flush()
-        steps = record_changes(lease.store, monkeypatch, lambda _: stored_steps(lease.store))
+        steps = record_changes(lease, monkeypatch, lambda _: count_intact())
         write_checkpoint(folder, 5, b"new")
         assert mirror.flush()
     assert steps
     assert all(steps)
     assert len(list_run_files(lease.store)) == 2
-    assert lease.store.read("learner-0/checkpoints/step-000000000005/state.safetensors") == b"new"
+    assert read_run_file(lease.store, "learner-0/checkpoints/step-000000000005/state.safetensors") == b"new"
 
 
-def test_a_growing_file_waits_in_proportion_to_its_size_and_is_stored_in_whole_lines(lease, folder):
+def test_a_growing_file_waits_for_its_interval_and_is_stored_in_whole_lines(lease, folder):
     metrics = folder / "metrics.jsonl"
     metrics.write_bytes(b"1\n" * 5000 + b"2")
-    intervals = storage.MirrorIntervals(scan=0.01, growing=0, growing_bytes_per_second=1)
-    with mirror_of(lease, folder, intervals=intervals) as mirror:
+    with mirror_of(lease, folder, intervals=storage.MirrorIntervals(scan=0.01, growing=3600)) as mirror:
         assert mirror.flush()
         with metrics.open("ab") as file:
             file.write(b"2\n")
         (folder / "other").touch()
-        wait_for(lambda: lease.store.size("learner-0/other") == 0)
-        assert (lease.store.size("learner-0/metrics.jsonl"), mirror.status().pending_bytes) == (10_000, 3)
+        wait_for(lambda: "learner-0/other" in list_run_files(lease.store))
+        stored = read_run_file(lease.store, "learner-0/metrics.jsonl")
+        assert (len(stored), mirror.status().pending_bytes) == (10_000, 3)
         assert mirror.flush()
-    assert lease.store.read("learner-0/metrics.jsonl") == metrics.read_bytes()
+    assert read_run_file(lease.store, "learner-0/metrics.jsonl") == metrics.read_bytes()
+
+
+def test_a_byte_is_uploaded_twice_at_most_across_resumes_and_once_more_at_the_end(s3, tmp_path, monkeypatch):
+    monkeypatch.setattr(writing, "MAX_LOOSE_SEGMENTS", 4)
+    path, sent, put = "learner-0/metrics.jsonl", [], storage.Store.write
+    history = b"of an earlier release\n" * 1000
+    take_lease(s3.uri).release()
+    storage.open_store(s3.uri).write(path, history)
+
+    def count(store, key, content):
+        sent.append(len(content))
+        put(store, key, content)
+
+    monkeypatch.setattr(storage.Store, "write", count)
+    for pod in range(3):
+        with take_lease(s3.uri) as lease, mirror_of(lease, tmp_path / str(pod)) as mirror:
+            storage.restore(lease, tmp_path / str(pod), prefix="learner-0")
+            for line in range(3):
+                history += (record := b"%99d\n" % (10 * pod + line))
+                with (tmp_path / str(pod) / "metrics.jsonl").open("ab") as file:
+                    file.write(record)
+                assert mirror.flush()
+    assert 900 < sum(sent) < 1800
+    stored = storage.RunFiles(lease.store)
+    assert (stored.read(path), stored.read(path, 21_950, 22_450)) == (history, history[21_950:22_450])
+    assert len(lease.store.list(versions.VERSIONS)) == 3  # two merged segments, and a loose one
+    with take_lease(s3.uri, member="results") as lease:
+        storage.copy_histories(lease)
+    assert lease.store.read(path) == read_run_file(lease.store, path) == history
+
+
+def test_a_reader_follows_a_merge_of_the_segments_that_it_has_listed(lease, folder, monkeypatch):
+    monkeypatch.setattr(writing, "MAX_LOOSE_SEGMENTS", 2)
+    (folder / "log.txt").write_bytes(b"a\n")
+    store_folder(lease, folder)
+    listed = storage.RunFiles(lease.store)
+    (folder / "log.txt").write_bytes(b"a\nb\n")
+    store_folder(lease, folder)
+    assert listed.read("learner-0/log.txt") == b"a\nb\n"
+
+
+def test_a_lost_segment_is_reported_costs_only_its_lines_and_is_stored_again(lease, folder, tmp_path, caplog):
+    for content in (b"a\n", b"a\nb\n", b"a\nb\nc\n"):
+        (folder / "log.txt").write_bytes(content)
+        store_folder(lease, folder)
+    lease.store.delete(sorted(lease.store.list(versions.VERSIONS))[1])
+    storage.download_run(lease.store.uri, tmp_path / "copy")
+    assert (tmp_path / "copy/learner-0/log.txt").read_bytes() == b"a\n \nc\n"
+    assert f"{lease.store.uri}/learner-0/log.txt is damaged" in caplog.text
+    store_folder(lease, folder)
+    assert read_run_file(lease.store, "learner-0/log.txt") == content
+
+
+def test_without_deletions_everything_is_stored_and_the_next_writer_need_not_wait(s3, folder, monkeypatch):
+    denied, warnings = [], []
+
+    def deny(store, path):
+        denied.append(path)
+        raise storage.DeleteDeniedError("denied")
+
+    monkeypatch.setattr(storage.Store, "delete", deny)
+    (folder / "final").mkdir()
+    with (
+        take_lease(s3.uri, member="launcher") as lease,
+        mirror_of(lease, folder, prefix="", keep=1, report=warnings.append) as mirror,
+    ):
+        for steps in (1, 2, 3):
+            write_checkpoint(folder / "learner-0", steps)
+            (folder / "final/card.json").write_text(str(steps))
+            assert mirror.flush()
+        assert mirror.status().document() == {"healthy": True, "message": "", "pendingBytes": 0}
+    assert sum("checkpoints" in path for path in denied) == len(warnings) == 1
+    assert "cannot be deleted" in warnings[0]
+    assert (stored_steps(lease.store), lease.store.read("final/card.json")) == ([3, 2, 1], b"3")
+    take_lease(s3.uri, "second", should_stop=lambda: True).release()
+
+
+def test_a_damaged_checkpoint_gives_way_to_an_older_one_and_never_replaces_a_local_one(lease, uri, folder, tmp_path):
+    for steps in (1, 2):
+        write_checkpoint(folder, steps)
+    store_folder(lease, folder)
+    newest = "learner-0/checkpoints/step-000000000002"
+    lease.store.write(storage.RunFiles(lease.store).files[f"{newest}/state.safetensors"].pieces[0].key, b"ten")
+    warnings = []
+    copied = storage.download_run(uri, tmp_path / "copy", checkpoints="newest", report=warnings.append)
+    assert {layout.checkpoint_of(path) for path in copied} == {"learner-0/checkpoints/step-000000000001"}
+    storage.restore(lease, folder, prefix="learner-0", report=warnings.append)
+    assert [f"{uri}/{newest} is damaged" in each for each in warnings] == [True, True]
+    store_folder(lease, folder)
+    assert read_run_file(lease.store, f"{newest}/state.safetensors") == b"tensors"
 
 
 def test_a_new_process_uploads_only_what_is_new_and_never_shortens(lease, folder, monkeypatch):
@@ -111,7 +195,7 @@ def test_a_new_process_uploads_only_what_is_new_and_never_shortens(lease, folder
     (folder / "metrics.jsonl").write_text("1\n2\n")
     store_folder(lease, folder)
     (folder / "metrics.jsonl").write_text("3\n")
-    changes = record_changes(lease.store, monkeypatch, str)
+    changes = record_changes(lease, monkeypatch, str)
     store_folder(lease, folder)
     assert changes == []
 
@@ -145,10 +229,10 @@ def test_an_outage_shows_in_the_status_and_is_made_up_for(s3, folder):
 
 
 def test_a_mirror_whose_lease_is_lost_writes_nothing(uri, folder):
-    with take_lease(uri, times=storage.LeaseTimes(trust=0)) as lease, mirror_of(lease, folder) as mirror:
+    with take_lease(uri) as lease, mirror_of(lease, folder) as mirror:
         lease.store.write(".gala/claims/000002.json", b"{}")
         write_checkpoint(folder, 1)
-        with pytest.raises(storage.LeaseLostError):
+        with pytest.raises(SupersededError):
             mirror.flush()
         assert (mirror.status().healthy, list_run_files(lease.store)) == (False, [])
 

@@ -1,9 +1,12 @@
 """The temporary copies that commands read instead of a stored run."""
 
+import hashlib
+import json
+
 import pytest
 
 from gala import storage
-from gala.errors import RunError
+from gala.errors import CheckpointError, RunError
 
 CHECKPOINTS = [
     f"learner-0/checkpoints/step-00000000000{step}/state.{kind}" for step in (1, 2) for kind in ("json", "safetensors")
@@ -14,7 +17,7 @@ FINAL, BEST, BUNDLE = "final/model.safetensors", "learner-0/best/model.safetenso
 def store_run(tmp_path, *paths, state="finished", name="pole"):
     store = storage.open_store(f"file://{tmp_path}/{name}")
     for path in ("plan.json", *paths):
-        store.write(path, path.encode())
+        store.write(path, b"{}" if path.endswith(".json") else path.encode())
     store.write("run.json", b'{"state": "%s"}' % state.encode())
     return store.uri
 
@@ -58,3 +61,27 @@ def test_one_model_comes_with_its_runs_code(tmp_path, path):
 def test_a_run_may_be_called_best(tmp_path):
     with storage.copy_for_loading(store_run(tmp_path, FINAL, name="best")) as folder:
         assert list_files(folder) == {FINAL}
+
+
+def test_a_model_that_is_not_its_cards_is_refused_or_gives_way_to_checkpoints(tmp_path, caplog):
+    uri = store_run(tmp_path, FINAL, *CHECKPOINTS)
+    card = {"sha256": hashlib.sha256(b"another").hexdigest()}
+    storage.open_store(uri).write("final/card.json", json.dumps(card).encode())
+    for suffix in ("", "/final", f"/{FINAL}"):
+        with pytest.raises(CheckpointError, match=f"{uri}/{FINAL} is damaged"), storage.copy_for_loading(uri + suffix):
+            pass
+    storage.open_store(uri).write("run.json", b'{"state": "running"}')
+    with storage.copy_for_evaluation(uri) as folder:
+        assert list_files(folder) == set(CHECKPOINTS[2:])
+    assert f"{uri}/{FINAL} is damaged" in caplog.text
+
+
+def test_a_truncated_model_is_found_without_a_hash(tmp_path):
+    uri, header = store_run(tmp_path), b'{"w": {"data_offsets": [0, 8]}}'
+    whole = len(header).to_bytes(8, "little") + header + bytes(8)
+    for size in (20, len(whole) - 1):
+        storage.open_store(uri).write(FINAL, whole[:size])
+        with pytest.raises(CheckpointError, match=f"{uri}/{FINAL} is damaged: it is truncated at {size}"):
+            storage.download_model(uri, tmp_path)
+    storage.open_store(uri).write(FINAL, whole)
+    assert storage.download_model(uri, tmp_path).read_bytes() == whole

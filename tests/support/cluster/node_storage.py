@@ -9,10 +9,12 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from unittest import mock
 
 from obstore.store import S3Store
 
 import s3_server
+from gala.storage import RunFiles, open_store
 from live_cluster import NODE, Cluster, Namespace, wait_for
 
 NODE_IP = "10.244.0.1"
@@ -121,11 +123,25 @@ class Bucket:
         return s3_server.build_environment(self.server.pod_endpoint)
 
     def keys(self, prefix: str = "") -> list[str]:
-        """Return the sorted keys, from the bucket's root, that begin with `prefix`."""
-        return sorted(each["path"] for each in self._open().list().collect() if each["path"].startswith(prefix))
+        """Return the sorted paths, from the bucket's root, that begin with `prefix`; of runs, as readers see them."""
+        keys = [each["path"] for each in self._open().list().collect()]
+        runs = {key.partition("/.gala/")[0] for key in keys if "/.gala/" in key}
+        paths = [key for key in keys if not any(key.startswith(f"{run}/") for run in runs)]
+        paths += [f"{run}/{path}" for run in runs for path in self._list_run(run).files]
+        return sorted(path for path in paths if path.startswith(prefix))
 
     def read(self, key: str) -> bytes:
-        return bytes(self._open().get(key).bytes())
+        """Return a learner's file as readers see it, and any other from its own path."""
+        run, learner, rest = key.partition("/learner-")
+        if not learner:
+            return bytes(self._open().get(key).bytes())
+        content = self._list_run(run).read(f"learner-{rest}")
+        assert content is not None, f"{key} is not stored"
+        return content
+
+    def _list_run(self, run: str) -> RunFiles:
+        with mock.patch.dict(os.environ, self.environment):  # read once, when the first request makes the client
+            return RunFiles(open_store(f"{self.uri}/{run}"))
 
     def _open(self) -> S3Store:
         return S3Store(

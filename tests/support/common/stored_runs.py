@@ -1,5 +1,7 @@
 """Run folders and leases for the tests of `gala.storage`."""
 
+import contextlib
+import hashlib
 import json
 import time
 
@@ -26,14 +28,38 @@ def write_checkpoint(learner_dir, steps, tensors=b"tensors"):
     partial = target.with_name(".partial")
     partial.mkdir(parents=True)
     (partial / names.CHECKPOINT_TENSORS_FILE).write_bytes(tensors)
-    (partial / names.CHECKPOINT_RECORD_FILE).write_text(json.dumps({"steps": steps, "start": tensors[:16].hex()}))
+    (partial / names.CHECKPOINT_RECORD_FILE).write_text(
+        json.dumps({"steps": steps, "tensors": {"sha256": hashlib.sha256(tensors).hexdigest()}})
+    )
     if target.exists():
         target.rename(target.with_name(f".old-{time.monotonic_ns()}"))
     return partial.rename(target)
 
 
+def mirror_of(lease, folder, **options):
+    options = {"prefix": "learner-0", "keep": 2, "intervals": QUICK} | options
+    return contextlib.closing(storage.Mirror(lease, folder, **options))
+
+
+def store_folder(lease, folder, *, finish=False, **options):
+    with mirror_of(lease, folder, **options) as mirror:
+        if finish:
+            mirror.finish()
+        assert mirror.flush()
+
+
 def list_run_files(store):
-    return sorted(path for path in store.list() if not path.startswith("."))
+    return sorted(storage.RunFiles(store).files)
+
+
+def read_run_file(store, path):
+    """Return a file as GALA's readers see it; None if there is none."""
+    return storage.RunFiles(store).read(path)
+
+
+def read_run_files(uri):
+    stored = storage.RunFiles(storage.open_store(uri))
+    return {path: stored.read(path) for path in list(stored.files)}
 
 
 def wait_for(condition):

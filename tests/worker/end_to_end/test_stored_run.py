@@ -9,6 +9,7 @@ import pytest
 
 import gala
 import s3_server
+from gala.errors import CheckpointError
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
 
@@ -56,3 +57,11 @@ def test_a_stored_run_is_evaluated_reported_and_loaded_without_its_folder(s3, tm
     with gymnasium.make("CartPole-v1") as env:
         action, _ = gala.load(f"{uri}/final/model.safetensors", env).predict(env.reset(seed=0)[0])
     assert action in (0, 1)
+
+    fetched = elsewhere / "runs/pole"
+    call_gala("fetch", uri)
+    content = bytearray((fetched / "final/model.safetensors").read_bytes())
+    content[-4] ^= 1  # still a valid model
+    (fetched / "final/model.safetensors").write_bytes(content)
+    with pytest.raises(CheckpointError, match="its card says"):
+        gala.load(fetched / "final")

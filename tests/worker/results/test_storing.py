@@ -13,6 +13,7 @@ import pytest
 
 from finished_learners import QUICK, finished_run
 from gala import storage
+from gala.errors import SupersededError
 from gala.spec import Storage
 from gala_worker.checkpointing import model_file
 from gala_worker.observability.downloads import checksum
@@ -21,6 +22,7 @@ from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.storage.learner import acquire_lease
 from storage_link import open_link
+from stored_runs import store_folder
 from waiting import eventually
 
 pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
@@ -99,6 +101,38 @@ def test_the_result_is_ready_only_after_an_outage_and_the_learners_last_uploads(
     again = ResultsStatus(run.plan)
     assert pipeline.make_result(tmp_path / "replacement", run.plan, again, QUICK)
     assert again.status() == ready
+    assert run.store.read("learner-2/metrics.jsonl") == (run.learners[2].directory / "metrics.jsonl").read_bytes()
+
+
+def test_a_lost_rank_is_not_awaited_its_old_model_is_left_out_and_it_stores_nothing_more(run):
+    lost = run.learners[1]
+    lost.stop()
+    for learner in (run.learners[0], run.learners[2]):
+        learner.hold()
+    run.export(lost.directory, 1, 0.0, run.make_plan("uid-1", steps=990))  # before the run was extended
+    patient = replace(QUICK, learner_seconds=3600, lost_ranks=frozenset({1}))
+    with acquire_lease(run.store, run.plan, "learner-1", 1) as lease:
+        store_folder(lease, lost.directory, prefix="learner-1")
+        results = ResultsStatus(run.plan)
+        assert pipeline.make_result(run.directory, run.plan, results, patient, incarnation=5)
+        assert results.status()["card"]["averaged"] == [0, 2]
+        with pytest.raises(SupersededError):
+            lease.confirm()
+    with pytest.raises(SupersededError):
+        pipeline.make_result(run.directory, run.plan, results, patient, incarnation=4)
+
+    # A replacement does not take a damaged result, nor the model of a process that has been replaced since.
+    run.store.write("final/model.safetensors", b"damaged")
+    run.export(lost.directory, 1, 0.0)
+    with acquire_lease(run.store, run.plan, "learner-1", 2) as lease:
+        store_folder(lease, lost.directory, prefix="learner-1")
+    acquire_lease(run.store, run.plan, "learner-1", 3).release()
+    assert pipeline.make_result(run.directory.with_name("again"), run.plan, results, patient, incarnation=6)
+    card = json.loads(run.store.read("final/card.json"))
+    assert (card["averaged"], card["sha256"]) == (
+        [0, 2],
+        checksum(storage.download_model(run.store.uri, run.directory)),
+    )
 
 
 def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refused_is_not_awaited(run, monkeypatch):

@@ -12,7 +12,7 @@ import pytest
 import torch
 
 from gala import storage
-from gala.errors import UsageError
+from gala.errors import SupersededError, UsageError
 from gala.formats import conventions
 from gala.run_folder.rundir import RunDirectory
 from gala_worker import startup
@@ -21,9 +21,10 @@ from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.storage import log_copy
-from gala_worker.storage.learner import LearnerStorage
+from gala_worker.storage.learner import LearnerStorage, acquire_lease
 from gala_worker.system.loop_thread import LoopThread
 from storage_link import open_link
+from stored_runs import read_run_file
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, ScriptedAlgorithm, WorkerHarness, over_after
 
@@ -72,11 +73,13 @@ class Pods(WorkerHarness):
             return {}
 
     def stored_starts(self, rank=0):
-        records = map(json.loads, self.store.read(f"learner-{rank}/metrics.jsonl").splitlines())
+        records = map(json.loads, read_run_file(self.store, f"learner-{rank}/metrics.jsonl").splitlines())
         return [(each["event"], each["globalSteps"]) for each in records if "uid" in each]
 
     def stored_checkpoints(self):
-        return sorted({int(path.split("/")[2][5:]) for path in self.store.list("learner-0/checkpoints")})
+        return sorted(
+            {int(path.split("/")[2][5:]) for path in storage.RunFiles(self.store, "learner-0/checkpoints").files}
+        )
 
 
 @pytest.fixture
@@ -112,9 +115,9 @@ def test_a_stopped_learner_has_stored_its_files_and_a_new_pod_goes_on_from_them(
     pods.train(2, on_first=lambda *_: print("from the second pod"))  # noqa: T201
     assert pods.stored_starts() == [("seeded", 0), ("resumed", 30)]
     assert pods.stored_checkpoints() == [40, 50]
-    assert pods.store.read("learner-0/log.txt") == b"from the first pod\nfrom the second pod\n"
-    assert len(pods.store.list("learner-0/tensorboard")) == 2
-    assert pods.store.list(".gala/heartbeats") == {}
+    assert read_run_file(pods.store, "learner-0/log.txt") == b"from the first pod\nfrom the second pod\n"
+    assert len(storage.RunFiles(pods.store, "learner-0/tensorboard").files) == 2
+    assert storage.RunFiles(pods.store).sessions.open == {}
     storage.download_run(pods.store.uri, tmp_path / "laptop", checkpoints="newest")
     directory = RunDirectory(tmp_path / "laptop")
     assert (directory.read_record().state, directory.saved_steps()) == ("running", 50)
@@ -163,6 +166,24 @@ def test_a_different_run_of_the_same_name_is_refused_and_changes_nothing(pods):
     assert pods.store.list() == before
 
 
+def test_a_learner_gives_way_to_a_newer_process_of_its_rank(pods):
+    plan = pods.write_plan()
+    old = LearnerStorage(plan, 0, pods.folder / "old", 1)
+    old.connect(give_up=lambda: False)
+    (pods.folder / "old/learner-0/log.txt").write_text("old\n")
+    assert old.flush(give_up=lambda: False)
+    acquire_lease(pods.store, plan, "learner-0", 2).release()
+    (pods.folder / "old/learner-0/log.txt").write_text("old\nlate\n")
+    with pytest.raises(SupersededError):
+        old.flush(give_up=lambda: False)
+    with pytest.raises(SupersededError):
+        old.check()
+    old.close()
+    with pytest.raises(SupersededError):
+        pods.train(1)  # of incarnation 1
+    assert read_run_file(pods.store, "learner-0/log.txt") == b"old\n"
+
+
 def test_wrong_credentials_are_a_usage_error_at_the_start(pods, monkeypatch):
     pods.write_plan()
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
@@ -178,7 +199,7 @@ def test_a_learner_that_crashes_stores_its_checkpoint_and_the_error(pods):
     with pytest.raises(ValueError, match="broke"):
         pods.start(crash)
     assert pods.stored_checkpoints() == [STEPS_PER_UPDATE]
-    assert b"ValueError: the simulator broke" in pods.store.read("learner-0/log.txt")
+    assert b"ValueError: the simulator broke" in read_run_file(pods.store, "learner-0/log.txt")
 
 
 def test_a_pod_that_starts_in_an_outage_trains_from_a_peer_and_keeps_the_stored_history(
@@ -206,8 +227,8 @@ def test_a_pod_that_starts_in_an_outage_trains_from_a_peer_and_keeps_the_stored_
     link.is_cut = False
     assert done.result(SECONDS)
     assert pods.stored_starts() == [("seeded", 0), ("joined", 30)]
-    assert json.loads(pods.store.read("learner-0/final/model.json"))["globalSteps"] == 50
-    assert json.loads(pods.store.read("learner-0/best/model.json"))["evaluation"]["meanReturn"] == 7.0
+    assert json.loads(read_run_file(pods.store, "learner-0/final/model.json"))["globalSteps"] == 50
+    assert json.loads(read_run_file(pods.store, "learner-0/best/model.json"))["evaluation"]["meanReturn"] == 7.0
 
 
 def test_without_a_peer_a_pod_waits_for_the_storage_and_a_stop_ends_with_the_grace_period(

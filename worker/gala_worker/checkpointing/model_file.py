@@ -12,6 +12,7 @@ The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model
 
 from __future__ import annotations
 
+import hashlib
 import json
 import math
 import struct
@@ -27,7 +28,7 @@ from torch import Tensor
 
 from gala import names
 from gala.errors import CheckpointError, UsageError
-from gala.formats import conventions
+from gala.formats import conventions, model_card
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import atomic, safe_json
@@ -39,8 +40,6 @@ from gala_worker.system import files
 FORMAT: Final = "gala-model/2"
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
-MAX_HEADER_BYTES: Final = 100_000_000
-"""The limit of safetensors."""
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
@@ -147,7 +146,8 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
     """Read a model file, and check its tensors against `schema` if that is given.
 
     Raises:
-        CheckpointError: it is missing or damaged, has another schema, or holds non-finite values.
+        CheckpointError: it is missing or damaged, is not the model of the card.json beside it, has another schema, or
+            holds non-finite values.
     """
     try:
         content = path.read_bytes()  # safetensors cannot open paths that are not UTF-8
@@ -160,6 +160,12 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
         raise CheckpointError(f"cannot read the model {path}: {error.strerror or error}") from error
     except (safetensors.SafetensorError, KeyError, TypeError, ValueError, OverflowError, RuntimeError) as error:
         raise CheckpointError(f"{path} is truncated or not a model file: {error}") from error
+    if (card := model_card.read_card_of(path)) and (
+        mismatch := model_card.describe_mismatch(card, hashlib.sha256(content).hexdigest())
+    ):
+        raise CheckpointError(
+            f"{path} {mismatch}; restore it, or remove {names.CARD_FILE} if you changed it on purpose"
+        )
     if (name := files.find_non_finite(tensors)) is not None:
         raise CheckpointError(f"{path} holds values that are not finite numbers, in {name} ({tensors[name].dtype})")
     if schema is not None and (difference := schema.describe_mismatch(tensors)):
@@ -181,7 +187,7 @@ def read_conventions(path: Path) -> int | None:
         with path.open("rb") as file:
             prefix = file.read(8)
             (length,) = struct.unpack("<Q", prefix)
-            header = file.read(min(length, MAX_HEADER_BYTES))
+            header = file.read(min(length, model_card.MAX_HEADER_BYTES))
         return _parse_conventions(_metadata(prefix + header), path)
     except (OSError, struct.error, CheckpointError, AttributeError, KeyError, ValueError, RecursionError):
         return None

@@ -47,7 +47,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from gala_worker.results import pipeline  # slow: imported last, so that configuration errors appear at once
             from gala_worker.results.download import DownloadTimeouts
 
-        timeouts = DownloadTimeouts(learner_seconds=options.patience, total_seconds=10 * options.patience)
+        timeouts = DownloadTimeouts(
+            learner_seconds=options.patience, total_seconds=10 * options.patience, lost_ranks=config.lost_ranks
+        )
         released = threading.Event()
         has_result.append(
             pipeline.serve_result(config, options.listen, timeouts, copy_from=options.copy_from, released=released)

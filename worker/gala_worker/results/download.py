@@ -27,7 +27,7 @@ from gala.errors import RunError
 from gala.formats import live_files
 from gala.plan import LearnerPlan, RunPlan
 from gala.support import http_client
-from gala.support.safe_json import json_file
+from gala.support.safe_json import count, json_file
 from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
 from gala_worker.observability.downloads import SERVED, checksum
@@ -55,6 +55,8 @@ class DownloadTimeouts:
     """After this time without any model, the attempt fails."""
     first_retry_seconds: float = 0.5
     longest_retry_seconds: float = 8.0
+    lost_ranks: frozenset[int] = frozenset()
+    """Ranks that are left out after one attempt, unless no other rank has a model."""
 
 
 class _DownloadError(Exception):
@@ -141,7 +143,7 @@ class _Downloader:
                 self.num_fetched += 1
                 self.progress(f"fetched {self.num_fetched} of {len(self.plan.learners)} learners")
                 return
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= deadline or self._is_dispensable(rank):
                 self._skip_rank(rank, reason)
                 return
             await asyncio.sleep(retry * random.uniform(0.5, 1.0))  # jitter
@@ -166,6 +168,13 @@ class _Downloader:
             await self._file(f"{base}/{BEST}", self._directory(learner.rank) / BEST, announced[BEST])
         except (aiohttp.ClientError, OSError, LookupError, ValueError, _DownloadError) as error:
             log.warning("cannot download the best intermediate model from rank %d: %s", learner.rank, error)
+
+    def _is_dispensable(self, rank: int) -> bool:
+        """Whether a rank is not worth a second attempt: it is lost, or the storage has supplied its model."""
+        record = json_file(self._directory(rank) / names.FINAL_DIRECTORY / names.MODEL_RECORD_FILE)
+        is_current = (count(record, "globalSteps") or 0) >= self.plan.total_steps
+        is_stored = self.plan.spec.storage is not None and is_current and (self._directory(rank) / MODEL).is_file()
+        return is_stored or (rank in self.timeouts.lost_ranks and rank not in self.left_out)
 
     def _skip_rank(self, rank: int, reason: str) -> None:
         """Leave a learner out, unless its model is already here from an earlier attempt or on a shared volume."""

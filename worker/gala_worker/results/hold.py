@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import logging
 import threading
+from collections.abc import Callable
 from typing import Final
 
 from gala.plan import RunPlan
@@ -34,14 +35,15 @@ class Hold:
         seconds = f"{self._seconds:,}"
         log.info("finished; holding the result until it is released or /status is not polled for %s s", seconds)
 
-    def wait(self, stop: StopFlag) -> None:
+    def wait(self, stop: StopFlag, check: Callable[[], None] = lambda: None) -> None:
         """Wait until the result is released, the worker is stopped, or the hold expires.
 
         The hold expires when /status has not been polled for `hold_seconds`. Polling extends it, up to a limit, because
         the results pod may wait days for room in the cluster. It never expires on a worker that has made the run's
-        final model, which may be the only copy.
+        final model, which may be the only copy. `check` is polled, and may raise.
         """
         while not stop.is_set() and not self._released.is_set():
+            check()
             if self._monitor.server.is_hold_expired(self._seconds) and not self._results.is_serving:
                 break
             with self._monitor.heartbeat.paused("holding", seconds=HOLD_POLL_SECONDS):

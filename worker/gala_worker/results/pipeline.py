@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.errors import GalaError, RunError
-from gala.formats import conventions, worker_status
+from gala.formats import conventions, model_card, worker_status
 from gala.plan import RunPlan
 from gala.report.read import read_lines
 from gala.run_folder.rundir import RunDirectory, RunRecord, State
@@ -56,6 +56,7 @@ def serve_result(
     Raises:
         UsageError: the plan is unreadable, the folder is not writable, or the storage refuses the run.
         RunError: no learner responds, or the disk is full or failing; a retry may help.
+        SupersededError: a newer results pod has connected to the storage.
     """
     plan = plan_file.read(config.plan_file)
     run_dir = config.output_dir
@@ -67,11 +68,19 @@ def serve_result(
         asyncio.run(copy_result(copy_from, run_dir, timeouts=timeouts))
         if finished_card(run_dir, plan, is_complete=True) is None:
             raise RunError(f"the archive from {copy_from} holds no final model of this run")
-    return make_result(run_dir, plan, results, timeouts, is_complete=copy_from is not None)
+    return make_result(
+        run_dir, plan, results, timeouts, is_complete=copy_from is not None, incarnation=config.incarnation
+    )
 
 
 def make_result(
-    run_dir: Path, plan: RunPlan, results: ResultsStatus, timeouts: DownloadTimeouts, *, is_complete: bool = False
+    run_dir: Path,
+    plan: RunPlan,
+    results: ResultsStatus,
+    timeouts: DownloadTimeouts,
+    *,
+    is_complete: bool = False,
+    incarnation: int | None = None,
 ) -> bool:
     """Make the final model unless `run_dir` or the storage has it, store it, and publish it on `results`.
 
@@ -80,13 +89,13 @@ def make_result(
     with contextlib.ExitStack() as stack:
         stored = None
         if plan.spec.storage is not None:
-            stored = stack.enter_context(contextlib.closing(ResultsStorage(plan, run_dir, results)))
+            stored = stack.enter_context(contextlib.closing(ResultsStorage(plan, run_dir, results, incarnation)))
             stored.fetch_result()
         card = finished_card(run_dir, plan, is_complete=is_complete)
         if card is None and (card := _make_model(run_dir, plan, results, timeouts, stored)) is None:
             return False
         if stored is not None:
-            stored.store()
+            stored.store(timeouts.lost_ranks)
     model = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
     results.mark_ready(card, checksum(model), Archive(run_dir), None if stored is None else stored.model_uri)
     log.info("the result is %s: %s", "stored" if stored else "served", results.status()[worker_status.MESSAGE])
@@ -150,7 +159,13 @@ def finished_card(run_dir: Path, plan: RunPlan, *, is_complete: bool = False) ->
     record = json_file(run_dir / names.RUN_FILE)
     is_ours = card.get("uid") == plan.run_uid == record.get("uid") and record.get("state") == "finished"
     has_all = is_complete or (count(card, "globalSteps") or 0) >= plan.total_steps
-    return card if is_ours and has_all and (final / names.MODEL_FILE).is_file() else None
+    model = final / names.MODEL_FILE
+    if not (is_ours and has_all and model.is_file()):
+        return None
+    if damage := model_card.describe_damage(model, card):
+        log.warning("%s %s", model, damage)
+        return None
+    return card
 
 
 def discard_earlier_run(run_dir: Path, plan: RunPlan) -> None:

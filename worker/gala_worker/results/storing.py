@@ -10,14 +10,14 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from gala import names, report, storage
 from gala.errors import describe_exception
-from gala.formats import worker_status
+from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
 from gala.support.safe_json import at, count, json_file
 from gala_worker.checkpointing import best_model
@@ -46,9 +46,10 @@ _BEST_RECORD: Final = re.compile(rf"(learner-\d+/)?{re.escape(run_files.BEST_REC
 
 
 class ResultsStorage:
-    """The storage of a run whose learners have finished. Any method may raise `StorageRefusedError`."""
+    """The storage of a run whose learners have finished. Methods may raise StorageRefusedError or SupersededError."""
 
-    def __init__(self, plan: RunPlan, run_dir: Path, results: ResultsStatus) -> None:
+    def __init__(self, plan: RunPlan, run_dir: Path, results: ResultsStatus, incarnation: int | None) -> None:
+        self._incarnation = incarnation
         self._plan = plan
         self._run_dir = run_dir
         self._results = results
@@ -80,16 +81,19 @@ class ResultsStorage:
         """Whether the storage answers now."""
         return self._try(lambda: self._store.size(names.PLAN_FILE))
 
-    def store(self) -> None:
+    def store(self, lost_ranks: Collection[int]) -> None:
         """Store the result, and wait until the learners have stored their last files. This outlasts any outage."""
         if self._is_stored:
             return
         self._results.mark_storing(f"storing the result in {self._store.uri}")
         self._write_report()
         self._retry(lambda: run_files.store_code(self._store, self._run_dir))
-        self._retry(lambda: run_files.store_best(self._store, self._run_dir, self._plan))
+        self._retry(lambda: run_files.store_best(self._connect(), self._run_dir, self._plan))
         self._upload(RESULT_FILES)
-        self._wait_for_learners()
+        silent = self._wait_for_learners(lost_ranks)
+        for rank in sorted({*silent, *lost_ranks}):  # their processes may live on, and must not write to an ended run
+            self._retry(partial(self._connect().dismiss, names.learner_directory(rank)))
+        self._retry(lambda: storage.copy_histories(self._connect()))
         self._upload(RECORD_FILES)
 
     def close(self) -> None:
@@ -97,11 +101,15 @@ class ResultsStorage:
         if self._lease is not None:
             self._lease.release()
 
+    def _connect(self) -> storage.Lease:
+        if self._lease is None:
+            self._lease = acquire_lease(self._store, self._plan, names.ROLE_RESULTS, self._incarnation)
+        return self._lease
+
     def _attempt(self, action: Callable[[], T]) -> T:
         """Call `action` while holding the lease, and show in /status whether the storage has answered."""
         try:
-            self._lease = self._lease or acquire_lease(self._store, self._plan, names.ROLE_RESULTS)
-            self._lease.check()
+            self._connect().check()
             result = action()
         except storage.StorageError as error:
             self._results.storage = worker_status.StorageStatus(healthy=False, message=str(error))
@@ -127,38 +135,62 @@ class ResultsStorage:
         if is_ours and (count(card, "globalSteps") or 0) >= plan.total_steps:
             for path in (best_model.MODEL, run_files.BEST_RECORD, *RESULT_FILES, *RECORD_FILES):
                 self._store.download(path, self._run_dir / path)
-            self._is_stored = True
+            model = self._run_dir / MODEL
+            if damage := model_card.describe_damage(model, card) if model.is_file() else "is missing":
+                log.warning("%s %s; making it again", self.model_uri, damage)
+                (self._run_dir / CARD).unlink(missing_ok=True)
+            self._is_stored = not damage
 
     def _fetch_learners(self) -> None:
         """Download in advance what the learners serve too, so that one that has gone is not left out."""
-        stored = self._store.list()
-        wanted = [path for path in stored if _METRICS.fullmatch(path)]
-        for rank in self._plan.stateful_ranks:
-            final = f"{names.learner_directory(rank)}/{names.FINAL_DIRECTORY}"
-            record = f"{final}/{names.MODEL_RECORD_FILE}"
-            if record in stored and run_files.read_json(self._store, record).get("uid") == self._plan.run_uid:
-                wanted += [record, f"{final}/{names.MODEL_FILE}"]
+        stored = storage.RunFiles(self._store)
+        wanted = [path for path in stored.files if _METRICS.fullmatch(path)]
+        for final in self._find_final_models(stored):
+            wanted += [f"{final}/{names.MODEL_RECORD_FILE}", f"{final}/{names.MODEL_FILE}"]
         for path in wanted:
             if not (self._run_dir / path).exists():  # on a shared volume it may be a live learner's file
-                self._store.download(path, self._run_dir / path)
-        self._fetch_best([path for path in stored if _BEST_RECORD.fullmatch(path)])
+                stored.download(path, self._run_dir / path)
+        self._fetch_best(stored)
 
-    def _fetch_best(self, records: list[str]) -> None:
+    def _find_final_models(self, stored: storage.RunFiles) -> list[str]:
+        """Return the folders of the learners' stored final models that may be averaged.
+
+        One from before the run was extended may not. One whose process has been replaced since may have trained alone,
+        and counts only if there is no other.
+        """
+        current, replaced = list[str](), list[str]()
+        for rank in self._plan.stateful_ranks:
+            final = f"{names.learner_directory(rank)}/{names.FINAL_DIRECTORY}"
+            record = run_files.read_json(stored, path := f"{final}/{names.MODEL_RECORD_FILE}")
+            if (
+                record.get("uid") == self._plan.run_uid
+                and (count(record, "globalSteps") or 0) >= self._plan.total_steps
+            ):
+                writer = stored.files[path].pieces[-1].session
+                is_replaced = any(
+                    each.member == writer.member and each.incarnation > writer.incarnation
+                    for each in stored.sessions.all
+                    if each.generation == writer.generation
+                )
+                (replaced if is_replaced else current).append(final)
+        return current or replaced
+
+    def _fetch_best(self, stored: storage.RunFiles) -> None:
         """Download the top stored model as the run's best. It may be of a rank that has left the run."""
-        assert self._lease is not None
-        uids = self._lease.uids
-        scores = {path: run_files.read_score(run_files.read_json(self._store, path), uids) for path in records}
+        uids = self._connect().uids
+        records = [path for path in stored.files if _BEST_RECORD.fullmatch(path)]
+        scores = {path: run_files.read_score(run_files.read_json(stored, path), uids) for path in records}
         local = best_model.read_score(json_file(self._run_dir / run_files.BEST_RECORD), self._plan)
         if max(scores.values(), default=-math.inf) > local:
             folder = max(scores, key=scores.__getitem__).removesuffix(run_files.BEST_RECORD)
             for path in (best_model.MODEL, run_files.BEST_RECORD):
-                self._store.download(folder + path, self._run_dir / path)
+                stored.download(folder + path, self._run_dir / path)
             run_files.adopt_best(self._run_dir, self._plan, uids)
 
     def _upload(self, paths: tuple[str, ...]) -> None:
         for path in paths:
             if (self._run_dir / path).is_file():
-                self._retry(partial(self._store.upload, path, self._run_dir / path))
+                self._retry(partial(self._connect().replace, path, (self._run_dir / path).read_bytes()))
 
     def _write_report(self) -> None:
         try:
@@ -166,8 +198,9 @@ class ResultsStorage:
         except Exception as error:  # the model matters more; `gala report` can make the page later
             log.warning("storing the result without a report: %s", describe_exception(error))
 
-    def _wait_for_learners(self) -> None:
-        waiting, unanswered = set(self._plan.ranks), Counter[int]()
+    def _wait_for_learners(self, lost_ranks: Collection[int]) -> list[int]:
+        """Wait until the learners that answer have stored their last files. Return the ranks that do not answer."""
+        waiting, unanswered = set(self._plan.ranks), Counter(dict.fromkeys(lost_ranks, MAX_UNANSWERED - 1))
         stuck_since = time.monotonic()
         while True:
             statuses = peers.read_statuses(self._plan, waiting)
@@ -176,15 +209,16 @@ class ResultsStorage:
                 if unanswered[rank] >= MAX_UNANSWERED or (rank in statuses and not _is_flushing(statuses[rank])):
                     waiting.remove(rank)
             if not waiting:
-                return
+                break
             reports = (worker_status.storage(statuses.get(rank, {})) for rank in waiting)
             if any(each and each.healthy for each in reports) or not self.is_available():
                 stuck_since = time.monotonic()
             elif time.monotonic() - stuck_since >= STUCK_SECONDS:
                 log.warning("the learners %s cannot store their last files; going on without them", sorted(waiting))
-                return
+                break
             self._results.mark_storing(f"waiting for learner {min(waiting)} to store its last files")
             time.sleep(POLL_SECONDS)  # the learners can only be polled
+        return [rank for rank, times in unanswered.items() if times >= MAX_UNANSWERED]
 
 
 def _is_flushing(status: dict[str, object]) -> bool:

@@ -44,10 +44,10 @@ def open_run_store(plan: RunPlan) -> storage.Store:
     return storage.open_store(storage.run_uri(plan.spec.storage.uri, plan.run_name))
 
 
-def acquire_lease(store: storage.Store, plan: RunPlan, member: str) -> storage.Lease:
+def acquire_lease(store: storage.Store, plan: RunPlan, member: str, incarnation: int | None = None) -> storage.Lease:
     """Check the storage and the run's identity, and join the run's writer, which all pods of a GalaRun share.
 
-    Raises: StorageRefusedError, StorageError.
+    Raises: StorageRefusedError, StorageError, SupersededError.
     """
     return storage.acquire(
         store,
@@ -56,6 +56,7 @@ def acquire_lease(store: storage.Store, plan: RunPlan, member: str) -> storage.L
         uid=plan.run_uid,
         writer=plan.run_uid,
         member=member,
+        incarnation=incarnation,
         conventions=plan.spec.environment.conventions,
         report=log.info,
     )
@@ -69,10 +70,11 @@ def _is_restored(path: str) -> bool:
 class LearnerStorage:
     """Keeps one learner's folder in the storage. The methods are for the learner thread, unless they say otherwise."""
 
-    def __init__(self, plan: RunPlan, rank: int, run_dir: Path) -> None:
+    def __init__(self, plan: RunPlan, rank: int, run_dir: Path, incarnation: int | None = None) -> None:
         """Prepare the connection. Raises: UsageError if the storage's settings are unusable."""
         self._plan = plan
         self._rank = rank
+        self._incarnation = incarnation
         self._run_dir = run_dir
         self._prefix = names.learner_directory(rank)
         self._folder = run_dir / self._prefix
@@ -97,7 +99,9 @@ class LearnerStorage:
     def connect(self, give_up: Callable[[], bool]) -> RunPlan:
         """Try once to restore the folder, and return the plan with the stored run's conventions.
 
-        Raises: StorageRefusedError for wrong credentials, a missing bucket, a different run or a second writer.
+        Raises:
+            StorageRefusedError: wrong credentials, a missing bucket, a different run or a second writer.
+            SupersededError: a newer process of this rank has connected.
         """
         threading.Thread(target=self._run, name="storage", daemon=True).start()
         while not (self._has_tried.wait(POLL_SECONDS) or give_up()):
@@ -111,10 +115,10 @@ class LearnerStorage:
         self._may_retry.set()
 
     def check(self) -> None:
-        """Raise the error, if any, with which this learner must exit: the storage has refused it for good."""
+        """Raise the error, if any, with which this learner must exit: a refusal for good, or SupersededError."""
         if self._error is not None:
             raise self._error
-        if self._lease is not None and self._lease.is_lost:
+        if self._lease is not None:
             self._lease.check()
 
     def fetch_checkpoint(self, schema_hash: str, *, above_steps: int) -> LearnerCheckpoint | None:
@@ -214,7 +218,7 @@ class LearnerStorage:
             raise
 
     def _connect(self) -> None:
-        lease = self._lease or acquire_lease(self._store, self._plan, self._prefix)
+        lease = self._lease or acquire_lease(self._store, self._plan, self._prefix, self._incarnation)
         with self._lock:
             if self._is_closed:
                 lease.release()
@@ -227,7 +231,7 @@ class LearnerStorage:
         with self._pause_metrics():
             storage.restore(lease, self._folder, prefix=self._prefix, include=_is_restored)
         self._restore_best(lease)
-        run_files.store_description(self._store, self._plan, self._run_dir)
+        run_files.store_description(lease, self._plan, self._run_dir)
         with self._lock:
             if not self._is_closed:
                 mirror = storage.Mirror(lease, self._folder, prefix=self._prefix, keep=self._plan.spec.checkpoint.keep)
@@ -237,11 +241,12 @@ class LearnerStorage:
 
     def _restore_best(self, lease: storage.Lease) -> None:
         """Keep the better of the stored best model and one that was saved during an outage."""
-        stored = run_files.read_json(self._store, f"{self._prefix}/{run_files.BEST_RECORD}")
+        files = storage.RunFiles(self._store, f"{self._prefix}/{names.BEST_DIRECTORY}")
+        stored = run_files.read_json(files, f"{self._prefix}/{run_files.BEST_RECORD}")
         local = json_file(self._folder / run_files.BEST_RECORD)
         if run_files.read_score(stored, lease.uids) > run_files.read_score(local, lease.uids):
             for path in (best_model.MODEL, run_files.BEST_RECORD):
-                self._store.download(f"{self._prefix}/{path}", self._folder / path)
+                files.download(f"{self._prefix}/{path}", self._folder / path)
         run_files.adopt_best(self._folder, self._plan, lease.uids)
 
     def _store_run_files(self) -> None:
@@ -252,5 +257,5 @@ class LearnerStorage:
             if self._is_flushed:
                 return
             if self._rank == plan.ranks[0]:
-                run_files.store_description(self._store, plan, self._run_dir)
-            run_files.store_best(self._store, self._folder, plan)
+                run_files.store_description(self._lease, plan, self._run_dir)
+            run_files.store_best(self._lease, self._folder, plan)

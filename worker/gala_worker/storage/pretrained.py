@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from gala import storage
-from gala.errors import UsageError
+from gala.errors import CheckpointError, UsageError
 
 FIELD = "spec.policy.pretrained"
 
@@ -18,7 +18,7 @@ def open_locally(source: str) -> Iterator[str]:
     """Yield the path of the model at `source`. A URI is downloaded into a folder that lasts as long as the context.
 
     Raises:
-        UsageError: the storage refuses, or has no model there.
+        UsageError: the storage refuses, or has no intact model there.
         StorageError: the storage does not answer.
     """
     if not storage.is_uri(source):
@@ -27,7 +27,7 @@ def open_locally(source: str) -> Iterator[str]:
     with tempfile.TemporaryDirectory(prefix="gala-pretrained-") as folder:
         try:
             path = storage.download_model(source, Path(folder))
-        except UsageError as error:
+        except (UsageError, CheckpointError) as error:
             raise UsageError(f"{FIELD}: {error}") from error
         except storage.StorageError as error:
             raise storage.StorageError(f"{FIELD}: {error}") from error

@@ -19,7 +19,7 @@ from gala.plan import RunPlan
 from gala.run_folder.rundir import RunRecord
 from gala.spec import GalaRun, parse
 from gala.spec.parsing import loader
-from gala.storage import Store
+from gala.storage import Lease, RunFiles, Store
 from gala.support.safe_json import count, json_file, json_object, number
 from gala_worker.checkpointing import best_model, model_file
 
@@ -35,16 +35,17 @@ def make_document(plan: RunPlan) -> GalaRun:
     )
 
 
-def read_json(store: Store, path: str) -> dict[str, Any]:
+def read_json(store: Store | RunFiles, path: str) -> dict[str, Any]:
     """Return a stored JSON object; empty if it is missing or damaged. Raises: StorageError."""
     return json_object(store.read(path) or b"") or {}
 
 
-def store_description(store: Store, plan: RunPlan, run_dir: Path) -> None:
+def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
     """Store the run's code, spec, conventions, record and plan, unless this plan or a later one is stored.
 
-    Raises: StorageError.
+    Raises: StorageError, SupersededError.
     """
+    store = lease.store
     stored = read_json(store, names.PLAN_FILE)
     if stored.get("runUid") == plan.run_uid and (count(stored, "epoch") or 0) >= plan.epoch:
         return
@@ -56,10 +57,10 @@ def store_description(store: Store, plan: RunPlan, run_dir: Path) -> None:
         wall_seconds=number(before, "wallSeconds") or 0.0,
     )
     store_code(store, run_dir)
-    store.write(names.SPEC_FILE, loader.dump(make_document(plan).document()).encode())
-    store.write(names.CONVENTIONS_FILE, conventions.to_json(plan.spec.environment.conventions).encode())
-    store.write(names.RUN_FILE, record.to_json().encode())
-    store.write(names.PLAN_FILE, plan.to_json().encode())  # last, since it marks the others as stored
+    lease.replace(names.SPEC_FILE, loader.dump(make_document(plan).document()).encode())
+    lease.replace(names.CONVENTIONS_FILE, conventions.to_json(plan.spec.environment.conventions).encode())
+    lease.replace(names.RUN_FILE, record.to_json().encode())
+    lease.replace(names.PLAN_FILE, plan.to_json().encode())  # last, since it marks the others as stored
 
 
 def store_code(store: Store, run_dir: Path) -> None:
@@ -75,21 +76,21 @@ def read_score(record: Mapping[str, Any], uids: Collection[str]) -> float:
     return mean_return if mean_return is not None and record.get("uid") in list(uids) else -math.inf
 
 
-def store_best(store: Store, folder: Path, plan: RunPlan) -> None:
+def store_best(lease: Lease, folder: Path, plan: RunPlan) -> None:
     """Store the best model of a learner's or a run's `folder` as the run's, if it beats the one that is stored.
 
     Of two learners that do so at once, the worse may win. The better one corrects that with its next call.
 
-    Raises: StorageError.
+    Raises: StorageError, SupersededError.
     """
     score = best_model.read_score(json_file(folder / BEST_RECORD), plan)
     if score == -math.inf:
         return
-    stored = read_json(store, BEST_RECORD)
+    stored = read_json(lease.store, BEST_RECORD)
     stored_score = read_score(stored, [stored.get("uid", "")])  # whatever is stored belongs to this run
     if score > stored_score or (score == stored_score and stored.get("uid") != plan.run_uid):
         for path in (best_model.MODEL, BEST_RECORD):
-            store.upload(path, folder / path)
+            lease.replace(path, (folder / path).read_bytes())
 
 
 def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:

@@ -30,7 +30,7 @@ def use_storage(config: WorkerConfig, plan: RunPlan, stop: StopFlag) -> Iterator
 
     Yields: the storage, and the plan with the stored run's conventions.
     """
-    storage = LearnerStorage(plan, config.rank, config.output_dir)
+    storage = LearnerStorage(plan, config.rank, config.output_dir, config.incarnation)
     with copy_output(config.learner_dir / names.LOG_FILE) as log_file, closing(storage):
         plan = storage.connect(give_up=stop.is_set)
         try:

@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 from gala.errors import CheckpointError
-from gala.storage import Store, layout
+from gala.storage import RunFiles, Store, layout
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR
@@ -28,13 +28,14 @@ def fetch_newest(store: Store, schema_hash: str, scratch: Path, *, above_steps: 
 
     Raises: StorageError.
     """
-    found = [path for of_rank in layout.group_checkpoints(store.list()).values() for path in of_rank]
+    stored = RunFiles(store)
+    found = [path for of_rank in layout.group_checkpoints(stored.files).values() for path in of_rank]
     for path in sorted(found, key=layout.checkpoint_steps, reverse=True):
         if layout.checkpoint_steps(path) <= above_steps:
             break
         with tempfile.TemporaryDirectory(prefix=".stored-", dir=scratch) as folder:
             for name in layout.CHECKPOINT_FILES:
-                store.download(f"{path}/{name}", Path(folder, name))
+                stored.download(f"{path}/{name}", Path(folder, name))
             try:
                 state = checkpoint.load(Path(folder), schema_hash)
             except CheckpointError as error:

@@ -17,12 +17,14 @@ from gala import names
 from gala.errors import RunError, UsageError, translate_read_errors
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
+from gala.storage import layout
 from gala.support.safe_json import json_file, mapping
 
 CHECKSUMS_FILE: Final = ".fetched.json"
 """The SHA-256 of each fetched file by path, which tells a later fetch what the user has edited since."""
 _REWRITTEN: Final = (names.RUN_FILE, names.REPORT_FILE, CHECKSUMS_FILE)
 """Files that every fetch writes anew."""
+_CHECKPOINTS: Final = f"learner-*/{names.CHECKPOINTS_DIRECTORY}/step-*"
 
 
 def check_destination(directory: RunDirectory, uid: str, *, force: bool) -> None:
@@ -42,8 +44,15 @@ def check_destination(directory: RunDirectory, uid: str, *, force: bool) -> None
     record = directory.read_record()
     if record is None or record.uid != uid:
         raise UsageError(f"{directory.path} holds another run; {remedy}")
-    if directory.saved_steps():  # a fetch brings no checkpoints
+    if _has_trained(directory):
         raise UsageError(f"{directory.path} has been trained on this machine; {remedy}")
+
+
+def _has_trained(directory: RunDirectory) -> bool:
+    """Return whether the folder has a checkpoint that no fetch has brought."""
+    fetched = mapping(json_file(directory.path / CHECKSUMS_FILE), "files")
+    known = {layout.checkpoint_of(path) for path in fetched}
+    return any(each.relative_to(directory.path).as_posix() not in known for each in directory.path.glob(_CHECKPOINTS))
 
 
 class Destination:
@@ -92,7 +101,7 @@ class Destination:
         """Return whether the folder is an earlier fetch of this run, as opposed to what --force replaces."""
         with contextlib.suppress(RunError):  # a damaged run.json
             record = self.directory.read_record()
-            return record is not None and record.uid == self._uid and not self.directory.saved_steps()
+            return record is not None and record.uid == self._uid and not _has_trained(self.directory)
         return False
 
     def _keep_other_files(self, fetched: dict[str, str]) -> dict[str, str]:
@@ -101,7 +110,10 @@ class Destination:
         Returns the new path by the old one, for each file that the download replaces but that the user has changed.
         """
         old, renamed = self.directory.path, {}
+        has_parameters = any(self.content.glob(_CHECKPOINTS)) or (self.content / layout.FINAL_MODEL).exists()
         for path in _list_files(old, with_folders=True):
+            if has_parameters and path.split("/")[1:2] == [names.CHECKPOINTS_DIRECTORY] and path.startswith("learner-"):
+                continue  # those of an earlier fetch
             if path in (*_REWRITTEN, names.LOCK_FILE) or path.startswith(".replaced"):
                 continue
             source, target = old / path, self.content / path

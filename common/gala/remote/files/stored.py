@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -33,7 +34,7 @@ def split_run_uri(uri: str) -> tuple[str, str]:
 def check_not_source(uri: str, folder: Path) -> None:
     """Refuse to fetch a file:// run into its own storage. Raises: UsageError."""
     if uri.startswith("file://") and Path("/", parse_uri(uri).path).resolve() == folder.resolve():
-        raise UsageError(f"{folder} is the run's storage itself; use it as it is, or choose another --output")
+        raise UsageError(f"{folder} is the run's storage itself; choose another --output")
 
 
 def read_record(uri: str) -> RunRecord:
@@ -87,18 +88,18 @@ def download_logs(run: RunView, folder: Path, rank: int | None) -> dict[int, Pat
     """
     try:
         check_identity(run)
-        store = storage.open_store(run.storage_uri)
-        ranks = sorted(int(found[1]) for path in store.list() if (found := _LOG_PATH.fullmatch(path)))
+        listed = storage.RunFiles(storage.open_store(run.storage_uri))
+        ranks = sorted(int(found[1]) for path in listed.files if (found := _LOG_PATH.fullmatch(path)))
         files = {each: folder / str(each) for each in ranks if rank in (None, each)}
         return {
             each: file
             for each, file in files.items()
-            if store.download(f"{names.learner_directory(each)}/{names.LOG_FILE}", file)
+            if listed.download(f"{names.learner_directory(each)}/{names.LOG_FILE}", file)
         }
     except GalaError as error:
         raise explain_failure(run, error) from error
 
 
-def download_results(uri: str, folder: Path) -> None:
-    """Download the run at `uri` into `folder`, without its checkpoints. Raises: GalaError."""
-    storage.download_run(uri, folder, checkpoints="none")
+def download_results(uri: str, folder: Path, *, is_finished: bool, echo: Callable[[str], None]) -> None:
+    """Download the run at `uri` into `folder`, with its newest checkpoints if it is unfinished. Raises: GalaError."""
+    storage.download_run(uri, folder, checkpoints="none" if is_finished else "newest", report=echo)

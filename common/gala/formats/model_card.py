@@ -1,0 +1,62 @@
+"""The check of a model file against the card.json beside it, which needs no torch."""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from gala import names
+from gala.support import safe_json
+
+SHA256: Final = "sha256"
+"""The key of a card for the SHA-256 of its model file. Cards before format 4 lack it."""
+MAX_HEADER_BYTES: Final = 100_000_000
+"""The limit of safetensors."""
+
+
+def read_card_of(model: Path) -> dict[str, Any]:
+    """Return the card that describes a model file; empty if it has none."""
+    return safe_json.json_file(model.with_name(names.CARD_FILE)) if model.name == names.MODEL_FILE else {}
+
+
+def hash_model(model: Path) -> str:
+    """Return a file's SHA-256 in hexadecimal. Raises: OSError."""
+    with model.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def describe_mismatch(card: Mapping[str, Any], sha256: str) -> str:
+    """Return the end of a sentence about a model with this hash if the card describes another; else ""."""
+    if (expected := safe_json.text(card, SHA256)) in ("", sha256):
+        return ""
+    return f"is damaged or has been replaced: its SHA-256 begins with {sha256[:12]}, and its card says {expected[:12]}"
+
+
+def describe_damage(model: Path, card: Mapping[str, Any] | None = None) -> str:
+    """Return the end of a sentence about a model file that is truncated or is not its card's; else "".
+
+    Args:
+        card: default: the one beside the file.
+
+    Raises: OSError.
+    """
+    card = read_card_of(model) if card is None else card
+    if (size := model.stat().st_size) < (announced := _read_announced_size(model)):
+        return f"is damaged: it is truncated at {size:,} of at least {announced:,} bytes"
+    return describe_mismatch(card, hash_model(model)) if SHA256 in card else ""
+
+
+def _read_announced_size(model: Path) -> int:
+    """Return the size that the header of a safetensors file implies; 0 if it is no such file."""
+    with model.open("rb") as file:
+        start = file.read(9)
+        if start[8:] != b"{":
+            return 0
+        length: int = struct.unpack_from("<Q", start)[0]
+        header = safe_json.json_object(b"{" + file.read(min(max(length - 1, 0), MAX_HEADER_BYTES))) or {}
+    offsets = (safe_json.at(entry, "data_offsets") for entry in header.values())
+    ends = (safe_json.count(each[-1]) or 0 for each in offsets if isinstance(each, list) and each)
+    return 8 + length + max(ends, default=0)
