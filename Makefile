@@ -115,7 +115,7 @@ deploy: ## install the operator's chart with these images
 	@$(NODE)/deploy.sh
 
 test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, which are installed and started for them
-	GALA_CLUSTER_TESTS=1 $(BIN)/python -m pytest --numprocesses $(CLUSTER_JOBS) --dist load --maxschedchunk 1 tests/cluster
+	GALA_CLUSTER_TESTS=1 $(BIN)/python -m pytest --numprocesses $(CLUSTER_JOBS) --dist loadgroup --no-loadscope-reorder tests/cluster
 
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

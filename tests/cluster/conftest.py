@@ -27,9 +27,12 @@ import conda_forge
 from live_cluster import CRD, PROJECT, Cluster, Namespace, Object, Operator, wait_for
 from local_cluster import api_port, find_missing_requirement, read_settings, run_cluster
 from node_storage import Bucket, NodeS3Server
+from worker_nodes import WorkerCluster, run_worker_cluster
 
 HERE = Path(__file__).parent
 TEST_SECONDS = 540.0
+LANE_CPU_SHARES = 2048
+"""CPU weight of a node beside others, so that training pods leave CPU time to the tests of all lanes."""
 
 
 @pytest.hookimpl(tryfirst=True)  # before the hook of tests/conftest.py, which keeps the timeouts set here
@@ -88,13 +91,24 @@ def cluster() -> Iterator[Cluster]:
         settings = {
             "GALA_STATE": f"{read_settings(dict(os.environ), 'GALA_STATE')[0]}-{lane}",
             "GALA_API_PORT": str(api_port(int(lane.removeprefix("gw")) + 1)),
-            "GALA_CPU_SHARES": "2048",  # so that training pods leave CPU time to the tests of all lanes
+            "GALA_CPU_SHARES": str(LANE_CPU_SHARES),
         }
     with run_cluster(reuse=not lane, **settings) as cluster:
         other = cluster.kubectl("get", "deployments", "-n", "gala-system", "-o", "name")
         assert not other, f"{other.strip()} of `make deploy` would interfere: helm uninstall -n gala-system gala"
         cluster.define_galaruns()
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[WorkerCluster]:
+    """A separate cluster with three worker nodes, short timers, the chart and an S3 server."""
+    if reason := find_skip_reason():
+        pytest.skip(reason)
+    if os.environ.get("GALA_TEST_KUBECONFIG"):
+        pytest.skip("needs nodes that it can break")
+    with run_worker_cluster(3, short_timers=True, name="site", cpu_shares=LANE_CPU_SHARES) as site:
+        yield site
 
 
 @pytest.fixture
@@ -112,10 +126,11 @@ def namespace(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Name
     finally:
         if request.node.stash.get(FAILED, True):
             print(namespace.report())  # noqa: T201 -- shown with the failure
-        namespace.kubectl("delete", "galaruns", "--all", "--wait=false", check=False)
-        namespace.kubectl("delete", "pods", "--all", "--grace-period=1", "--wait=false", check=False)
+        with contextlib.suppress(AssertionError):  # the test may have removed the CRD
+            cluster.send("DELETE", namespace.path("galaruns"))
+        cluster.send("DELETE", f"{namespace.path('pods')}?gracePeriodSeconds=1")
         if not existing:
-            cluster.kubectl("delete", "namespace", namespace.name, "--wait=false")
+            cluster.send("DELETE", f"/api/v1/namespaces/{namespace.name}")
 
 
 @pytest.fixture
@@ -155,9 +170,9 @@ def until() -> Callable[..., Any]:
 @pytest.fixture
 def slow_pole(namespace: Namespace) -> Callable[..., Object]:
     """A function that returns a GalaRun which trains on SlowPole for ever; keyword arguments override its spec."""
-    module = (PROJECT / "tests/support/environments/slow_pole.py").read_text()
+    folder = PROJECT / "tests/support/environments"
     files = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "environments"}}
-    namespace.apply({**files, "data": {"slow_pole.py": module}})
+    namespace.apply({**files, "data": {name: (folder / name).read_text() for name in ("slow_pole.py", "levers.py")}})
 
     def make(name: str, *, env: dict[str, str] | None = None, worker: Object | None = None, **spec: Any) -> Object:
         variables = {"PYTHONPATH": "/opt/environments", **(env or {})}
@@ -194,6 +209,34 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
         }
 
     return make
+
+
+@pytest.fixture
+def levers(slow_pole: Callable[..., Object]) -> Callable[..., Object]:
+    """`slow_pole` with the environment Levers, which is learned in a few thousand steps: see `wait_learned`."""
+
+    def make(name: str, *, hyperparameters: Object | None = None, **spec: Any) -> Object:
+        return slow_pole(
+            name,
+            environment={"id": "levers:Levers-v0", "simulators": 2},
+            env={"STEP_SECONDS": "0.01"},
+            hyperparameters={"learningRate": 0.01, "discount": 0.5, **(hyperparameters or {})},
+            **spec,
+        )
+
+    return make
+
+
+@pytest.fixture
+def wait_learned(namespace: Namespace) -> Callable[[str], None]:
+    """A function that waits until a run on Levers has a mean return of 14. Chance gets 8, and the optimum is 16."""
+
+    def wait(run: str) -> None:
+        namespace.wait(
+            "galaruns", run, lambda found: found.get("status", {}).get("meanReturn", 0) >= 14, 400, f"{run} has learned"
+        )
+
+    return wait
 
 
 @pytest.fixture

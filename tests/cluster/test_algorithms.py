@@ -1,49 +1,41 @@
-"""Every algorithm on a real cluster: each trains CartPole to the end, and survives the loss of an essential rank."""
+"""Every algorithm on a real cluster: each learns to the end, and survives the loss of an essential rank.
 
-from pathlib import Path
+The examples' scores on CartPole are tested without a cluster, in tests/worker/end_to_end.
+"""
+
 from typing import Any
 
 import pytest
-import yaml
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
-TRAINERS = EXAMPLES.parent / "docs/trainers.md"
+from live_cluster import PROJECT
+
+TRAINERS = PROJECT / "docs/trainers.md"
 RUN = "pole"
 
 
-def example(algorithm: str) -> dict[str, Any]:
-    document: dict[str, Any] = yaml.safe_load((EXAMPLES / f"cartpole-{algorithm}.yaml").read_text())
-    return document
+def list_roles(namespace, run: str) -> list[str]:
+    """Return the roles of the run's pods, by rank and then the results pod's."""
+    return [pod["metadata"]["labels"]["gala.dev/role"] for _, pod in sorted(namespace.pods(run).items())]
 
 
-@pytest.mark.timeout(900, func_only=True)
+@pytest.mark.timeout(800, func_only=True)
 @pytest.mark.usefixtures("operator")
-@pytest.mark.parametrize("algorithm", ["a2c", "ppo", "a3c", "impala"])
-def test_an_example_trains_cartpole_from_apply_to_its_full_score(namespace, algorithm):
-    run = example(algorithm)
-    assert run["spec"]["worker"]["gpus"] == 0
-    name, learners = run["metadata"]["name"], run["spec"]["learners"]
-    namespace.kubectl("apply", "-f", str(EXAMPLES / f"cartpole-{algorithm}.yaml"))
-    namespace.patch(name, evaluation={"stopAtReturn": 475})
-    status = namespace.wait_state(name, "Succeeded", "Failed", seconds=840)
-
-    assert status["state"] == "Succeeded", status["message"]
-    # Either a periodic evaluation reached the score, or the final one did.
-    assert "endsAtSteps" in status or status["finalModel"]["meanReturn"] >= 475
-    assert status["finalModel"]["meanReturn"] >= 150
-    has_server = algorithm in ("a3c", "impala")
-    assert status["finalModel"]["averaged"] == ([0] if has_server else list(range(learners)))
-    assert [learner["failures"] for learner in status["learnerStatuses"]] == [0] * learners
-    roles = {pod["metadata"]["labels"]["gala.dev/role"] for pod in namespace.pods(name).values()}
-    assert (
-        roles
-        == {
-            "a2c": {"actor-learner", "results"},
-            "ppo": {"actor-learner", "results"},
-            "a3c": {"server", "actor-learner", "results"},
-            "impala": {"learner", "actor", "results"},
-        }[algorithm]
+def test_ppo_and_a3c_learn_from_apply_to_the_final_model(namespace, levers, wait_learned):
+    namespace.apply(
+        levers("ppo", algorithm="GALA-PPO", hyperparameters={"rolloutLength": 32, "learningRate": 0.003}),
+        levers("a3c", algorithm="A3C", learners=3),
     )
+    for run in ("ppo", "a3c"):
+        namespace.wait_state(run, "Running")
+        wait_learned(run)
+    ppo, a3c = namespace.finish("ppo", "a3c")
+
+    assert (ppo["finalModel"]["averaged"], a3c["finalModel"]["averaged"]) == ([0, 1], [0])
+    for status in (ppo, a3c):
+        assert status["finalModel"]["meanReturn"] == 16
+        assert {learner["failures"] for learner in status["learnerStatuses"]} == {0}
+    assert list_roles(namespace, "ppo") == ["actor-learner", "actor-learner", "results"]
+    assert list_roles(namespace, "a3c") == ["server", "actor-learner", "actor-learner", "results"]
 
 
 @pytest.mark.usefixtures("operator")
@@ -55,8 +47,7 @@ def test_the_documented_trainer_comes_from_a_config_map_and_trains(namespace, sl
     del run["spec"]["environment"]
     files = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "environments"}}
     namespace.apply({**files, "data": {"line.py": code}}, run)
-    status = namespace.wait_state("line", "Succeeded", "Failed")
-    assert status["state"] == "Succeeded", status["message"]
+    status = namespace.wait_succeeded("line")
     assert -0.01 < status["finalModel"]["meanReturn"] <= 0
     assert status["finalModel"]["averaged"] == [0, 1]
     assert " line:Line " in namespace.kubectl("get", "galarun", "line"), "shown in the environment's column"
@@ -66,24 +57,26 @@ def progressing(status: dict[str, Any]) -> dict[str, Any]:
     return next((c for c in status.get("conditions", []) if c["type"] == "Progressing"), {})
 
 
-# The state that the replaced rank continues from, as the status names it, and hyperparameters for quick updates.
+# The state that the replaced rank continues from, as the status names it; hyperparameters for quick updates; the roles.
 ALGORITHMS = {
-    "IMPALA": ("checkpoint", {"rolloutLength": 10, "batchRollouts": 4}),
-    "A2C": ("state", {"rolloutLength": 10}),
+    "IMPALA": ("checkpoint", {"rolloutLength": 10, "batchRollouts": 2}, ["learner", "actor"]),
+    "A2C": ("state", {"rolloutLength": 10}, ["actor-learner", "actor-learner"]),
 }
 
 
 @pytest.mark.usefixtures("operator")
+@pytest.mark.timeout(600, func_only=True)
 @pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_the_others_wait_for_a_killed_essential_learner_and_the_run_continues(namespace, slow_pole, until, algorithm):
+def test_the_others_wait_for_a_killed_essential_learner_and_the_run_continues(
+    namespace, levers, wait_learned, until, algorithm
+):
     if not namespace.cluster.node:
         pytest.skip("needs access to the node")
-    source, hyperparameters = ALGORITHMS[algorithm]
+    source, hyperparameters, roles = ALGORITHMS[algorithm]
     namespace.apply(
-        slow_pole(
+        levers(
             RUN,
             algorithm=algorithm,
-            learners=3,
             hyperparameters=hyperparameters,
             checkpoint={"everySteps": 200, "volume": {"size": "1Gi"}},
         )
@@ -113,17 +106,15 @@ def test_the_others_wait_for_a_killed_essential_learner_and_the_run_continues(na
     namespace.wait_condition(RUN, "RingFormed", "Formed")
     after = namespace.incarnations(RUN)
     assert after[f"{RUN}-0"][0] != lives[f"{RUN}-0"][0]
-    assert {name: after[name] for name in (f"{RUN}-1", f"{RUN}-2")} == {
-        f"{RUN}-1": (lives[f"{RUN}-1"][0], 0),
-        f"{RUN}-2": (lives[f"{RUN}-2"][0], 0),
-    }
-    assert [learner["failures"] for learner in namespace.status(RUN)["learnerStatuses"]] == [1, 0, 0]
+    assert after[f"{RUN}-1"] == (lives[f"{RUN}-1"][0], 0)
+    assert [learner["failures"] for learner in namespace.status(RUN)["learnerStatuses"]] == [1, 0]
     if algorithm == "IMPALA":
         start = namespace.start_event(f"{RUN}-0")
         assert start["event"] == "resumed"
         assert start["globalSteps"] >= 500
 
-    namespace.patch(RUN, totalSteps=namespace.status(RUN)["steps"] + 500)
-    status = namespace.wait_state(RUN, "Succeeded", "Failed", seconds=300)
-    assert status["state"] == "Succeeded", status["message"]
-    assert status["finalModel"]["averaged"] == ([0] if algorithm == "IMPALA" else [0, 1, 2])
+    wait_learned(RUN)
+    [status] = namespace.finish(RUN)
+    assert status["finalModel"]["meanReturn"] == 16
+    assert status["finalModel"]["averaged"] == ([0] if algorithm == "IMPALA" else [0, 1])
+    assert list_roles(namespace, RUN) == [*roles, "results"]

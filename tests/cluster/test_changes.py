@@ -47,10 +47,9 @@ def test_a_ring_is_scaled_and_edited_without_a_restart_and_rejects_invalid_chang
         lives = namespace.incarnations(RUN)
         assert {name: lives[name] for name in started} == started
 
-    scaled(4)
-    wait_all_training(4)
-    for rank in (2, 3):
-        assert namespace.start_event(f"{RUN}-{rank}")["event"] == "joined"
+    scaled(3)
+    wait_all_training(3)
+    assert namespace.start_event(f"{RUN}-2")["event"] == "joined"
     scaled(2)
     wait_all_training(2)
 
@@ -81,9 +80,12 @@ def test_a_ring_is_scaled_and_edited_without_a_restart_and_rejects_invalid_chang
 
     # Lower totalSteps so that the run finishes.
     namespace.patch(RUN, totalSteps=namespace.status(RUN)["steps"] + 100)
-    status = namespace.wait_state(RUN, "Succeeded", "Failed")
-    assert status["state"] == "Succeeded", status["message"]
+    status = namespace.wait_succeeded(RUN)
     assert status["finalModel"]["averaged"] == [0, 1]
+    assert [learner["failures"] for learner in status["learnerStatuses"]] == [0, 0]
+
+    namespace.delete("galarun", RUN)
+    namespace.wait_gone(RUN)
 
 
 @pytest.mark.usefixtures("operator")

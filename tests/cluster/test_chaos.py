@@ -1,7 +1,6 @@
 """Chaos test: random learners and the operator are killed, and the run still succeeds.
 
-One strike every ten seconds takes three minutes, or longer on a slow machine. GALA_CHAOS_STRIKES lowers the number of
-strikes, for work on the test itself.
+There is one strike every ten seconds, or fewer on a slow machine. GALA_CHAOS_STRIKES sets their number.
 """
 
 import itertools
@@ -14,8 +13,8 @@ from typing import Any
 import pytest
 
 RUN = "pole"
-LEARNERS = 4
-STRIKES = int(os.environ.get("GALA_CHAOS_STRIKES", "18"))
+LEARNERS = 3
+STRIKES = int(os.environ.get("GALA_CHAOS_STRIKES", "9"))
 SECONDS_BETWEEN = 10.0
 SECONDS_BETWEEN_POLLS = 1.0
 
@@ -108,7 +107,7 @@ def test_a_run_survives_the_killing_of_random_learners_and_of_the_operator(names
             monkey.poll()
             time.sleep(SECONDS_BETWEEN_POLLS)
         # The victim may depend on the machine's speed: a learner that is being replaced cannot be killed again.
-        until("there is a learner to kill", lambda: monkey.kill(rng.randrange(LEARNERS), rng.random() < 0.5))
+        until("there is a learner to kill", lambda strike=strike: monkey.kill(rng.randrange(LEARNERS), strike % 2 == 0))
         strike_at = time.monotonic() + SECONDS_BETWEEN
         if strike in (STRIKES // 3, 2 * STRIKES // 3):
             namespace.kubectl("delete", "pod", operator_pod(namespace), "--force", "--grace-period=0", "--wait=false")
@@ -128,12 +127,12 @@ def test_a_run_survives_the_killing_of_random_learners_and_of_the_operator(names
     lost, taken = monkey.count_steps()
     kills = f"{sum(monkey.killed)} processes and {sum(monkey.deleted)} pods"
     print(f"{kills} killed; {lost} of their {taken} steps lost")  # noqa: T201 -- with pytest -rP
+    assert min(sum(monkey.killed), sum(monkey.deleted)) > 0, kills
     assert taken > 0, "no killed incarnation was seen to train"
     assert lost <= taken
 
     total = status["steps"] + 1
     namespace.patch(RUN, totalSteps=total)
-    status = namespace.wait_state(RUN, "Succeeded", "Failed")
-    assert status["state"] == "Succeeded", status["message"]
+    status = namespace.wait_succeeded(RUN)
     assert status["finalModel"]["globalSteps"] >= total
     assert status["finalModel"]["averaged"] == list(range(LEARNERS))

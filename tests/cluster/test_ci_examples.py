@@ -15,7 +15,7 @@ def get_outcome(job):
     return next(iter(conditions & {"Complete", "Failed"}), None)
 
 
-@pytest.mark.timeout(900, func_only=True)
+@pytest.mark.timeout(700, func_only=True)
 @pytest.mark.usefixtures("operator")
 def test_every_night_leaves_its_model_and_a_low_score_fails_the_job(namespace, bucket):
     documents = {each["kind"]: each for each in yaml.safe_load_all((PROJECT / "examples/ci/cronjob.yaml").read_text())}
@@ -32,20 +32,22 @@ def test_every_night_leaves_its_model_and_a_low_score_fails_the_job(namespace, b
         namespace.kubectl("create", "job", job, "--from=cronjob/nightly-cartpole")
         return namespace.wait("jobs", job, get_outcome, 280), namespace.kubectl("logs", f"job/{job}")
 
-    def read_models():
-        pattern = r"(nightly-cartpole-\d{8}-\w{5})/final/model\.safetensors$"
-        return {found[1]: bucket.read(key) for key in bucket.keys() if (found := re.search(pattern, key))}  # noqa: SIM118 - not a dict
+    def list_runs():
+        return {each["metadata"]["name"] for each in namespace.items("galaruns")}
+
+    def read_model(name):
+        return bucket.fetch(name, "final/*")["final/model.safetensors"]
 
     outcome, log = train("monday", 1)
     assert outcome == "Complete", log
-    [(name, model)] = read_models().items()
-    assert f'"name": "{name}"' in log  # the summary; a pod's log interleaves it with the lines of stderr
+    [first] = list_runs()
+    assert re.fullmatch(r"nightly-cartpole-\d{8}-\w{5}", first)
+    assert f'"name": "{first}"' in log  # the summary; a pod's log interleaves it with the lines of stderr
+    model = read_model(first)
 
-    outcome, log = train("tuesday", 1)
-    assert outcome == "Complete", log
-    namespace.kubectl("delete", "galaruns", "--all")
-    models = read_models()
-    assert (len(models), models[name]) == (2, model)
-
-    outcome, log = train("wednesday", 10**6)
+    outcome, log = train("tuesday", 10**6)
     assert (outcome, "ScoreTooLow" in log) == ("Failed", True), log
+    [second] = list_runs() - {first}
+    namespace.kubectl("delete", "galaruns", "--all")
+    assert read_model(first) == model
+    assert read_model(second)

@@ -59,7 +59,7 @@ def gala(namespace, bucket, index, tmp_path):
     return run
 
 
-@pytest.mark.timeout(720, func_only=True)
+@pytest.mark.timeout(800, func_only=True)
 @pytest.mark.usefixtures("operator")
 def test_submitted_code_trains_and_is_evaluated_after_the_run_is_deleted(namespace, bucket, worker, gala, tmp_path):
     project = write_files(tmp_path / "project", MAZE_FILES | {".env": "TOKEN=1"})
@@ -71,7 +71,7 @@ def test_submitted_code_trains_and_is_evaluated_after_the_run_is_deleted(namespa
     assert "(looks like a secret): .env" in said
     run = namespace.get("galaruns", "maze")
     assert run["status"]["finalModel"]["meanReturn"] == MAZE_SCORE
-    [card] = (json.loads(bucket.read(key)) for key in bucket.keys() if key.endswith("maze/final/card.json"))  # noqa: SIM118 - not a dict
+    card = json.loads(bucket.fetch("maze", "final/*")["final/card.json"])
     assert card["spec"]["code"]["bundle"]["sha256"] == run["spec"]["code"]["bundle"]["sha256"]
 
     namespace.delete("galaruns", "maze")

@@ -6,25 +6,12 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
-from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
 from gala import GalaError, submit
-from live_cluster import wait_for
-
-PROJECT = Path(__file__).parents[2]
-
-
-def small(document: dict[str, Any]) -> dict[str, Any]:
-    """Shrink the run to two learners in one pod, since these tests are about the commands."""
-    spec = document["spec"]
-    requests = {"requests": {"cpu": "100m", "memory": "300Mi"}}
-    spec |= {"learners": 2, "totalSteps": 20_000, "worker": {"gpus": 0, "learnersPerPod": 2, "resources": requests}}
-    spec["evaluation"] = {"episodes": 2, "everySteps": 10_000}
-    return document
+from live_cluster import PROJECT, wait_for
 
 
 def read_curve(url: str, rank: int) -> list[list[float]]:
@@ -60,16 +47,22 @@ def gala(namespace, tmp_path):
             text=True,
             timeout=280,
             cwd=tmp_path,
-            env=namespace.cluster.environment,
+            env=namespace.cluster.environment | {"PYTHONPATH": str(PROJECT / "tests/support/environments")},
         )
 
     return run
 
 
-@pytest.mark.timeout(900, func_only=True)
+@pytest.mark.timeout(1000, func_only=True)
 @pytest.mark.usefixtures("operator")
-def test_a_run_is_submitted_followed_and_fetched(namespace, gala, tmp_path):
-    document = small(yaml.safe_load((PROJECT / "examples/cluster/cartpole.yaml").read_text()))
+def test_a_run_is_submitted_followed_and_fetched(namespace, slow_pole, gala, tmp_path):
+    document = slow_pole(
+        "cartpole",
+        totalSteps=100,
+        worker={"learnersPerPod": 2, "resources": {"requests": {"cpu": "100m", "memory": "300Mi"}}},
+        checkpoint={"volume": {"size": "1Gi"}},
+        evaluation={"everySteps": 300, "episodes": 1},
+    )
     (tmp_path / "run.yaml").write_text(yaml.safe_dump(document))
     here = ("-n", namespace.name)
     run = tmp_path / "runs/cartpole"

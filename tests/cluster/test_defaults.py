@@ -19,8 +19,8 @@ def test_a_run_gets_the_charts_storage_and_requests_and_a_drain_takes_one_of_its
         assert pod["spec"]["containers"][0]["resources"] == {"requests": {"cpu": "200m", "memory": "1536Mi"}}
 
     assert status["storage"] == {"uri": f"{bucket.uri}/gala/{namespace.name}", "secretName": bucket.secret_name}
-    logs = {f"gala/{namespace.name}/pole/learner-{rank}/log.txt" for rank in range(3)}
-    until("every learner's log is stored", lambda: logs <= set(bucket.keys()))
+    logs = {f"learner-{rank}/log.txt" for rank in range(3)}
+    until("every learner's log is stored", lambda: logs == set(bucket.fetch(f"gala/{namespace.name}/pole", *logs)))
 
     budget = namespace.wait(
         "poddisruptionbudgets", "pole", lambda found: found["status"]["currentHealthy"] == 2 and found["status"]

@@ -105,7 +105,7 @@ def test_the_readme_and_the_handbook_lead_from_installation_to_a_fetched_model(e
     namespace.wait_gone("cartpole")
 
 
-@pytest.mark.timeout(1500, func_only=True)
+@pytest.mark.timeout(850, func_only=True)
 def test_the_documented_make_commands_start_a_node_train_a_ring_and_clean_up(cluster, tmp_path):
     if not cluster.node:
         pytest.skip("starts a second node")

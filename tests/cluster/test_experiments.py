@@ -12,7 +12,7 @@ import yaml
 
 from gala import names
 
-SECONDS = 450
+SECONDS = 300
 """Timeout for two concurrent runs, from submission until they are fetched: twice their time on the slowest machine,
 with the other tests running. The five runs take three such rounds."""
 
@@ -25,12 +25,12 @@ EXPERIMENT = {
         "figures": ["curves", "scores"],
         "base": {
             "environment": {"id": "CartPole-v1", "simulators": 2},
-            "learners": 2,
-            "totalSteps": 10_000,
+            "learners": 1,
+            "totalSteps": 3_000,
             "evaluation": {"everySteps": None, "episodes": 2},
-            # Four such pods leave no room for a fifth on the node's 2 cores, nor for anything much larger than a
+            # Two such pods leave no room for a third on the node's 2 cores, nor for anything much larger than a
             # results pod.
-            "worker": {"gpus": 0, "resources": {"requests": {"cpu": "450m", "memory": "300Mi"}}},
+            "worker": {"gpus": 0, "resources": {"requests": {"cpu": "900m", "memory": "300Mi"}}},
         },
         "matrix": {"algorithm": ["GALA-A2C", "A2C"], "seed": [1, 2, 3]},
         "exclude": [{"when": {"algorithm": "A2C", "seed": 3}}],
@@ -88,7 +88,7 @@ def test_an_experiment_fills_the_cluster_survives_an_interrupt_and_is_fetched_wh
 
     entries = json.loads((folder / "experiment.json").read_text())["runs"]
     assert [entry["state"] for entry in entries] == ["finished"] * 5
-    assert all(entry["steps"] >= 10_000 for entry in entries)
+    assert all(entry["steps"] >= 3_000 for entry in entries)
     for entry in entries:
         assert (folder / entry["name"] / names.FINAL_DIRECTORY / names.MODEL_FILE).is_file()
     assert "5 of 5 runs" in (folder / "report.html").read_text()

@@ -56,7 +56,7 @@ def operator_pod(namespace) -> dict:
 
 
 @pytest.mark.usefixtures("bare")
-@pytest.mark.timeout(600, func_only=True)
+@pytest.mark.timeout(750, func_only=True)
 def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
     cluster, namespace, slow_pole, release, previous, until
 ):

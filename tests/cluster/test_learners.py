@@ -65,7 +65,7 @@ class RingSnapshot:
 
 
 @pytest.mark.usefixtures("operator")
-@pytest.mark.timeout(600, func_only=True)
+@pytest.mark.timeout(900, func_only=True)
 def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(namespace, slow_pole):
     namespace.apply(slow_pole(RUN, learners=3))
     namespace.wait_condition(RUN, "RingFormed", "Formed", 120)

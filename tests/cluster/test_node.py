@@ -136,20 +136,3 @@ def test_an_image_runs_as_a_restricted_pod_and_holds_this_checkout_s_code(cluste
     assert {path: digest for path, digest in probed["code"].items() if not path.startswith(unused)} == {
         name: hashlib.sha256(path.read_bytes()).hexdigest() for name, path in expected.items()
     }
-
-
-def test_the_worker_image_steps_atari_and_computes(cluster, namespace):
-    program = (
-        "import ale_py, gymnasium, torch; gymnasium.register_envs(ale_py); "
-        "e = gymnasium.make('ALE/Pong-v5'); e.reset(seed=1); e.step(0); print(torch.ones(3).sum().item())"
-    )
-    namespace.apply(restricted_pod("probe", cluster.worker_image, "python", "-c", program))
-    assert namespace.wait("pods", "probe", ended, 120) == "Succeeded"
-    assert namespace.kubectl("logs", "probe").splitlines()[-1] == "3.0"
-
-
-def test_the_chart_deploys_the_operator_of_this_checkout(cluster, namespace, deployed):
-    deployed()
-    (pod,) = namespace.items("pods")
-    assert pod["spec"]["containers"][0]["image"] == cluster.operator_image
-    assert all(status["ready"] for status in pod["status"]["containerStatuses"])

@@ -18,12 +18,8 @@ def wait_rising(namespace, pod: str, wait: Callable[..., Any]) -> None:
     wait(f"{pod} makes steps", lambda: steps(namespace, pod) > before)
 
 
-@pytest.mark.timeout(720, func_only=True)
-def test_an_operator_that_is_killed_and_upgraded_adopts_its_run_and_restarts_no_learner(
-    namespace, slow_pole, operator, until
-):
-    namespace.apply(slow_pole("pole"))
-    namespace.wait_state("pole", "Running")
+def kill_and_upgrade(namespace, operator, until):
+    """The operator adopts its run, and restarts no learner."""
     before = namespace.incarnations("pole")
 
     operator.kill()
@@ -50,11 +46,9 @@ def test_an_operator_that_is_killed_and_upgraded_adopts_its_run_and_restarts_no_
     assert namespace.incarnations("pole") == before
 
 
-def test_the_operator_waits_for_a_stopped_api_server_and_then_catches_up(
-    cluster, namespace, slow_pole, operator, until
-):
-    namespace.apply(slow_pole("pole"))
-    namespace.wait_state("pole", "Running")
+def stop_the_api_server(namespace, operator, until):
+    """The operator waits for it, and then catches up."""
+    cluster = namespace.cluster
     before = namespace.incarnations("pole")
     process, address = operator.process, namespace.pods("pole")["pole-0"]["status"]["podIP"]
 
@@ -84,12 +78,16 @@ def test_the_operator_waits_for_a_stopped_api_server_and_then_catches_up(
     assert process.poll() is None, "the operator itself was not restarted"
 
 
-@pytest.mark.timeout(720, func_only=True)
-def test_a_run_that_finishes_while_the_operator_is_down_is_completed_afterwards(namespace, slow_pole, operator, until):
-    namespace.apply(slow_pole("pole", totalSteps=1_500))
-    until("both learners have started", lambda: all(steps(namespace, f"pole-{rank}") for rank in range(2)), 180)
-    operator.kill()
+def finish_without_the_operator(namespace, operator, until):
+    """The run is completed afterwards."""
     before = namespace.incarnations("pole")
+    # The learners get this limit from the operator, and take about ten seconds to reach it.
+    total = namespace.worker_status("pole-0")["globalSteps"] + 600
+    namespace.patch("pole", totalSteps=total)
+    namespace.wait(
+        "configmaps", "pole-plan", lambda plan: json.loads(plan["data"]["plan.json"])["spec"]["totalSteps"] == total
+    )
+    operator.kill()
 
     def finished() -> bool:
         return all(namespace.worker_status(f"pole-{rank}").get("state") == "finished" for rank in range(2))
@@ -97,15 +95,25 @@ def test_a_run_that_finishes_while_the_operator_is_down_is_completed_afterwards(
     until("both learners have finished", finished, 180)
     assert namespace.status("pole")["state"] not in ("Succeeded", "Failed")
 
-    operator.start()
+    operator.start(WORKER_IMAGE=namespace.cluster.worker_image)
     namespace.wait("pods", "pole-results", lambda pod: pod["status"]["phase"] == "Running")
     operator.stop(signal.SIGKILL)  # again, while the final model is being made
     operator.start()
-    status = namespace.wait_state("pole", "Succeeded", "Failed")
-    assert status["state"] == "Succeeded", status["message"]
+    status = namespace.wait_succeeded("pole")
     assert status["finalModel"]["averaged"] == [0, 1]
     after = namespace.incarnations("pole")
     assert {name: after[name] for name in before} == before
+
+
+@pytest.mark.timeout(950, func_only=True)
+def test_a_run_trains_to_its_end_through_absences_of_the_api_server_and_the_operator(
+    namespace, slow_pole, operator, until
+):
+    namespace.apply(slow_pole("pole"))
+    namespace.wait_state("pole", "Running")
+    stop_the_api_server(namespace, operator, until)
+    kill_and_upgrade(namespace, operator, until)
+    finish_without_the_operator(namespace, operator, until)
 
 
 def leads(operator) -> bool:
@@ -124,7 +132,7 @@ def test_of_two_operators_one_works_and_the_other_takes_over(namespace, slow_pol
     first.start()
     until("the first leads", lambda: leads(first))
     second.start()
-    namespace.apply(slow_pole("pole"))
+    namespace.apply(slow_pole("pole", learners=1))
     namespace.wait_state("pole", "Running")
     until("the first leads still", lambda: leads(first))
     until("the second answers", lambda: second.get("/metrics"))
@@ -135,9 +143,8 @@ def test_of_two_operators_one_works_and_the_other_takes_over(namespace, slow_pol
 
     first.kill()
     until("the second has taken over", lambda: leads(second))
-    namespace.delete("pod", "pole-1", "--grace-period=1")
-    namespace.wait_replaced("pole-1", before["pole-1"][0])
-    namespace.wait_state("pole", "Running")
+    namespace.patch("pole", learners=2)
+    namespace.wait("galaruns", "pole", lambda run: run["status"]["ready"] == "2/2", what="the second adds a learner")
     first.start()
     until("the first answers", lambda: first.get("/metrics"))
     assert not leads(first)

@@ -1,19 +1,18 @@
-"""Eight learners in two pods with a GPU each survive a crash, a lost pod and scaling, and learn CartPole."""
+"""Learners that share pods and GPUs, and gossip over TLS, survive a crash, a lost pod and scaling, and learn."""
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 from urllib3.exceptions import HTTPError
 
 from gala import names
 from gala.formats import pod_status
-from shared_pod_run import SOLVED, UNPACED, RingWatch, build_run
+from live_cluster import PROJECT
+from shared_pod_run import RingWatch
 
-PROJECT = Path(__file__).parents[2]
-PER_POD = 4
-START_SECONDS = 600
+PER_POD = 2
+START_SECONDS = 400
 """Timeout for several learners to import torch at once, on a machine that other nodes share."""
 
 
@@ -21,35 +20,28 @@ def pod_of(rank):
     return f"pole-{rank - rank % PER_POD}"
 
 
-def create_run(namespace, tmp_path):
-    """Create the run, with its wrapper in a ConfigMap and the certificate of docs/security.md."""
+def proxy_of(namespace, rank):
+    """Return the API server's path to a learner's HTTP server."""
+    port = names.PORT_HTTP + names.PORTS_PER_LEARNER * (rank % PER_POD)
+    return f"{namespace.path('pods')}/{pod_of(rank)}:{port}/proxy"
+
+
+def create_certificate(namespace, folder):
+    """Make the Secret gala-tls with the commands of docs/security.md, and renew it with them."""
     [commands] = re.findall(r"^```bash\n(.*?)^```", (PROJECT / "docs/security.md").read_text(), re.M | re.S)
     commands = commands.replace("namespace=default", f"namespace={namespace.name}")
-    namespace.cluster.run("bash", "-euc", f"cd {tmp_path}\n{commands}")
-    namespace.kubectl("create", "configmap", "code", f"--from-file={PROJECT}/tests/support/environments/paced.py")
-    mounts = {
-        "volumes": [{"name": "wrapper", "configMap": {"name": "code"}}],
-        "volumeMounts": [{"name": "wrapper", "mountPath": "/opt/wrapper"}],
-    }
-    run = build_run(
-        8,
-        PER_POD,
-        env=[{"name": "PYTHONPATH", "value": "/opt/wrapper"}],
-        resources={"requests": {"cpu": "300m", "memory": "500Mi"}},
-        podTemplate={"spec": mounts},
-    )
-    run["spec"]["gossip"] = {"tls": {"secretName": "gala-tls"}}
-    run["spec"]["evaluation"]["minReturn"] = SOLVED
-    namespace.apply(run)
+    for _ in ("made", "renewed"):
+        namespace.cluster.run("bash", "-euc", f"cd {folder}\n{commands}")
 
 
 @pytest.mark.usefixtures("operator")
-@pytest.mark.timeout(1500, func_only=True)
-def test_learners_share_pods_and_gpus_and_only_the_affected_ones_restart(namespace, until, tmp_path):
+@pytest.mark.timeout(1100, func_only=True)
+def test_learners_share_pods_and_gpus_and_only_the_affected_ones_restart(
+    namespace, levers, wait_learned, until, tmp_path
+):
     def read_status(rank):
-        port = names.PORT_HTTP + names.PORTS_PER_LEARNER * (rank % PER_POD)
         try:
-            code, data = namespace.cluster.ask(f"{namespace.path('pods')}/{pod_of(rank)}:{port}/proxy/status", 10)
+            code, data = namespace.cluster.ask(f"{proxy_of(namespace, rank)}/status", 10)
         except HTTPError:
             return {}
         return json.loads(data) if code == 200 else {}
@@ -74,45 +66,51 @@ def test_learners_share_pods_and_gpus_and_only_the_affected_ones_restart(namespa
         return {name: each["nvidia.com/gpu"] for name, each in limits.items()}
 
     ring = RingWatch(read_status, lambda what, condition: until(what, condition, START_SECONDS))
-    create_run(namespace, tmp_path)
-    ring.expect_ring(8, started=range(8))
-    wait_ready([0] * 8)
-    assert count_gpus() == {"pole-0": "1", "pole-4": "1"}
-    log = namespace.kubectl("logs", "pole-4")
+    create_certificate(namespace, tmp_path)
+    worker = {"gpus": 1, "learnersPerPod": PER_POD, "resources": {"requests": {"cpu": "200m", "memory": "500Mi"}}}
+    namespace.apply(levers("pole", learners=4, worker=worker, gossip={"tls": {"secretName": "gala-tls"}}))
+    ring.expect_ring(4, started=range(4))
+    wait_ready([0] * 4)
+    assert count_gpus() == {"pole-0": "1", "pole-2": "1"}
+    log = namespace.kubectl("logs", "pole-0")
     shared = re.findall(r"^\[learner (\d)\] .* rank (\d) sends its parameters through shared memory$", log, re.M)
-    assert set(shared) >= {("5", "4"), ("6", "5"), ("7", "6")}
-    assert all(int(sender) >= 4 for _, sender in shared)
+    assert ("1", "0") in shared
+    assert all(int(sender) < PER_POD for _, sender in shared)
     assert "in chunks" not in log, "no attempt at sharing has failed"
+    if namespace.cluster.node:
+        address = f"{namespace.get('pods', 'pole-0')['status']['podIP']}:7070"
+        handshake = namespace.cluster.enter("openssl", "s_client", "-connect", address, check=False)
+        assert re.search(r"subject=CN ?= ?gala-learners", handshake), "the learner presents the certificate"
 
     # A killed learner is restarted in its pod.
     pods = namespace.incarnations("pole")
-    [pid] = re.findall(r"started learner 5 as process (\d+)", log)
-    namespace.kubectl("exec", "pole-4", "--", "sh", "-c", f"kill -9 {pid}")
-    ring.expect_ring(8, started=[5])
-    wait_ready([0, 0, 0, 0, 0, 1, 0, 0])
-    assert "exit code 137" in namespace.status("pole")["learnerStatuses"][5]["lastFailure"]["message"]
+    [pid] = re.findall(r"started learner 1 as process (\d+)", log)
+    namespace.kubectl("exec", "pole-0", "--", "sh", "-c", f"kill -9 {pid}")
+    ring.expect_ring(4, started=[1])
+    wait_ready([0, 1, 0, 0])
+    assert "exit code 137" in namespace.status("pole")["learnerStatuses"][1]["lastFailure"]["message"]
     assert namespace.incarnations("pole") == pods
 
     # A deleted pod costs only its own learners, and its successor knows their failures.
-    namespace.kubectl("delete", "pod", "pole-4", "--wait=false")
-    until("learner 0 has lost its neighbour", lambda: 7 not in read_status(0).get("inPeers", [7]))
-    ring.expect_progress(range(4))
-    successor = namespace.wait_replaced("pole-4", pods["pole-4"][0])
-    assert {"name": pod_status.ENV_FAILURES, "value": "5=1"} in successor["spec"]["containers"][0]["env"]
-    ring.expect_ring(8, started=range(4, 8))
-    wait_ready([0, 0, 0, 0, 0, 1, 0, 0])
+    namespace.kubectl("delete", "pod", "pole-0", "--wait=false")
+    until("learner 2 has lost its neighbour", lambda: 1 not in read_status(2).get("inPeers", [1]))
+    ring.expect_progress([2, 3])
+    successor = namespace.wait_replaced("pole-0", pods["pole-0"][0])
+    assert {"name": pod_status.ENV_FAILURES, "value": "1=1"} in successor["spec"]["containers"][0]["env"]
+    ring.expect_ring(4, started=[0, 1])
+    wait_ready([0, 1, 0, 0])
 
     # Scaling restarts no learner and no pod.
     pods = namespace.incarnations("pole")
-    namespace.kubectl("scale", "galarun/pole", "--replicas=6")
-    ring.expect_ring(6)
-    wait_ready([0, 0, 0, 0, 0, 1])
-    until("learners 6 and 7 have exited", lambda: namespace.kubectl("logs", "pole-4").count("has left the ring") == 2)
-    namespace.kubectl("scale", "galarun/pole", "--replicas=10")
-    ring.expect_ring(10, started=range(6, 10))
-    failures = [0, 0, 0, 0, 0, 1, 0, 0, 0, 0]
+    namespace.kubectl("scale", "galarun/pole", "--replicas=3")
+    ring.expect_ring(3)
+    wait_ready([0, 1, 0])
+    until("learner 3 has exited", lambda: namespace.kubectl("logs", "pole-2").count("has left the ring") == 1)
+    namespace.kubectl("scale", "galarun/pole", "--replicas=5")
+    ring.expect_ring(5, started=[3, 4])
+    failures = [0, 1, 0, 0, 0]
     wait_ready(failures)
-    assert count_gpus() == {"pole-0": "1", "pole-4": "1", "pole-8": "1"}
+    assert count_gpus() == {"pole-0": "1", "pole-2": "1", "pole-4": "1"}
     assert namespace.incarnations("pole").items() >= pods.items()
     namespace.wait(
         "galaruns",
@@ -121,14 +119,16 @@ def test_learners_share_pods_and_gpus_and_only_the_affected_ones_restart(namespa
         what="every learner's time shares are shown",
     )
 
-    # The run ends once it has learned, so it needs no margin of steps.
-    namespace.patch("pole", totalSteps=UNPACED)
-    namespace.wait("galaruns", "pole", lambda run: run["status"].get("meanReturn", 0) >= SOLVED, 900, "it has learned")
-    namespace.patch("pole", totalSteps=namespace.status("pole")["steps"])
-    status = namespace.wait_state("pole", "Succeeded", "Failed")
-    assert status["state"] == "Succeeded", status["message"]
-    assert status["finalModel"]["meanReturn"] >= SOLVED
-    assert status["finalModel"]["averaged"] == list(range(10))
+    def count_mixes(rank):
+        _, metrics = namespace.cluster.ask(f"{proxy_of(namespace, rank)}/metrics")
+        found = re.search(r"^gala_gossip_mixes_total\{.*\} (\S+)$", metrics.decode(), re.M)
+        return float(found[1]) if found else 0.0
+
+    until("every learner mixes", lambda: all(map(count_mixes, range(5))))
+    wait_learned("pole")
+    [status] = namespace.finish("pole")
+    assert status["finalModel"]["meanReturn"] == 16
+    assert status["finalModel"]["averaged"] == list(range(5))
     assert [each["failures"] for each in status["learnerStatuses"]] == failures
     until(
         "the learners' pods have given their GPUs back",

@@ -48,16 +48,19 @@ def wait_for_more_steps(namespace, pod):
 
 def list_checkpoints(bucket, rank):
     """Return the steps of a rank's complete stored checkpoints."""
-    keys = bucket.keys(f"{RUN}/learner-{rank}/checkpoints/")
-    return [int(key.split("/")[-2].removeprefix("step-")[:12]) for key in keys if key.endswith("/state.json")]
+    paths = bucket.fetch(RUN, f"learner-{rank}/checkpoints/*")
+    return [int(path.split("/")[-2].removeprefix("step-")[:12]) for path in paths if path.endswith("/state.json")]
+
+
+def read_card(bucket):
+    return json.loads(bucket.fetch(RUN, "final/*")["final/card.json"])
 
 
 def wait_for_stored_starts(bucket, *counts):
     """Wait until each rank has stored that many starts. A kill loses the last seconds of its metrics."""
 
     def count_starts(rank):
-        key = f"{RUN}/learner-{rank}/metrics.jsonl"
-        return bucket.read(key).count(b'"event": "started"') if bucket.keys(key) else 0
+        return [record.get("event") for record in bucket.read_records(RUN, rank)].count("started")
 
     wait_for("the learners' starts are stored", lambda: tuple(map(count_starts, range(len(counts)))) == counts)
 
@@ -123,9 +126,7 @@ def finish_in_an_outage(namespace, bucket):
         TIMEOUT_SECONDS + OUTAGE_SECONDS,
     )
     bucket.server.start()
-    status = namespace.wait_state(RUN, "Succeeded", "Failed")
-    assert status["state"] == "Succeeded"
-    return status
+    return namespace.wait_succeeded(RUN)
 
 
 def drain(namespace):
@@ -138,26 +139,27 @@ def drain(namespace):
 
 
 def check_stored_files(bucket, status):
+    files = bucket.fetch(RUN)
     assert status["finalModel"]["uri"] == f"{bucket.uri}/{RUN}/final/model.safetensors"
-    assert hashlib.sha256(bucket.read(f"{RUN}/final/model.safetensors")).hexdigest() == status["finalModel"]["sha256"]
-    assert json.loads(bucket.read(f"{RUN}/final/card.json"))["averaged"] == [0, 1]
-    assert bucket.read(f"{RUN}/report.html").rstrip().endswith(b"</html>")
+    assert hashlib.sha256(files["final/model.safetensors"]).hexdigest() == status["finalModel"]["sha256"]
+    assert json.loads(files["final/card.json"])["averaged"] == [0, 1]
+    assert files["report.html"].rstrip().endswith(b"</html>")
     for rank, starts in enumerate((3, 3)):  # rank 0 began on the laptop, and rank 1 was killed twice
-        folder = f"{RUN}/learner-{rank}"
-        records = [json.loads(line) for line in bucket.read(f"{folder}/metrics.jsonl").splitlines()]
+        folder = f"learner-{rank}"
+        records = [json.loads(line) for line in files[f"{folder}/metrics.jsonl"].splitlines()]
         events = [record["event"] for record in records if record["kind"] == "event"]
         assert (events.count("started"), events[-1]) == (starts, "finished"), events
-        assert b"holding the result" in bucket.read(f"{folder}/log.txt")
-        assert bucket.keys(f"{folder}/tensorboard/")
+        assert b"holding the result" in files[f"{folder}/log.txt"]
+        assert any(path.startswith(f"{folder}/tensorboard/") for path in files)
         kept = list_checkpoints(bucket, rank)
         assert len(kept) == 2
         for steps in kept:
             checkpoint = f"{folder}/checkpoints/step-{steps:012d}"
-            digest = hashlib.sha256(bucket.read(f"{checkpoint}/state.safetensors")).hexdigest()
-            assert digest == json.loads(bucket.read(f"{checkpoint}/state.json"))["tensors"]["sha256"]
+            digest = hashlib.sha256(files[f"{checkpoint}/state.safetensors"]).hexdigest()
+            assert digest == json.loads(files[f"{checkpoint}/state.json"])["tensors"]["sha256"]
 
 
-@pytest.mark.timeout(1200, func_only=True)
+@pytest.mark.timeout(1400, func_only=True)
 @pytest.mark.usefixtures("operator")
 def test_a_run_without_volumes_survives_lost_pods_outages_and_a_drain(namespace, bucket, slow_pole, gala, tmp_path):
     document = slow_pole(RUN, storage=bucket.storage, checkpoint={"everySteps": INTERVAL, "keep": 2})
@@ -178,13 +180,12 @@ def test_a_run_without_volumes_survives_lost_pods_outages_and_a_drain(namespace,
     assert not namespace.pods(RUN)
     namespace.delete("galarun", RUN)
     check_stored_files(bucket, status)
-    card = json.loads(bucket.read(f"{RUN}/final/card.json"))
+    card = read_card(bucket)
     table = gala("evaluate", f"{bucket.uri}/{RUN}", "--episodes", "1")
     assert float(re.search(r"mean\W+([\d.]+)", table)[1]) == card["evaluation"]["greedy"]["meanReturn"]
 
     total = card["globalSteps"] + 50
     gala("run", "galarun.yaml", "--learners", "1", "--set", f"spec.totalSteps={total}")
-    records = map(json.loads, bucket.read(f"{RUN}/learner-0/metrics.jsonl").splitlines())
-    *_, start = (record for record in records if "uid" in record)
+    *_, start = (record for record in bucket.read_records(RUN, 0) if "uid" in record)
     assert (start["event"], start["globalSteps"] > card["globalSteps"] - INTERVAL) == ("resumed", True)
-    assert json.loads(bucket.read(f"{RUN}/final/card.json"))["globalSteps"] >= total
+    assert read_card(bucket)["globalSteps"] >= total

@@ -17,12 +17,13 @@ import yaml
 from kubernetes import config
 from urllib3.exceptions import HTTPError
 
-from bare_api_server import CRD_FILE, CRDS, RESTRICTED, collection_path, is_missing_object
+from bare_api_server import CRD_FILE, CRDS, RESTRICTED, collection_path, is_missing_object, plural_of
 from gala import names
 
 PROJECT = Path(__file__).parents[3]
 NODE = PROJECT / "tests/cluster/node"
 CRD = "galaruns.gala.dev"
+MERGE_PATCH = "application/merge-patch+json"
 T = TypeVar("T")
 Object = dict[str, Any]
 
@@ -145,6 +146,19 @@ class Cluster:
         answer = self.api.call_api(*parameters, _request_timeout=seconds)
         return answer.status, answer.read()
 
+    def send(self, method: str, path: str, body: Object | None = None, content_type: str = "application/json") -> None:
+        """Make a request that must succeed. Unknown fields are errors, as with kubectl."""
+        parameters = self.api.param_serialize(
+            method=method,
+            resource_path=f"{path}{'&' if '?' in path else '?'}fieldValidation=Strict&fieldManager=tests",
+            header_params={"Content-Type": content_type},
+            body=body,
+            auth_settings=["BearerToken"],
+        )
+        answer = self.api.call_api(*parameters, _request_timeout=120.0)
+        data = answer.read()
+        assert answer.status < 300, f"{method} {path}: {answer.status} {data[:2000]!r}"
+
     def read(self, path: str) -> Object | None:
         """Return the object or list at a path; None if that object does not exist. An unserved path fails."""
         status, data = self.ask(path)
@@ -157,7 +171,7 @@ class Cluster:
     def create_namespace(self, name: str) -> "Namespace":
         """Create a namespace that enforces the restricted Pod Security Standard."""
         document = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": RESTRICTED}}
-        self.kubectl("create", "--validate=false", "-f", "-", stdin=json.dumps(document))
+        self.send("POST", "/api/v1/namespaces", document)
         namespace = Namespace(self, name)
         wait_for("the default service account", lambda: namespace.get("serviceaccounts", "default"))
         return namespace
@@ -209,8 +223,11 @@ class Namespace:
     def kubectl(self, *arguments: str, **options: Any) -> str:
         return self.cluster.kubectl("-n", self.name, *arguments, **options)
 
-    def apply(self, *documents: Object, **options: Any) -> str:
-        return self.kubectl("apply", "-f", "-", stdin=yaml.safe_dump_all(documents), **options)
+    def apply(self, *documents: Object) -> None:
+        """Create or update the objects with server-side apply."""
+        for document in documents:
+            path = f"{self.path(plural_of(document))}/{document['metadata']['name']}?force=true"
+            self.cluster.send("PATCH", path, document, "application/apply-patch+yaml")
 
     def delete(self, kind: str, name: str, *options: str) -> None:
         """Delete the object and wait until it is gone."""
@@ -277,7 +294,19 @@ class Namespace:
 
     def patch(self, run: str, **spec: Any) -> None:
         """Merge fields into the GalaRun's spec."""
-        self.kubectl("patch", "galarun", run, "--type=merge", "--patch", json.dumps({"spec": spec}))
+        self.cluster.send("PATCH", f"{self.path('galaruns')}/{run}", {"spec": spec}, MERGE_PATCH)
+
+    def finish(self, *runs: str) -> list[Object]:
+        """Lower the runs' totalSteps to the steps that they have made, and return their statuses once they succeed."""
+        for run in runs:
+            self.patch(run, totalSteps=max(1, self.status(run).get("steps", 0)))
+        return [self.wait_succeeded(run) for run in runs]
+
+    def wait_succeeded(self, run: str) -> Object:
+        """Wait until the run has ended, assert that it has succeeded, and return its status."""
+        status = self.wait_state(run, "Succeeded", "Failed")
+        assert status["state"] == "Succeeded", f"{run}: {status['message']}"
+        return status
 
     def patch_rejected(self, run: str, **spec: Any) -> str:
         """Send a patch of the GalaRun's spec that the API server must reject, and return its error."""

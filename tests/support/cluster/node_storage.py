@@ -1,21 +1,22 @@
 """The tests' S3 server inside the test node, and a bucket on it for one test."""
 
 import contextlib
+import json
 import os
 import secrets
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
+from fnmatch import fnmatch
 from pathlib import Path
 from unittest import mock
 
-from obstore.store import S3Store
-
 import s3_server
-from gala.storage import RunFiles, open_store
-from live_cluster import NODE, Cluster, Namespace, wait_for
+from gala.storage import StorageRefusedError, download_run
+from live_cluster import NODE, Cluster, Namespace, Object, wait_for
 
 NODE_IP = "10.244.0.1"
 """GALA_API_IP of node/env.sh: the address at which the pods of all nodes reach the first node's processes."""
@@ -122,33 +123,26 @@ class Bucket:
         """The content of the Secret."""
         return s3_server.build_environment(self.server.pod_endpoint)
 
-    def keys(self, prefix: str = "") -> list[str]:
-        """Return the sorted paths, from the bucket's root, that begin with `prefix`; of runs, as readers see them."""
-        keys = [each["path"] for each in self._open().list().collect()]
-        runs = {key.partition("/.gala/")[0] for key in keys if "/.gala/" in key}
-        paths = [key for key in keys if not any(key.startswith(f"{run}/") for run in runs)]
-        paths += [f"{run}/{path}" for run in runs for path in self._list_run(run).files]
-        return sorted(path for path in paths if path.startswith(prefix))
+    def fetch(self, run: str, *patterns: str) -> dict[str, bytes]:
+        """Download the run at `run` in the bucket, with all checkpoints, and return its files by their relative paths.
 
-    def read(self, key: str) -> bytes:
-        """Return a learner's file as readers see it, and any other from its own path."""
-        run, learner, rest = key.partition("/learner-")
-        if not learner:
-            return bytes(self._open().get(key).bytes())
-        content = self._list_run(run).read(f"learner-{rest}")
-        assert content is not None, f"{key} is not stored"
-        return content
+        With `patterns`, only the files that match one are downloaded. A run that is not stored yet has no files.
+        """
+        with tempfile.TemporaryDirectory() as folder, mock.patch.dict(os.environ, self.environment):
+            try:
+                paths = download_run(
+                    f"{self.uri}/{run}",
+                    Path(folder),
+                    checkpoints="all",
+                    include=lambda path: any(fnmatch(path, pattern) for pattern in patterns or ("*",)),
+                )
+            except StorageRefusedError as error:
+                if "there is no run" not in str(error):
+                    raise
+                return {}
+            return {path: Path(folder, path).read_bytes() for path in paths}
 
-    def _list_run(self, run: str) -> RunFiles:
-        with mock.patch.dict(os.environ, self.environment):  # read once, when the first request makes the client
-            return RunFiles(open_store(f"{self.uri}/{run}"))
-
-    def _open(self) -> S3Store:
-        return S3Store(
-            self.name,
-            endpoint=self.server.endpoint,
-            access_key_id=s3_server.ACCESS_KEY,
-            secret_access_key=s3_server.SECRET_KEY,
-            region="us-east-1",
-            client_options={"allow_http": True},
-        )
+    def read_records(self, run: str, rank: int) -> list[Object]:
+        """Return the stored records of a rank's metrics.jsonl."""
+        path = f"learner-{rank}/metrics.jsonl"
+        return [json.loads(line) for line in self.fetch(run, path).get(path, b"").splitlines()]

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import conda_forge
-from live_cluster import NODE, PROJECT, Cluster, Object
+from live_cluster import MERGE_PATCH, NODE, PROJECT, Cluster, Namespace, Object
 from local_cluster import api_port, read_settings, run_cluster
 from node_storage import NodeS3Server
 
@@ -80,6 +80,17 @@ class WorkerNode:
         node = self._cluster.read(f"/api/v1/nodes/{self.name}")
         return bool(node) and any((c["type"], c["status"]) == ("Ready", "True") for c in node["status"]["conditions"])
 
+    def bind(self, namespace: Namespace, name: str) -> None:
+        """Wait for a pod, and put it and its new claims on this node. The scheduler must be stopped."""
+        pod = namespace.wait("pods", name, lambda found: found)
+        chosen = {"metadata": {"annotations": {"volume.kubernetes.io/selected-node": self.name}}}
+        for volume in pod["spec"]["volumes"]:
+            if claim := volume.get("persistentVolumeClaim", {}).get("claimName"):
+                self._cluster.send("PATCH", f"{namespace.path('persistentvolumeclaims')}/{claim}", chosen, MERGE_PATCH)
+                namespace.wait("persistentvolumeclaims", claim, lambda found: found["status"]["phase"] == "Bound")
+        binding = {"apiVersion": "v1", "kind": "Binding", "metadata": {"name": name}, "target": {"name": self.name}}
+        self._cluster.send("POST", f"{namespace.path('pods')}/{name}/binding", binding)
+
     def list_processes(self, pod: Object) -> list[int]:
         """Return the host's pids of the pod's live processes, without its sandbox. Needs no kubelet."""
         pids = []
@@ -130,6 +141,15 @@ class WorkerCluster:
         """Return the node of a scheduled pod."""
         [worker] = (each for each in self.workers if each.name == pod["spec"]["nodeName"])
         return worker
+
+    @contextlib.contextmanager
+    def without_scheduler(self) -> Iterator[None]:
+        """Stop the scheduler for the block, in which `WorkerNode.bind` places pods."""
+        self.cluster.service("stop", "scheduler")
+        try:
+            yield
+        finally:
+            self.cluster.service("start", "scheduler")
 
 
 @contextlib.contextmanager

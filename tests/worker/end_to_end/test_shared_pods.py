@@ -1,7 +1,7 @@
-"""The run of tests/cluster/test_shared_pods.py on a GPU, with the pods' supervisors as local processes.
+"""The faults of tests/cluster/test_shared_pods.py on a GPU, with the pods' supervisors as local processes.
 
 By default it has three learners in pods of two and ends early, since the stand-in GPU is slow. With
-GALA_FULL_SHARED_PODS=1 it has the cluster test's eight, and trains until CartPole is solved.
+GALA_FULL_SHARED_PODS=1 it has eight, and trains until CartPole is solved.
 """
 
 import json
