@@ -1,6 +1,7 @@
 """A slow CartPole, for tests that need running learners rather than learning.
 
 It mostly sleeps, so it uses little CPU. BREAKS=<rank> makes it raise; /tmp/take-memory makes it allocate 2 GiB.
+HANGS=yes makes it hang.
 """
 
 import os
@@ -13,6 +14,7 @@ from gymnasium.envs.classic_control import CartPoleEnv
 
 STEP_SECONDS = float(os.environ.get("STEP_SECONDS", "0.03"))
 BREAKS = os.environ.get("BREAKS", "nobody") == os.environ.get("GALA_RANK")
+HANGS = os.environ.get("HANGS") == "yes"
 
 
 class SlowPole(CartPoleEnv):
@@ -21,6 +23,9 @@ class SlowPole(CartPoleEnv):
     num_steps = 0
 
     def step(self, action: Any) -> tuple[Any, float, bool, bool, dict[str, Any]]:
+        if HANGS:
+            print("the pole hangs", flush=True)  # noqa: T201 -- the test waits for it
+            time.sleep(3600)
         time.sleep(STEP_SECONDS)
         self.num_steps += 1
         if BREAKS and self.num_steps > 3:  # a failure in the first step would count as a mistake in the spec
