@@ -37,6 +37,8 @@ def ended(pod: dict[str, Any]) -> str:
     return phase if phase in ("Succeeded", "Failed") else ""
 
 
+# xdist at once queues another long test behind a group of two, such as test_lost_nodes.py, but not behind one of three.
+@pytest.mark.xdist_group("lost-nodes")
 def test_the_node_is_ready_and_has_emulated_gpus(cluster):
     if not cluster.node:
         pytest.skip("needs the tests' node")
