@@ -245,16 +245,17 @@ def test_the_operators_rules_match_the_kinds_that_it_manages(render: Render) -> 
 
     expected = verbs(POD, "get", "create", "patch", "delete") | verbs("Event", "create", "patch")
     expected |= verbs(RUN, "get", "delete") | verbs(RUN, "patch", subresource="/status")
-    expected |= verbs(RUN, "update", subresource="/finalizers")
+    expected |= verbs(RUN, "update", subresource="/finalizers") | verbs("PersistentVolumeClaim", "delete")
     expected |= {right for kind in CHILD_KINDS for right in verbs(kind, "get", "create", "patch")}
     expected |= {right for kind in WATCHED_KINDS for right in verbs(kind, "list", "watch")}
     assert rules(one(render(), "ClusterRole", "gala-operator")) == expected
 
 
-def test_the_operator_cannot_create_runs_and_can_delete_only_runs_and_pods(render: Render) -> None:
+def test_the_operator_cannot_create_runs_and_can_delete_only_runs_pods_and_claims(render: Render) -> None:
     allowed = rules(one(render(), "ClusterRole", "gala-operator"))
     assert not {("gala.dev", "galaruns", verb) for verb in ("create", "update", "deletecollection")} & allowed
-    assert {resource for _, resource, verb in allowed if verb == "delete"} == {"galaruns", "pods"}
+    deletable = {resource for _, resource, verb in allowed if verb == "delete"}
+    assert deletable == {"galaruns", "pods", "persistentvolumeclaims"}
 
 
 def test_leases_are_granted_only_for_leader_election(render: Render) -> None:
