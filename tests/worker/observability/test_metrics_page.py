@@ -97,7 +97,7 @@ def events_in_source():
         for node in ast.walk(ast.parse(file.read_text())):
             if isinstance(node, ast.Call) and node.args and getattr(node.func, "attr", "") in ("event", "record"):
                 yield from ((name, {word.arg for word in node.keywords} - {None}) for name in strings(node.args[0]))
-            elif isinstance(node, ast.Dict) and "algorithms" in file.parts:
+            elif isinstance(node, ast.Dict) and {"algorithms", "gossip"} & set(file.parts):
                 entries = {
                     getattr(key, "value", None): value for key, value in zip(node.keys, node.values, strict=True)
                 }
@@ -142,6 +142,7 @@ def test_tensorboard_tags_are_documented():
 
 def test_prometheus_metrics_are_documented():
     latest = prometheus.LatestValues(run="tiny", rank=0)
+    latest.isolated_seconds = 0.0
     for record in complete_records():
         latest.update(record)
     assert documented("Prometheus metrics") == {sample.name for metric in latest.collect() for sample in metric.samples}
