@@ -197,7 +197,10 @@ def read_records(folder):
 
 
 def summarise(output, statuses):
-    """Return a Markdown table: the steps to each training return, the score, and the learners' starts."""
+    """Return a Markdown table: the steps to each training return, the score, and the learners' starts.
+
+    A run without a storage loses metrics with its claims. Its row covers only the minutes that it names.
+    """
     head = ["run", "state", *(f"steps to {value}" for value in RETURNS), "final greedy", "averaged", "minutes"]
     rows = [[*head, "starts", "catch-ups"], ["---"] * (len(head) + 2)]
     for run, status in statuses.items():
