@@ -117,6 +117,8 @@ def test_a_frozen_learner_is_left_out_and_taken_back_when_it_thaws(ring: LiveRun
 
 def test_a_learner_that_starts_from_the_seed_takes_the_rings_state_and_sets_nobody_back(ring: LiveRun) -> None:
     ring.until(lambda: has_edges(ring, WHOLE), "the ring is whole")
+    # The new learner trains alone for a second or two, which must be a small part of the run.
+    ring.until(lambda: ring.records(0, "train")[-1]["wallSeconds"] > 15, "the ring is far ahead of a new learner")
     others = [0, 1, 3]
     steps_then, pids = ring.status(0)["globalSteps"], [ring.pid(rank) for rank in others]
     starts = len(ring.events(2, "started"))
