@@ -146,6 +146,22 @@ def test_push_sum_keeps_the_weight_of_messages_that_are_not_mixed():
     assert fleet.owned()[1] == pytest.approx(4)
 
 
+def test_push_sum_takes_back_only_the_weight_of_an_own_message_that_is_far_behind():
+    fleet = ring(2, "push-sum")
+    sender = fleet.learners[0]
+    history = sender.peer.history = History(0, {0: 1})
+    sender.offer()
+    fleet.network.advance(0.1)
+    assert sender.peer.weight == 0.5
+    history.replace({0: 1, 1: 1000})
+    sender.vector.fill_(7.0)
+    fleet.kill(1)
+    fleet.network.advance(5)
+    sender.mix()
+    assert sender.peer.weight == 1.0
+    assert sender.vector.tolist() == [7.0] * fleet.num_elements
+
+
 def test_messages_of_a_release_without_histories_are_mixed():
     fleet = ring(2)
     fleet.learners[0].peer.history = History(0, {0: 1000})
