@@ -21,8 +21,8 @@ from pathlib import Path
 SUPPORT = Path(__file__).parents[1] / "support"
 sys.path[:0] = [str(SUPPORT), str(SUPPORT / "cluster")]
 
-from live_cluster import is_ready  # noqa: E402
-from worker_nodes import run_worker_cluster  # noqa: E402
+from live_cluster import is_ready  # noqa: E402 -- needs the path above
+from worker_nodes import run_worker_cluster  # noqa: E402 -- needs the path above
 
 LEARNERS = 8
 TOTAL_STEPS = 1_100_000
@@ -133,7 +133,7 @@ class Soak:
             time.sleep(3)
 
     def say(self, *words):
-        print(f"{self.now():5d} s", *words, flush=True)  # noqa: T201
+        print(f"{self.now():5d} s", *words, flush=True)  # noqa: T201 -- the script's log
 
     def inject(self, kind, pods, seconds, begin, end=lambda: None):
         uids = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in pods}
@@ -248,7 +248,7 @@ def main():
             fetch = ("fetch", run, "--namespace", namespace.name, "--output", str(output))
             site.cluster.run(sys.executable, "-m", "gala", *fetch, check=False, seconds=600)
     (output / "summary.md").write_text(summary := summarise(output, statuses))
-    print(summary)  # noqa: T201
+    print(summary)  # noqa: T201 -- the script's result
     return 0 if all(status.get("state") == "Succeeded" for status in statuses.values()) else 1
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 OMITTED_OUTPUT: Final = re.compile(r"See above for output\.|No available output\.")
-"""What pip prints in place of a failed build's output, which it writes to the log if there is one."""
+"""Matches pip's placeholder for a failed build's output. With a log file, pip writes the output only there."""
 BUILD_LINES: Final = 6
 
 _TIMESTAMP: Final = re.compile(r"^\d{4}-\d\d-\d\dT[\d:,]+ ")
@@ -37,7 +37,7 @@ _BUILD_FAILED: Final = re.compile(r"\s*ERROR: .* exited with -?\d+")
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Findings:
-    """What a log adds to pip's output."""
+    """The causes of a failure that pip's debug log shows and its normal output hides."""
 
     outage: str = ""
     """The first request that pip gave up for a passing reason, such as `pypi.example responds with 503`; or empty."""

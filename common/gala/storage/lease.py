@@ -39,8 +39,9 @@ from gala.support import safe_json
 log = logging.getLogger(__name__)
 
 KNOCK: Final = ".gala/knock"
+"""The file that a waiting writer rewrites to request a heartbeat from every live process."""
 FORMER_HEARTBEATS: Final = ".gala/heartbeats"
-"""Where the processes of claim format 1 have theirs, as `<generation>-<member>`."""
+"""The folder of the heartbeats of claim format 1, which are named `<generation>-<member>`."""
 MAX_CONFLICTS: Final = 20
 """A run's learners may all write the same file at their start."""
 

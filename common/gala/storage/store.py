@@ -1,4 +1,4 @@
-"""`Store`: the files under one URI. This is the only module that imports obstore, and it translates its errors."""
+"""`Store`: the files under one URI. It makes obstore's requests, as does `conditional`, and translates its errors."""
 
 from __future__ import annotations
 

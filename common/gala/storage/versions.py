@@ -1,4 +1,4 @@
-"""How a run's files are made of stored objects. No I/O.
+"""File versions and segments: the stored objects from which a run's files are assembled. No I/O.
 
     <run>/.gala/files/<folder>/<session>.<serial>.whole.<name>            a version of the file <folder>/<name>
     <run>/.gala/files/<folder>/<session>.<serial>.at-<offset>.<name>      a segment of a file that grows

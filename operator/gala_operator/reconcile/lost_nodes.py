@@ -33,7 +33,7 @@ INCARNATION_STEP: Final = timedelta(seconds=1)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Losses:
-    """What a run has lost with nodes, and the actions that it needs. Pods and their claims go by the pod's name."""
+    """A run's pods and claims on lost nodes, by the pod's name, and the deletions that replace them."""
 
     records: Mapping[str, LostPod] = field(default_factory=dict)
     """The next `status.lostPods`."""

@@ -31,7 +31,7 @@ class ClusterWithNodes(SimulatedCluster):
         self.trained: set[str] = set()
         """Pods and claims that hold the training, by uid."""
         self.incarnations: dict[str, int] = {}
-        """Of the last pod of each name that was deleted by force."""
+        """The incarnation of the last pod that was deleted by force, by its name."""
         self.num_forced = self.num_given_up = 0
 
     def die(self, node: str) -> None:

@@ -18,7 +18,7 @@ succession.POLL_SECONDS = 0.02
 with succession.exit_on_replacement(3, succession.FolderClaim(Path(sys.argv[1]), "uid", 10), "127.0.0.1"):
     print("training", flush=True)
     try:
-        time.sleep(60)
+        time.sleep(60)  # the replacement ends the process long before
     finally:
         print("saving", flush=True)
 """

@@ -25,7 +25,7 @@ MAX_LAG_TIMEOUTS: Final = 2.0
 
 
 class Standing(enum.Enum):
-    """How a message's parameters relate to the receiver's."""
+    """The training progress of a message's parameters, relative to the receiver's."""
 
     NEAR = "near"
     BEHIND = "behind"
