@@ -207,7 +207,9 @@ def test_runs_succeed_although_a_learner_outlives_its_node_and_another_node_is_c
     assert unmanaged.list_processes(zombie), "the old learner lives on"
     wait_successor(namespace, zombie)
     wait_for("the old learner has exited", lambda: not unmanaged.list_processes(zombie))
-    assert "a newer process of rank 1" in unmanaged.read_log(zombie).splitlines()[-1]
+    # Its neighbour and the storage both know the successor, and either may tell it first.
+    last_line = unmanaged.read_log(zombie).splitlines()[-1]
+    assert "a newer process of rank 1" in last_line or "a newer process took over from this learner-1" in last_line
     wait_receiving(namespace, "zombie")
 
     wait_reported(namespace, "replaced-1", "rejoined-1")
