@@ -39,6 +39,10 @@ $(VENV)/installed-dev: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --no-cache-dir -e '.[dev]'
 	@touch $@ $(VENV)/installed-run
 
+$(VENV)/installed-integrations: $(VENV)/installed-dev
+	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile -e '.[dev-integrations]'
+	@touch $@
+
 install: $(VENV)/installed-run ## install GALA and its training dependencies into .venv
 
 install-dev: $(VENV)/installed-dev ## also install the test dependencies
@@ -58,14 +62,14 @@ test: check ## install, check, and run the tests that are quick and need neither
 	@mkdir -p "$(TEST_HOME)"
 	$(IN_TEST_HOME) $(LOCAL_TESTS) -m "not ($(REST))"
 
-test-rest: $(VENV)/installed-dev ## run all other tests: the slow ones, those with conda's servers, and test-cluster
+test-rest: $(VENV)/installed-integrations ## run all other tests: the slow ones, those with conda's servers, and test-cluster
 	$(LOCAL_TESTS) -m "$(REST)"
 	$(MAKE) test-cluster
 
 test-all: test ## run test and then test-rest
 	$(MAKE) test-rest
 
-test-local: $(VENV)/installed-dev ## run all tests that need no Kubernetes node
+test-local: $(VENV)/installed-integrations ## run all tests that need no Kubernetes node
 	$(LOCAL_TESTS)
 
 check: $(VENV)/installed-dev ## formatting, lint, types, layering
