@@ -441,7 +441,11 @@ MOVES: Final = Moves(
             "nullable": "is_nullable",
             "without_own_keys": "forbid_reserved_keys",
         },
-        "gala.spec_learning": {"by_algorithm": "algorithm_dependent_field"},
+        "gala.spec_learning": {
+            "Policy": "gala.spec.policy:Policy",
+            "Trainer": "gala.spec.policy:Trainer",
+            "by_algorithm": "algorithm_dependent_field",
+        },
         "gala.spec_problems": {"REFUSED": "FORBIDDEN_POD_FIELDS", "problems": "translate_errors"},
         "gala.streams": {"writing": "report_write_errors"},
         "gala.topology": {"Topology": "TopologyLike"},

@@ -13,7 +13,7 @@ from gala.formats import worker_status
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.report.series import build_mean_return
 from gala.scores import atari_title
-from gala.spec.run import MAX_INFO_KEYS
+from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import mapping, text
 
 RECENT_RECORDS = 12

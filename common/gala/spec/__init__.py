@@ -4,19 +4,19 @@ from gala.spec.checks.admission import find_cluster_problems, find_local_referen
 from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
 from gala.spec.code import Bundle, Code
+from gala.spec.environment import Environment, Wrapper
+from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
-from gala.spec.learning import Diagnostics, Hyperparameters, Policy, Trainer
+from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing.spellings import check_new_document
+from gala.spec.policy import Policy, Trainer
 from gala.spec.run import (
     OTHER_METADATA,
     Checkpoint,
-    Environment,
-    Evaluation,
     GalaRun,
     Metadata,
     RunPolicy,
     RunSpec,
-    Wrapper,
     add_name_suffix,
     immutable_fields,
     load,

@@ -13,39 +13,35 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Literal
 
-from pydantic import Field, PrivateAttr, StringConstraints, ValidationError, model_validator
+from pydantic import Field, StringConstraints, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
 
 from gala import names
 from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, select_algorithms
 from gala.errors import Problem, SpecError
-from gala.formats.conventions import CURRENT
 from gala.spec.base import (
     CUSTOM_CLASS,
-    EMPTY_MEANS_UNSET,
     IMMUTABLE,
     RFC1035_LABEL,
-    WRAPPER,
     ZERO_MEANS_NEVER,
     DnsLabel,
-    EnvironmentId,
-    FreeObject,
     Integer,
-    Number,
     ObjectAnnotations,
     ObjectLabels,
     Positive,
-    Return,
     Rule,
     Section,
     Steps,
     Switch,
 )
 from gala.spec.code import Code
+from gala.spec.environment import Environment
+from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
-from gala.spec.learning import Diagnostics, Hyperparameters, Policy, Trainer
+from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing import loader, problems
 from gala.spec.pod.worker import CheckpointVolume, Worker
+from gala.spec.policy import Policy, Trainer
 from gala.spec.storage import Storage
 from gala.support import safe_json
 
@@ -61,9 +57,6 @@ _SUFFIX_ALPHABET: Final = "bcdfghjklmnpqrstvwxz2456789"
 _SUFFIX_LENGTH: Final = 5
 """The random suffix that an API server appends to `generateName`."""
 MAX_GENERATE_NAME: Final = names.MAX_RUN_NAME - _SUFFIX_LENGTH
-MAX_WRAPPERS: Final = 16
-MAX_INFO_KEYS: Final = 16
-DEFAULT_EVALUATION_SHARE: Final = 0.1
 _WITH_SERVER: Final = select_algorithms(lambda traits: traits.server_role)
 _WITHOUT_TLS: Final = select_algorithms(lambda traits: not traits.supports_tls)
 _WITH_PPO: Final = select_algorithms(lambda traits: traits.update == "PPO")
@@ -93,62 +86,6 @@ class Metadata(Section):
         return data
 
 
-class Wrapper(Section):
-    """A Gymnasium wrapper."""
-
-    id: Annotated[str, StringConstraints(max_length=253, pattern=WRAPPER)] = Field(
-        description="package.module:name of a wrapper class, or of a function that takes an environment and returns"
-        " one. A name alone, such as TimeLimit, is one of gymnasium.wrappers."
-    )
-    kwargs: FreeObject = Field(default={}, description="Keyword arguments for the wrapper, after the environment.")
-
-
-InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
-
-
-class Environment(Section):
-    """The Gymnasium environment."""
-
-    id: EnvironmentId = Field(
-        description="A Gymnasium id, such as ALE/Pong-v5, PongNoFrameskip-v4 or CartPole-v1; without its version, the"
-        " latest. package.module:Name-v0 imports the module first. package.module:name is an environment class, or a"
-        " function that returns an environment, and needs no registration."
-    )
-    simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
-        default=16, description="Copies of the environment that each learner steps together, as one batch."
-    )
-    preset: Literal["paper", "modern"] = Field(
-        default="paper",
-        description="Atari protocol. paper: up to 30 no-ops, losing a life ends an episode for the learner, no sticky"
-        " actions, minimal action set. modern: sticky actions with probability 0.25, no life-loss signal, full action"
-        " set (Machado et al. 2018). Ignored by other environments.",
-    )
-    kwargs: FreeObject = Field(default={}, description="Keyword arguments for the environment's constructor.")
-    wrappers: Annotated[Annotated[tuple[Wrapper, ...], Field(max_length=MAX_WRAPPERS)] | None, EMPTY_MEANS_UNSET] = (
-        Field(default=None, description="Wrappers around each simulator, innermost first.")
-    )
-    info_keys: Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET] = (
-        Field(
-            default=None,
-            description="Names of numbers in the `info` of an episode's last step. Their means appear in the metrics,"
-            " TensorBoard, evaluations and the report. is_success is always recorded.",
-        )
-    )
-
-    _conventions: int = PrivateAttr(default=CURRENT)
-
-    @property
-    def conventions(self) -> int:
-        """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
-        return self._conventions
-
-    def with_conventions(self, version: int) -> Environment:
-        """Return a copy with other conventions."""
-        copy = self.model_copy()
-        copy._conventions = version
-        return copy
-
-
 class Checkpoint(Section):
     """Checkpoint schedule and storage."""
 
@@ -166,38 +103,6 @@ class Checkpoint(Section):
         description="Volume for checkpoints in a cluster. Unset = inside the pod and lost with it; a replacement"
         " learner then takes its state from a neighbour or from spec.storage. `gala run` keeps checkpoints in the run's"
         " folder.",
-    )
-
-
-class Evaluation(Section):
-    """Evaluation of the policy on raw returns, in parallel with training."""
-
-    every_steps: Annotated[Annotated[Integer, Field(ge=0, le=10**15)] | None, ZERO_MEANS_NEVER] = Field(
-        default=1_000_000,
-        description="Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means the"
-        " same, but client-side kubectl apply drops it.",
-    )
-    episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(default=10, description="Episodes per evaluation.")
-    max_time_share: Annotated[Number, Field(gt=0, le=1)] | None = Field(
-        default=None,
-        description="Largest share of a learner's time during which its periodic evaluations run, once they have taken"
-        " 30 s. An evaluation that is due waits until the share allows it. 1 = no limit. Unset ="
-        f" {DEFAULT_EVALUATION_SHARE}.",
-    )
-    min_return: Return | None = Field(
-        default=None,
-        description="Mean greedy return (raw score) that the final model must reach for the run to succeed; below it"
-        " the run fails, in a cluster with the reason ScoreTooLow. Unset = no minimum.",
-    )
-    stop_at_return: Return | None = Field(
-        default=None,
-        description="The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score) is at"
-        " least this; everySteps sets the evaluation interval. Unset = only totalSteps ends the run.",
-    )
-    kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
-        default=None,
-        description="Keyword arguments for the environment in evaluations, such as other data than in training. Each"
-        " replaces the one of the same name in environment.kwargs. The spaces must stay the same.",
     )
 
 

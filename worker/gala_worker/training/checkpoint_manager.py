@@ -21,7 +21,7 @@ from gala import names
 from gala.errors import CheckpointError, RunError, SupersededError, UsageError
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
-from gala.spec.run import DEFAULT_EVALUATION_SHARE
+from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions

@@ -1,0 +1,77 @@
+"""`spec.environment`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from pydantic import Field, PrivateAttr, StringConstraints
+
+from gala import names
+from gala.formats.conventions import CURRENT
+from gala.spec.base import (
+    EMPTY_MEANS_UNSET,
+    WRAPPER,
+    EnvironmentId,
+    FreeObject,
+    Integer,
+    Section,
+)
+
+MAX_WRAPPERS: Final = 16
+MAX_INFO_KEYS: Final = 16
+
+
+class Wrapper(Section):
+    """A Gymnasium wrapper."""
+
+    id: Annotated[str, StringConstraints(max_length=253, pattern=WRAPPER)] = Field(
+        description="package.module:name of a wrapper class, or of a function that takes an environment and returns"
+        " one. A name alone, such as TimeLimit, is one of gymnasium.wrappers."
+    )
+    kwargs: FreeObject = Field(default={}, description="Keyword arguments for the wrapper, after the environment.")
+
+
+InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
+
+
+class Environment(Section):
+    """The Gymnasium environment."""
+
+    id: EnvironmentId = Field(
+        description="A Gymnasium id, such as ALE/Pong-v5, PongNoFrameskip-v4 or CartPole-v1; without its version, the"
+        " latest. package.module:Name-v0 imports the module first. package.module:name is an environment class, or a"
+        " function that returns an environment, and needs no registration."
+    )
+    simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
+        default=16, description="Copies of the environment that each learner steps together, as one batch."
+    )
+    preset: Literal["paper", "modern"] = Field(
+        default="paper",
+        description="Atari protocol. paper: up to 30 no-ops, losing a life ends an episode for the learner, no sticky"
+        " actions, minimal action set. modern: sticky actions with probability 0.25, no life-loss signal, full action"
+        " set (Machado et al. 2018). Ignored by other environments.",
+    )
+    kwargs: FreeObject = Field(default={}, description="Keyword arguments for the environment's constructor.")
+    wrappers: Annotated[Annotated[tuple[Wrapper, ...], Field(max_length=MAX_WRAPPERS)] | None, EMPTY_MEANS_UNSET] = (
+        Field(default=None, description="Wrappers around each simulator, innermost first.")
+    )
+    info_keys: Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET] = (
+        Field(
+            default=None,
+            description="Names of numbers in the `info` of an episode's last step. Their means appear in the metrics,"
+            " TensorBoard, evaluations and the report. is_success is always recorded.",
+        )
+    )
+
+    _conventions: int = PrivateAttr(default=CURRENT)
+
+    @property
+    def conventions(self) -> int:
+        """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
+        return self._conventions
+
+    def with_conventions(self, version: int) -> Environment:
+        """Return a copy with other conventions."""
+        copy = self.model_copy()
+        copy._conventions = version
+        return copy

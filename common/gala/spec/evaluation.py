@@ -1,0 +1,51 @@
+"""`spec.evaluation`."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from pydantic import Field
+
+from gala.spec.base import (
+    EMPTY_MEANS_UNSET,
+    ZERO_MEANS_NEVER,
+    FreeObject,
+    Integer,
+    Number,
+    Return,
+    Section,
+)
+
+DEFAULT_EVALUATION_SHARE: Final = 0.1
+
+
+class Evaluation(Section):
+    """Evaluation of the policy on raw returns, in parallel with training."""
+
+    every_steps: Annotated[Annotated[Integer, Field(ge=0, le=10**15)] | None, ZERO_MEANS_NEVER] = Field(
+        default=1_000_000,
+        description="Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means the"
+        " same, but client-side kubectl apply drops it.",
+    )
+    episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(default=10, description="Episodes per evaluation.")
+    max_time_share: Annotated[Number, Field(gt=0, le=1)] | None = Field(
+        default=None,
+        description="Largest share of a learner's time during which its periodic evaluations run, once they have taken"
+        " 30 s. An evaluation that is due waits until the share allows it. 1 = no limit. Unset ="
+        f" {DEFAULT_EVALUATION_SHARE}.",
+    )
+    min_return: Return | None = Field(
+        default=None,
+        description="Mean greedy return (raw score) that the final model must reach for the run to succeed; below it"
+        " the run fails, in a cluster with the reason ScoreTooLow. Unset = no minimum.",
+    )
+    stop_at_return: Return | None = Field(
+        default=None,
+        description="The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score) is at"
+        " least this; everySteps sets the evaluation interval. Unset = only totalSteps ends the run.",
+    )
+    kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
+        default=None,
+        description="Keyword arguments for the environment in evaluations, such as other data than in training. Each"
+        " replaces the one of the same name in environment.kwargs. The spaces must stay the same.",
+    )
