@@ -33,6 +33,7 @@ from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.parameter_server.impala_rollouts import Batch
 from gala_worker.algorithms.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
+from gala_worker.environments.base import WithoutAttributes
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
@@ -44,7 +45,7 @@ NEAR, FAR = 0.5, 1.0
 PATH = 3
 
 
-class Fork:
+class Fork(WithoutAttributes):
     """The deterministic fork task, as `Simulators`."""
 
     def __init__(self) -> None:

@@ -35,7 +35,7 @@ from gymnasium.vector import AutoresetMode
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import atari_ids
-from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
+from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition, WithoutAttributes
 from gala_worker.environments.emulator_pool import EmulatorPool
 from gala_worker.environments.python_emulator import PythonEmulator
 
@@ -75,7 +75,7 @@ _PYTHON_ONLY: Final = frozenset({"obs_type", "mode", "difficulty"})
 _SEEDS: Final = 2**31
 
 
-class AtariSimulators:
+class AtariSimulators(WithoutAttributes):
     """B emulators of one Atari ROM. Implements `Simulators`."""
 
     def __init__(self, environment: Environment, num: int, *, threads: int, for_evaluation: bool = False) -> None:

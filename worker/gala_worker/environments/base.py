@@ -20,6 +20,8 @@ import gymnasium
 import numpy as np
 import numpy.typing as npt
 
+from gala.errors import SimulatorError
+
 Observations = npt.NDArray[Any]
 Rewards = npt.NDArray[np.float32]
 Flags = npt.NDArray[np.bool_]
@@ -85,8 +87,48 @@ class Simulators(Protocol):
     def pop_episodes(self) -> list[Episode]:
         """Return the full episodes that ended since the last call, in the order in which they ended."""
 
+    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """Call a method of every instance of the environment, through its wrappers, and return the results.
+
+        A batched environment is one instance, and so is a game of several agents.
+
+        Raises:
+            SimulatorError: the environment has no such attribute.
+        """
+
+    def get_attr(self, name: str) -> tuple[Any, ...]:
+        """Return an attribute of every instance. As in Gymnasium, a method is called. Raises as `call` does."""
+
+    def set_attr(self, name: str, value: Any) -> None:
+        """Set an attribute of every instance, in the wrapper or environment that has it.
+
+        As in Gymnasium, a list or tuple holds one value for each instance. A batched environment gets it whole.
+
+        Raises:
+            SimulatorError: the environment has no such attribute, or the number of values is wrong.
+        """
+
     def close(self) -> None:
         """Release threads, processes and memory. Idempotent."""
+
+
+class WithoutAttributes:
+    """`call`, `get_attr` and `set_attr` for simulators that are not Python objects."""
+
+    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """Raise SimulatorError."""
+        raise SimulatorError(
+            f"{name!r} cannot be reached: these simulators are native code without Python attributes; an Atari game "
+            "has them if spec.environment.wrappers lists a wrapper"
+        )
+
+    def get_attr(self, name: str) -> tuple[Any, ...]:
+        """Raise SimulatorError."""
+        return self.call(name)
+
+    def set_attr(self, name: str, value: Any) -> None:
+        """Raise SimulatorError."""
+        self.call(name)
 
 
 class EpisodeLog:

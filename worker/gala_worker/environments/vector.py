@@ -22,6 +22,7 @@ from gymnasium.vector import VectorEnv
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.adapters import Adapter, SpaceAdapter
+from gala_worker.environments.attributes import call_instances, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
 from gala_worker.environments.masks import MASK_KEY, Masks
 from gala_worker.environments.observations import MAX_ONE_HOT
@@ -167,6 +168,18 @@ class VectorSimulators:
     def pop_episodes(self) -> list[Episode]:
         """Return the episodes that ended since the last call."""
         return self._log.pop()
+
+    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """See `Simulators.call`."""
+        return call_instances(self._require_env(), self._id, name, *args, **kwargs)
+
+    def get_attr(self, name: str) -> tuple[Any, ...]:
+        """See `Simulators.get_attr`."""
+        return self.call(name)
+
+    def set_attr(self, name: str, value: Any) -> None:
+        """See `Simulators.set_attr`."""
+        set_instances(self._require_env(), self._id, name, value)
 
     def close(self) -> None:
         """Close the environments. Errors are logged as warnings."""

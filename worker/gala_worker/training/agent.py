@@ -18,7 +18,7 @@ from gala.plan import LearnerPlan, RunPlan
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing.state import Counters
-from gala_worker.environments import make_simulators
+from gala_worker.environments import Simulators, make_simulators
 from gala_worker.environments.masks import sample_legal_actions
 from gala_worker.environments.packing import MaskedSpace
 from gala_worker.flat import FlatState
@@ -63,6 +63,11 @@ class Agent:
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
         self.precision = str(compute_type).removeprefix("torch.")
         self._acting = PolicySetup(policy=policy, observation_space=spaces[0], compute_type=compute_type)
+
+    @property
+    def simulators(self) -> Simulators:
+        """The training simulators. On a rank that does not act they are closed by `begin`."""
+        return self._simulators
 
     def make_algorithm(self, setup: Setup) -> Algorithm:
         """Create this rank's part of the run's algorithm."""

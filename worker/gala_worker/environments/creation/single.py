@@ -17,6 +17,7 @@ from gymnasium.vector import VectorEnv, VectorWrapper
 
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.spec import Environment
+from gala_worker.environments.attributes import find_owner
 from gala_worker.environments.creation.conformance import ObservationChecker
 from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accepts_keyword, find_wrapper
 from gala_worker.environments.masks import MASK_KEY, MaskChecker
@@ -200,6 +201,17 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
     def close(self) -> None:
         with suppress_close_errors(self._id):
             self.env.close()
+
+    def has_wrapper_attr(self, name: str) -> bool:
+        """Like Gymnasium's, but also through wrappers of other kinds. So are the next two methods."""
+        return find_owner(self.env, name) is not None
+
+    def get_wrapper_attr(self, name: str) -> Any:
+        return getattr(self if name == "has_wrapper_attr" else find_owner(self.env, name), name)
+
+    def set_wrapper_attr(self, name: str, value: Any, *, force: bool = True) -> bool:
+        setattr(find_owner(self.env, name), name, value)
+        return True
 
     def _read_mask(self, info: Any) -> dict[str, Any]:
         if not self._reads_masks:
