@@ -17,6 +17,7 @@ from gala.spec.base import (
 )
 
 DEFAULT_EVALUATION_SHARE: Final = 0.1
+MAX_PATIENCE: Final = 100
 
 
 class Evaluation(Section):
@@ -42,7 +43,12 @@ class Evaluation(Section):
     stop_at_return: Return | None = Field(
         default=None,
         description="The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score) is at"
-        " least this; everySteps sets the evaluation interval. Unset = only totalSteps ends the run.",
+        " least this; everySteps sets the evaluation interval. Unset = no score ends the run.",
+    )
+    patience: Annotated[Integer, Field(ge=1, le=MAX_PATIENCE)] | None = Field(
+        default=None,
+        description="The run ends before totalSteps once this many evaluations in a row have not beaten the best mean"
+        " greedy return so far. Unset = a run that has stopped improving trains on.",
     )
     kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
         default=None,
