@@ -49,6 +49,18 @@ DAMPED_MOMENTUM_FORMAT: Final = "gala-checkpoint/3"
 """The format of a checkpoint with the tensor `DAMPED_MOMENTUM`."""
 DAMPED_MOMENTUM: Final = "optimizer.damped_momentum"
 """The state of GALA-A2C's slow momentum, `[P]` float32. A run that has neither tensor trains without momentum."""
+OUTER_MOMENTUM_FORMAT: Final = "gala-checkpoint/4"
+"""The format of a checkpoint with the tensors `OUTER_MOMENTUM` and `OUTER_RULE`."""
+OUTER_MOMENTUM: Final = "optimizer.outer_momentum"
+"""The state of the outer momentum of GALA-PPO or a custom trainer, `[P]` float32."""
+OUTER_RULE: Final = "optimizer.outer_rule"
+"""Its constants, `[4]` float64: the fields of `outer_momentum.Rule`."""
+_FORMATS_BY_TENSOR: Final = {
+    OUTER_MOMENTUM: OUTER_MOMENTUM_FORMAT,
+    DAMPED_MOMENTUM: DAMPED_MOMENTUM_FORMAT,
+    MOMENTUM: MOMENTUM_FORMAT,
+}
+"""The oldest format that can hold each optional tensor, newest first."""
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -221,9 +233,7 @@ def _open(path: Path) -> io.BufferedReader:
 
 
 def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
-    if DAMPED_MOMENTUM in tensors:
-        return DAMPED_MOMENTUM_FORMAT
-    return MOMENTUM_FORMAT if MOMENTUM in tensors else FORMAT
+    return next((version for name, version in _FORMATS_BY_TENSOR.items() if name in tensors), FORMAT)
 
 
 def _tensor_bytes(tensors: Mapping[str, Tensor]) -> bytes:
@@ -249,8 +259,8 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         record = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise CheckpointError(f"its record is not JSON: {error}") from error
-    if not isinstance(record, dict) or record.get("format") not in (FORMAT, MOMENTUM_FORMAT, DAMPED_MOMENTUM_FORMAT):
-        raise CheckpointError(f"its format is not {FORMAT}, {MOMENTUM_FORMAT} or {DAMPED_MOMENTUM_FORMAT}")
+    if not isinstance(record, dict) or record.get("format") not in (FORMAT, *_FORMATS_BY_TENSOR.values()):
+        raise CheckpointError(f"its format is not {FORMAT} to {next(iter(_FORMATS_BY_TENSOR.values()))}")
     tensors = record.get("tensors")
     if not (
         isinstance(record.get("schema"), str)

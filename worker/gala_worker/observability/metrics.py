@@ -48,6 +48,9 @@ EXTENDED_EVENTS: Final = ("network", "notice")
 USAGE_FORMAT: Final = 3
 """The `format` of a record that has one of `USAGE_KEYS`. It may also have those of format 2."""
 USAGE_KEYS: Final = frozenset({worker_status.TIME_SHARES, worker_status.GPU_UTILIZATION})
+PPO_FORMAT: Final = 4
+"""The `format` of a record that has one of `PPO_KEYS`. It may also have those of formats 2 and 3."""
+PPO_KEYS: Final = frozenset({"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"})
 
 
 class MetricsWriter:
@@ -141,7 +144,9 @@ class MetricsWriter:
             **self._stamp,
             **record,
         }
-        if not USAGE_KEYS.isdisjoint(record):
+        if not PPO_KEYS.isdisjoint(record):
+            stamped["format"] = PPO_FORMAT
+        elif not USAGE_KEYS.isdisjoint(record):
             stamped["format"] = USAGE_FORMAT
         elif record.get("event") in EXTENDED_EVENTS or not EXTENDED_KEYS.isdisjoint(record):
             stamped["format"] = EXTENDED_FORMAT

@@ -29,6 +29,11 @@ TRAIN_TAGS: Final = {
     "entropy": "learning/entropy",
     "gradientNorm": "learning/gradient_norm",
     "learningRate": "learning/learning_rate",
+    "approxKl": "learning/approx_kl",
+    "updateKl": "learning/update_kl",
+    "clipFraction": "learning/clip_fraction",
+    "explainedVariance": "learning/explained_variance",
+    "actionStd": "learning/action_std",
     "updateNorm": "learning/update_norm",
     "parameterNorm": "learning/parameter_norm",
 }
