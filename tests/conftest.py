@@ -16,6 +16,7 @@ pytest.register_assert_rewrite(*(file.stem for file in (Path(__file__).parent / 
 
 import conda_forge  # noqa: E402 -- only modules imported after the registration are rewritten
 import s3_server  # noqa: E402
+import tracker_servers  # noqa: E402
 from bare_api_server import run_api_server  # noqa: E402
 from fork_server import ForkServer  # noqa: E402
 
@@ -29,6 +30,11 @@ for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_", 
 os.environ |= s3_server.NO_METADATA | {"AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 # Nor may a library report its use, as ONNX Runtime does by default.
 os.environ |= {"ORT_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+# The trackers' clients get none of the developer's accounts, report nothing, and fetch nothing from their makers or
+# from a metadata address.
+for name in [name for name in os.environ if name.startswith(("MLFLOW_", "_MLFLOW_", "DATABRICKS_", "WANDB_"))]:
+    del os.environ[name]
+os.environ |= tracker_servers.NO_TELEMETRY
 
 # Hide the system calls that conda's Python builds lack, so that nothing comes to depend on them.
 for module, prefixes in ((os, ("memfd_", "MFD_", "pidfd_")), (fcntl, ("F_SEAL_", "F_ADD_SEALS", "F_GET_SEALS"))):

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from gala.formats import worker_status
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
-from gala.report.series import build_mean_return
 from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import mapping, text
@@ -66,6 +65,8 @@ class RunFacts:
 
 def compute_run_facts(run: Run) -> RunFacts:
     """Compute the numbers for a run's header and tables."""
+    from gala.report.series import build_mean_return  # it needs NumPy, and `gala.TrainingRun` must work without
+
     total = sum(get_integer(learner.last, "steps") or 0 for learner in run.learners)
     learners = tuple(_compute_learner_facts(learner, run.role(learner.rank), total) for learner in run.learners)
     wall = run.wall_seconds  # run.json's value also includes start-up and the final evaluation

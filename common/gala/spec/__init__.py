@@ -7,6 +7,7 @@ from gala.spec.code import Bundle, Code
 from gala.spec.environment import Environment, Wrapper
 from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
+from gala.spec.hooks import Callback, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing.spellings import check_new_document
 from gala.spec.policy import Policy, Trainer
@@ -28,6 +29,7 @@ from gala.spec.storage import Storage
 __all__ = [
     "OTHER_METADATA",
     "Bundle",
+    "Callback",
     "Checkpoint",
     "Code",
     "Diagnostics",
@@ -42,6 +44,7 @@ __all__ = [
     "RunSpec",
     "Storage",
     "Topology",
+    "Tracking",
     "Trainer",
     "Wrapper",
     "add_name_suffix",

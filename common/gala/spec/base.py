@@ -49,6 +49,8 @@ ABSOLUTE_PATH: Final = r"^(/([^/:.]|\.[^/:.]|\.\.[^/:])[^/:]*)+/?$"
 regex engines of pydantic and the API server have no look-ahead."""
 STORAGE_URI: Final = r"^((s3|gs|az)://[A-Za-z0-9][-._A-Za-z0-9]*(/[^?#\s]*)?|file:///[^?#]+)$"
 """A bucket with an optional prefix, or an absolute folder. It has no room for a password or a signed query."""
+TRACKER_URI: Final = r"^(databricks|[a-z][-+.a-z0-9]*:[^@?#\s]+)$"
+"""An MLflow tracking URI. It has no room for a password either."""
 SHA256: Final = r"^[0-9a-f]{64}$"
 LABEL_KEY: Final = r"^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?$"
 MAX_LABEL_NAME: Final = 63
@@ -79,6 +81,7 @@ PATTERN_MESSAGES: Final[Mapping[str, str]] = {
     WRAPPER: "must be package.module:name of a wrapper, or the name of one in gymnasium.wrappers",
     NETWORK: "must be auto, nature-32, mlp, or package.module:name of a custom network",
     STORAGE_URI: "must be s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///folder",
+    TRACKER_URI: "must be a URI such as http://mlflow:5000, without a user name, a password or a query",
     SHA256: "must be 64 lower-case hexadecimal digits",
 }
 """The error message for a value that does not match each pattern."""

@@ -38,6 +38,7 @@ from gala.spec.code import Code
 from gala.spec.environment import Environment
 from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
+from gala.spec.hooks import Callbacks, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing import loader, problems
 from gala.spec.pod.worker import CheckpointVolume, Worker
@@ -114,6 +115,11 @@ class RunPolicy(Section):
     """Suspension, failure handling and cleanup."""
 
     suspend: Switch = Field(default=False, description="Checkpoint and stop all learners until this is false again.")
+    finish_at_steps: Steps | None = Field(
+        default=None,
+        description="The run ends with its final model at these steps, or at once if it is past them. Unlike a lower"
+        " totalSteps, it leaves the schedules as they are. Unset = at totalSteps.",
+    )
     backoff_limit: Annotated[Integer, Field(ge=0, le=1000)] = Field(
         default=6,
         description="Restarts of one learner before the run continues without it. Disruptions by the cluster do not"
@@ -194,6 +200,12 @@ class RunSpec(Section):
         default=None,
         description="Object storage for checkpoints, metrics, logs, models and the report. Unset = the operator's"
         " default, if it has one.",
+    )
+    callbacks: Callbacks = Field(
+        default=None, description="Classes that each learner calls after its rollouts and updates, in this order."
+    )
+    tracking: Tracking | None = Field(
+        default=None, description="Experiment trackers that receive the settings, curves, scores and final model."
     )
     checkpoint: Checkpoint = Field(default=Checkpoint(), description="Checkpoint schedule and storage.")
     evaluation: Evaluation = Field(default=Evaluation(), description="Evaluation schedule and score thresholds.")
@@ -325,6 +337,18 @@ class RunSpec(Section):
             " && self.evaluation.everySteps < self.totalSteps)",
             message="must be greater than 0 and less than spec.totalSteps when evaluation.stopAtReturn is set",
             remedy="lower it, or set it if it is 0: only a periodic evaluation can end the run early",
+        ),
+        Rule(
+            path="evaluation.everySteps",
+            holds=lambda spec: (
+                spec.evaluation.patience is None
+                or (spec.evaluation.every_steps is not None and spec.evaluation.every_steps < spec.total_steps)
+            ),
+            cel="!has(self.evaluation.patience)"
+            " || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0"
+            " && self.evaluation.everySteps < self.totalSteps)",
+            message="must be greater than 0 and less than spec.totalSteps when evaluation.patience is set",
+            remedy="lower it, or set it if it is 0: patience counts periodic evaluations",
         ),
     )
 
