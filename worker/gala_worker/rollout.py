@@ -106,6 +106,8 @@ class Collector:
         self._normalise_rewards = normalise_rewards
         self._max_reward = max_reward
         self._between_steps = between_steps
+        self.after_rollout: Callable[[], None] = lambda: None
+        """Called at the end of every `collect`, for the run's callbacks."""
         self._statistics = policy.normalisation if observe else None
         self._is_first = True
         self._last: Rollout | None = None
@@ -162,6 +164,7 @@ class Collector:
             recording=recording,
         )
         time_shares.switch(time_shares.OTHER)
+        self.after_rollout()
         return self._last
 
     def _step_simulators(self, t: int, actions: npt.NDArray[Any]) -> Transition:
