@@ -41,6 +41,9 @@ FEATURES: Final[Mapping[str, int]] = {
     "evaluation.patience": FEATURES_FORMAT,
     "callbacks": FEATURES_FORMAT,
     "tracking": FEATURES_FORMAT,
+    "hyperparameters.entropyCoefficientSchedule": FEATURES_FORMAT,
+    "hyperparameters.targetKl": FEATURES_FORMAT,
+    "hyperparameters.recomputeAdvantages": FEATURES_FORMAT,
 }
 """The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
 oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""

@@ -286,9 +286,10 @@ class Collector:
             ("a reward", rewards.abs() > self._max_reward, f"beyond {self._max_reward:g}"),
             ("an observation", observed.isfinite().logical_not(), "not finite"),
         ):
-            simulators = is_bad.transpose(0, 1).flatten(1).any(1).nonzero()
-            if len(simulators):
-                return f"{subject} of simulator {int(simulators[0])} is {problem}"
+            found = is_bad.transpose(0, 1).nonzero()  # simulator, step and, for a vector, entry
+            if len(found):
+                entry = f" at entry {int(found[0, 2])}" if is_bad.ndim == 3 else ""
+                return f"{subject} of simulator {int(found[0, 0])} is {problem}{entry}"
         return None
 
     def pop_episodes(self) -> list[Episode]:
