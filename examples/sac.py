@@ -65,8 +65,8 @@ class SAC:
 
     def make_env(self):
         """Create the run's environment, with flat observations [O] and actions [A] from -1 to 1."""
-        env = gym.wrappers.FlattenObservation(self.task.make_environment())
-        return gym.wrappers.RescaleAction(env, np.float32(-1), np.float32(1))
+        env = gym.wrappers.RescaleAction(self.task.make_environment(), np.float32(-1), np.float32(1))
+        return gym.wrappers.FlattenObservation(env)
 
     def start_simulators(self):
         """Create the simulators. Not in `__init__`, where all learners share a seed and which evaluation also calls."""
@@ -143,6 +143,12 @@ class SAC:
                 observation, reward, terminated, truncated, _ = self.env.step(action)
                 score, ended = score + reward, terminated or truncated
             yield score
+
+    def act(self, observation, deterministic):
+        """Return the environment's action for one of its observations. `gala.load` plays with this method."""
+        inputs = self.tensor(self.env.observation(observation)[None])  # flattened
+        action = self.model.act(inputs) if deterministic else self.model.sample(inputs)[0]
+        return self.env.env.action(action[0].cpu().numpy())  # scaled to the bounds
 
     def tensor(self, array):
         return torch.as_tensor(array, dtype=torch.float32, device=self.device)

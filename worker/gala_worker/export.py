@@ -6,7 +6,9 @@ It chooses the parameters as `gala_worker.evaluate` does.
 from __future__ import annotations
 
 import argparse
+import json
 import sys
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -29,14 +31,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("run", metavar="RUN", type=Path, help="a run's folder")
     parser.add_argument("file", metavar="FILE.onnx", type=Path, help="the file to write")
     parser.add_argument("--best", action="store_true", help="export the best intermediate model, not the last one")
+    parser.add_argument("--per-key", action="store_true", help="take each entry of the observation as its own input")
     options = parser.parse_args(arguments)
-    return run_command(lambda: _export(options.run.absolute(), options.file, best=options.best))
+    return run_command(
+        lambda: _export(options.run.absolute(), options.file, best=options.best, per_key=options.per_key)
+    )
 
 
-def _export(run_dir: Path, file: Path, *, best: bool) -> None:
+def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     with exit_on_ctrl_c():
         from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator, require_policy
-        from gala_worker.model import onnx_export
+        from gala_worker.model import actor, onnx_export
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
@@ -49,7 +54,10 @@ def _export(run_dir: Path, file: Path, *, best: bool) -> None:
         assert isinstance(evaluator, Player)
         source = (load_best if best else load_newest)(evaluator, run_dir, plan)
         spaces = evaluator.simulators.observation_space, evaluator.simulators.environment_action_space
-        model = onnx_export.make_onnx(evaluator.policy, *spaces)
+        policy, observed = evaluator.policy, spaces[0]
+        if has_critic := plan.spec.policy.critic is not None:
+            policy, observed = actor.extract_actor(policy, plan.spec, observed, evaluator.simulators.action_space)
+        model = onnx_export.make_onnx(policy, observed, spaces[1], per_key=per_key, with_value=not has_critic)
     model.metadata_props.update(
         {
             "run": plan.run_name,
@@ -65,8 +73,11 @@ def _export(run_dir: Path, file: Path, *, best: bool) -> None:
     except OSError as error:
         raise UsageError(f"{file}: cannot be written: {error.strerror}") from error
     sys.stdout.write(f"{file}: {plan.spec.environment.id}, {source.words}\n")
-    sys.stdout.writelines(f"  takes {_described(value)}\n" for value in model.graph.inputs)
+    for value in model.graph.inputs:
+        sys.stdout.write(f"  takes {_described(value)}\n{textwrap.indent(value.doc_string or '', '    ')}\n")
     sys.stdout.writelines(f"  gives {_described(value)}\n" for value in model.graph.outputs)
+    if any(len(each["entries"]) > 1 for each in json.loads(model.metadata_props[onnx_export.INPUTS_KEY]).values()):
+        sys.stdout.write("with --per-key, the model takes each entry as the environment gives it, under its key\n")
 
 
 def _described(value: onnx_ir.Value) -> str:

@@ -2,6 +2,9 @@
 
 The model is packed once, at start. Its parameters then are views into the vector, on which the optimiser, gossip and
 checkpoints operate: mixing is one pass, a snapshot is one copy, and a message is one buffer.
+
+A policy's frozen tensors are outside the vector, so they are neither sent nor optimised. Checkpoints, model files and
+evaluations get the whole model: the *stored vector* has them too, as float32, in the order of the schema.
 """
 
 from __future__ import annotations
@@ -15,6 +18,8 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
+
+from gala.errors import SimulatorError
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,12 +35,14 @@ class ModelDescription:
 
 @dataclass(frozen=True)
 class Schema:
-    """The names and shapes of the tensors in a vector, in order. Learners with different schemas reject each other."""
+    """The names and shapes of a model's tensors, in order. Learners with different schemas reject each other."""
 
     names: tuple[str, ...]
     shapes: tuple[tuple[int, ...], ...]
     description: ModelDescription = field(default_factory=ModelDescription, compare=False)
     """Written to model files; not part of the hash."""
+    frozen: frozenset[str] = field(default=frozenset(), compare=False, kw_only=True)
+    """The tensors that are outside `FlatState.vector`. Those that are not among `names` are not stored either."""
 
     @cached_property
     def hash(self) -> str:
@@ -54,8 +61,18 @@ class Schema:
 
     @cached_property
     def num_elements(self) -> int:
-        """Length of the vector."""
-        return sum(torch.Size(shape).numel() for shape in self.shapes)
+        """Length of `FlatState.vector`, and so of a message."""
+        return sum(size for name, size in zip(self.names, self.sizes, strict=True) if name not in self.frozen)
+
+    @cached_property
+    def sizes(self) -> list[int]:
+        """The number of elements of each tensor."""
+        return [torch.Size(shape).numel() for shape in self.shapes]
+
+    @property
+    def num_stored(self) -> int:
+        """Length of the stored vector."""
+        return sum(self.sizes)
 
 
 class FlatState:
@@ -65,6 +82,7 @@ class FlatState:
         vector: `[N]`, all values that neighbours mix.
         trainable: `[P]`, the first P elements, which the optimiser updates.
         gradient: `[P]`, the result of `differentiate`, in the order of `trainable`.
+        trainable_names: the names of the parameters in `trainable`.
     """
 
     def __init__(
@@ -72,16 +90,19 @@ class FlatState:
     ) -> None:
         """Move the parameters of `module` into the vector. Views of its tensors taken earlier become stale.
 
+        The tensors that the module's attribute `frozen_tensors` names, if it has one, are only stored.
+
         Args:
-            leaves_out_frozen: do not pack parameters with `requires_grad=False`.
+            exclude_frozen: neither pack nor store parameters with `requires_grad=False`.
 
         Raises:
             TypeError: a parameter or gossiped buffer is not float32.
         """
+        frozen: frozenset[str] = getattr(module, "frozen_tensors", frozenset())
         parameters = {
             name: parameter
             for name, parameter in module.named_parameters()
-            if parameter.requires_grad or not exclude_frozen
+            if name not in frozen and (parameter.requires_grad or not exclude_frozen)
         }
         buffers = dict(module.named_buffers())
         chosen: dict[str, Tensor] = {**parameters, **{name: buffers[name] for name in gossiped_buffers}}
@@ -91,7 +112,11 @@ class FlatState:
         description = getattr(module, "model_description", None)
         if not isinstance(description, ModelDescription):
             description = ModelDescription()
-        self.schema = Schema(tuple(chosen), tuple(tuple(t.shape) for t in chosen.values()), description)
+        self._stored = _list_stored(module, chosen, frozen) if frozen else chosen
+        self._frozen_parameters = {name: each for name, each in module.named_parameters() if name in frozen}
+        shapes = tuple(tuple(tensor.shape) for tensor in self._stored.values())
+        self.schema = Schema(tuple(self._stored), shapes, description, frozen)
+        self.trainable_names = tuple(parameters)
         num_trainable = sum(p.numel() for p in parameters.values())
         device = next(iter(chosen.values())).device
         # The dtype is explicit because a custom trainer may have changed torch's default.
@@ -109,7 +134,16 @@ class FlatState:
                 tensor.data = view
 
     def differentiate(self, loss: Tensor) -> None:
-        """Store the gradient of the scalar `loss` in `gradient`, with zeros for unused and frozen parameters."""
+        """Store the gradient of the scalar `loss` in `gradient`, with zeros for unused and frozen parameters.
+
+        Raises:
+            SimulatorError: a parameter outside the vector has been unfrozen.
+        """
+        if name := next((name for name, each in self._frozen_parameters.items() if each.requires_grad), None):
+            raise SimulatorError(
+                f"spec.policy.network: {name} was frozen when the network was built, so it cannot be trained later; "
+                "leave requires_grad on, and call that part under torch.no_grad() while it should not learn"
+            )
         trainable = [p for p in self._parameters if p.requires_grad]
         parts = iter(torch.autograd.grad(loss, trainable, allow_unused=True, materialize_grads=True))
         each = [next(parts) if p.requires_grad else torch.zeros_like(p) for p in self._parameters]
@@ -137,16 +171,58 @@ class FlatState:
                 return name
         return None
 
+    def gather(self) -> Tensor:
+        """Return the stored vector. Without frozen tensors it is `vector` itself; otherwise a copy on the CPU."""
+        if not self.schema.frozen:
+            return self.vector
+        return torch.cat([tensor.detach().to("cpu", torch.float32).flatten() for tensor in self._stored.values()])
+
+    def scatter(self, stored: Tensor) -> None:
+        """Copy a stored vector into the module."""
+        if not self.schema.frozen:
+            self.vector.copy_(stored)
+            return
+        for tensor, part in zip(self._stored.values(), torch.split(stored, self.schema.sizes), strict=True):
+            tensor.detach().copy_(part.view(tensor.shape))
+
+    def drop_frozen(self, state: Tensor) -> Tensor:
+        """Cut an optimiser's state to `[P]` if it covers the frozen parameters too, as in older checkpoints."""
+        sizes = {name: each.numel() for name, each in self._stored.items() if isinstance(each, nn.Parameter)}
+        if not self._frozen_parameters or state.shape != (sum(sizes.values()),):
+            return state
+        parts = dict(zip(sizes, torch.split(state, [*sizes.values()]), strict=True))
+        return torch.cat([parts[name] for name in self.trainable_names])
+
     def load(self, tensors: Mapping[str, Tensor]) -> None:
-        """Copy `tensors`, which must match the schema, into the vector."""
-        self.vector.copy_(torch.cat([tensors[name].flatten() for name in self.schema.names]))
+        """Copy `tensors`, which must match the schema, into the module."""
+        self.scatter(torch.cat([tensors[name].flatten() for name in self.schema.names]))
 
     def tensors(self, vector: Tensor | None = None) -> dict[str, Tensor]:
-        """Return CPU copies of the named tensors in `vector` (default: the current vector)."""
-        source = (self.vector if vector is None else vector).detach().to("cpu", copy=True)
-        sizes = [torch.Size(shape).numel() for shape in self.schema.shapes]
-        parts = torch.split(source, sizes)
+        """Return CPU copies of the named tensors in a stored `vector` (default: the current one)."""
+        parts = torch.split((self.gather() if vector is None else vector).detach().to("cpu"), self.schema.sizes)
         return {
             name: part.view(shape).clone()
             for name, shape, part in zip(self.schema.names, self.schema.shapes, parts, strict=True)
         }
+
+
+def _list_stored(module: nn.Module, packed: Mapping[str, Tensor], frozen: frozenset[str]) -> dict[str, Tensor]:
+    """Return the packed tensors and the frozen ones that finite float32 numbers can hold, parameters first.
+
+    The others, such as a mask of -inf or a non-persistent table of indices, come from the network's constructor alone.
+    """
+    persistent, stored = module.state_dict().keys(), {}
+    for name, tensor in itertools.chain(module.named_parameters(), module.named_buffers()):
+        if name in packed:
+            stored[name] = tensor
+        elif name in frozen and (tensor.dtype is torch.float32 or name in persistent) and _fits_float32(tensor):
+            tensor.data = tensor.data.contiguous()  # an expanded tensor cannot be written to
+            stored[name] = tensor
+    return stored
+
+
+def _fits_float32(tensor: Tensor) -> bool:
+    if tensor.is_complex() or tensor.layout is not torch.strided:
+        return False
+    converted = tensor.detach().to(torch.float32)
+    return bool(converted.isfinite().all()) and torch.equal(converted.to(tensor.dtype), tensor)

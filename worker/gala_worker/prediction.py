@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import operator
 import os
 import warnings
 from collections.abc import Mapping
@@ -12,20 +15,25 @@ import gymnasium
 import numpy as np
 import numpy.typing as npt
 import torch
+from gymnasium.vector import utils as batching
 from torch import Tensor
 
 from gala import code, names
 from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.pickled import code_file
+from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker import players
 from gala_worker.checkpointing import model_file
 from gala_worker.environments.adapters import SpaceAdapter
-from gala_worker.evaluation.evaluators import Evaluator
+from gala_worker.environments.observations import is_text, remove_keys, walk_space
+from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, read_spaces
-from gala_worker.flat import FlatState
-from gala_worker.model import make_policy
+from gala_worker.flat import FlatState, ModelDescription
+from gala_worker.model import actor, make_policy
+from gala_worker.model.inputs import list_dict_paths
+from gala_worker.trainer import Task, make_trainer
 
 
 class Predictor:
@@ -34,10 +42,14 @@ class Predictor:
     def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces) -> None:
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
         self.observation_space, self.action_space, self._expects_masks = spaces
+        self.spaces = spaces
         self._id, conventions = spec.environment.id, spec.environment.conventions
         # Masks add no parameters, so any policy with discrete actions can take them.
         adapter = self._adapter = SpaceAdapter(
-            *spaces[:2], conventions=conventions, masked=True, environment_id=self._id
+            *spaces[:2],
+            conventions=conventions,
+            masked=True,
+            environment_id=self._id,
         )
         self.policy = make_policy(
             adapter.observation_space, adapter.action_space, spec.policy, seed=spec.seed, conventions=conventions
@@ -103,6 +115,71 @@ class Predictor:
         return "; reset() returns (observation, info): pass only the observation" if is_pair else ""
 
 
+class TrainerPredictor:
+    """A custom trainer that has the method `act`, on the CPU. Implements `gala.Model`."""
+
+    def __init__(self, spec: RunSpec, env: Any) -> None:
+        """Construct the trainer. Raises: GalaError if that fails, or it cannot act."""
+        assert spec.trainer is not None
+        self._id = spec.trainer.id
+        task = Task(rank=0, device=CPU, environment=spec.environment)
+        self.trainer, self.flat = make_trainer(spec, task)
+        if not callable(act := getattr(self.trainer, "act", None)):
+            raise UsageError(
+                f"gala.load: the custom trainer {self._id} cannot act; give it a method "
+                f"act(observation, deterministic), or read its {names.MODEL_FILE} with safetensors.torch.load_file"
+            )
+        self._act = act
+        self.trainer.model.eval()
+        with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
+            self.observation_space, self.action_space, _ = _get_spaces(instance)
+
+    def __repr__(self) -> str:
+        return f"<GALA model of {self._id}: {self.observation_space} -> {self.action_space}>"
+
+    def predict(
+        self,
+        observation: Any,
+        state: Any = None,
+        deterministic: bool = True,
+        *,
+        episode_start: Any = None,
+        action_masks: Any = None,
+    ) -> tuple[Any, None]:
+        """Return the action or actions, and None: `act` has no recurrent state. See `gala.Model.predict`."""
+        if action_masks is not None:
+            raise PredictionInputError("predict: a custom trainer takes no action_masks; put them into the observation")
+        if isinstance(observation, list) and isinstance(self.observation_space, gymnasium.spaces.Dict):
+            batch = observation
+        elif (num := self._count(observation)) is not None:
+            batch = [*batching.iterate(batching.batch_space(self.observation_space, num), observation)]
+        else:
+            with torch.no_grad():
+                return self._act(observation, deterministic), None
+        actions = [self.predict(each, None, deterministic)[0] for each in batch]
+        out: Any = batching.create_empty_array(self.action_space, len(actions))
+        return batching.concatenate(self.action_space, actions, out), None
+
+    def _count(self, observation: Any) -> int | None:
+        """Return the size of a batch, or None for one observation. Raises: PredictionInputError if it is neither."""
+        sizes = set()
+        for keys, space in walk_space(self.observation_space):
+            if is_text(space) or space.shape is None:
+                continue
+            try:
+                shape = np.shape(functools.reduce(operator.getitem, keys, observation))
+            except (LookupError, TypeError, ValueError):
+                shape = None
+            if shape is None or space.shape not in (shape, shape[1:]):
+                raise PredictionInputError(
+                    f"predict: expected an observation of {self.observation_space} or a batch, got {observation!r:.80}"
+                )
+            sizes.add(None if shape == space.shape else shape[0])
+        if len(sizes) > 1 or 0 in sizes:
+            raise PredictionInputError("predict: the entries of a batch must have the same length of at least 1")
+        return sizes.pop() if sizes else None
+
+
 class PredictionInputError(UsageError, ValueError):
     """An argument of `predict` does not fit the model. It is also a ValueError, as in Stable-Baselines3."""
 
@@ -110,8 +187,11 @@ class PredictionInputError(UsageError, ValueError):
 class _ParameterTarget(Evaluator):
     """A predictor's parameters in the form that `players` loads into. It has no simulators."""
 
-    def __init__(self, predictor: Predictor) -> None:
-        super().__init__(FlatState(predictor.policy, predictor.policy.gossiped_buffers()))
+    def __init__(self, predictor: Predictor | TrainerPredictor) -> None:
+        if isinstance(predictor, TrainerPredictor):
+            super().__init__(predictor.flat)
+        else:
+            super().__init__(FlatState(predictor.policy, predictor.policy.gossiped_buffers()))
 
     def evaluate(self, **options: Any) -> NoReturn:
         raise TypeError("a predictor has no simulators to evaluate in")
@@ -120,7 +200,7 @@ class _ParameterTarget(Evaluator):
         pass
 
 
-def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -> Predictor:
+def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -> Predictor | TrainerPredictor:
     """Load a run's folder or a model file. See `gala.load`; `environment` is for the subprocess that reads spaces."""
     with translate_read_errors(path):
         found = next((each.absolute() for each in (path, names.RUNS_DIRECTORY / path) if each.exists()), None)
@@ -130,38 +210,77 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
         found /= names.MODEL_FILE
     if found.is_dir():
         plan = players.open_plan(found)
-        predictor, target = _build(plan.spec, env, environment)
-        (players.load_best if best else players.load_newest)(target, found, plan)
-        final = found / names.FINAL_DIRECTORY / names.MODEL_FILE
-        if final.is_file():
-            _check_bounds(final, model_file.load_model(final), target)
-        return predictor
-    if best:
+        if not _lacks_privileged_entries(plan.spec, env):
+            return _load_run(found, plan, env, environment, best=best)
+        # Only a model file names its tensors, so that the actor's can be found without building the critic.
+        found = found / (names.BEST_DIRECTORY if best else names.FINAL_DIRECTORY) / names.MODEL_FILE
+        if not found.is_file():
+            raise UsageError(f"gala.load: there is no {found} yet; until then, env must have the critic's entries too")
+    elif best:
         raise UsageError(f"gala.load: best=True needs a run's folder, but {path} is one model")
     model = model_file.load_model(found)
     spec = _read_spec(found, model)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.
     folder = next((each for each in found.parents[:3] if os.path.isfile(each / code_file.FILE)), found.parent)  # noqa: PTH113
-    code_file.select(folder, (spec if env is None else spec.policy).model_dump(mode="json"))
+    code_file.select(folder, (spec if env is None or spec.trainer else spec.policy).model_dump(mode="json"))
     with_code = next((each for each in found.parents[:3] if os.path.isdir(each / names.CODE_DIRECTORY)), None)  # noqa: PTH112
     if with_code is not None:  # a model file that was copied alone uses the modules that can be imported
         code.select(with_code, spec)
+    predictor: Predictor | TrainerPredictor
+    if spec.trainer is None and spec.policy.critic is not None:
+        try:
+            predictor = _load_actor(spec, _find_spaces(spec, env, environment), model.tensors)
+        except ValueError as error:
+            raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
+        _check_bounds(found, model, predictor.policy.model_description)
+        return predictor
     predictor, target = _build(spec, env, environment)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
-    _check_bounds(found, model, target)
+    _check_bounds(found, model, target.schema.description)
     target.load(model.tensors)
     return predictor
 
 
-def _build(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> tuple[Predictor, _ParameterTarget]:
-    if spec.trainer is not None:
-        raise UsageError(
-            f"gala.load: this run has the custom trainer {spec.trainer.id} and no policy; read its "
-            f"{names.MODEL_FILE} with safetensors.torch.load_file"
-        )
-    predictor = Predictor(spec, read_spaces(spec.environment, environment) if env is None else _get_spaces(env))
+def _load_run(
+    run_dir: Path, plan: RunPlan, env: Any, environment: Mapping[str, str], *, best: bool
+) -> Predictor | TrainerPredictor:
+    predictor, target = _build(plan.spec, env, environment)
+    (players.load_best if best else players.load_newest)(target, run_dir, plan)
+    final = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
+    if final.is_file():
+        _check_bounds(final, model_file.load_model(final), target.schema.description)
+    if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
+        return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy))
+    return predictor
+
+
+def _build(
+    spec: RunSpec, env: Any, environment: Mapping[str, str]
+) -> tuple[Predictor | TrainerPredictor, _ParameterTarget]:
+    predictor = TrainerPredictor(spec, env) if spec.trainer else Predictor(spec, _find_spaces(spec, env, environment))
     return predictor, _ParameterTarget(predictor)
+
+
+def _load_actor(spec: RunSpec, spaces: EnvironmentSpaces, tensors: Mapping[str, Tensor]) -> Predictor:
+    """Return the actor among a whole policy's tensors. Raises: ValueError if they do not fit the spaces."""
+    assert spec.policy.critic is not None
+    observed = remove_keys(spaces.observation, spec.policy.critic.privileged or ())
+    predictor = Predictor(actor.remove_critic(spec), spaces._replace(observation=observed))
+    actor.copy_actor(tensors, predictor.policy)
+    return predictor
+
+
+def _lacks_privileged_entries(spec: RunSpec, env: Any) -> bool:
+    """Return whether the caller's environment lacks a key that only the critic sees, as a real robot does."""
+    if env is None or spec.trainer is not None or spec.policy.critic is None:
+        return False
+    known = {path for keys, _ in walk_space(_get_spaces(env).observation) for path in list_dict_paths(keys)}
+    return not known.issuperset(spec.policy.critic.privileged or ())
+
+
+def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> EnvironmentSpaces:
+    return read_spaces(spec.environment, environment) if env is None else _get_spaces(env)
 
 
 def _get_spaces(env: Any) -> EnvironmentSpaces:
@@ -180,6 +299,6 @@ def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
         raise CheckpointError(f"{path} holds an invalid spec: {error.problems[0]}") from error
 
 
-def _check_bounds(path: Path, model: model_file.Model, target: Evaluator) -> None:
+def _check_bounds(path: Path, model: model_file.Model, here: ModelDescription) -> None:
     if model.description is not None:
-        model_file.check_action_bounds(os.fspath(path), model.description, target.schema.description)
+        model_file.check_action_bounds(os.fspath(path), model.description, here)

@@ -78,7 +78,8 @@ class CustomTrainer(Protocol):
     """The members that a custom trainer must have.
 
     `state_dict()` and `load_state_dict(state)` are optional. They add state to checkpoints, such as an optimiser's
-    momentum.
+    momentum. So is `act(observation, deterministic)`, with which `gala.load` plays: it returns the action for one
+    observation, both as in the environment.
     """
 
     model: nn.Module

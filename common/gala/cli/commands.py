@@ -201,13 +201,17 @@ def export(
     best: Annotated[
         bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")
     ] = False,
+    per_key: Annotated[
+        bool, typer.Option("--per-key", help="Take each entry of the observation as the environment gives it.")
+    ] = False,
 ) -> None:
     """Export a run's policy as an ONNX model.
 
     The model can be used without GALA or torch.
     """
     require_extra("worker,export", "gala export")
-    _run_on_model("gala_worker.export", ["--best"] if best else [], run, str(file), best=best)
+    options = [flag for flag, is_set in (("--best", best), ("--per-key", per_key)) if is_set]
+    _run_on_model("gala_worker.export", options, run, str(file), best=best)
 
 
 @app.command()

@@ -6,22 +6,57 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints
 
-from gala.spec.base import CUSTOM_CLASS, NETWORK, FreeObject, Integer, Number, Section, Switch
+from gala.spec.base import CUSTOM_CLASS, EMPTY_MEANS_UNSET, NETWORK, FreeObject, Integer, Number, Section, Switch
+
+Network = Annotated[str, StringConstraints(max_length=253, pattern=NETWORK)]
+HiddenSizes = Annotated[tuple[Annotated[Integer, Field(ge=1, le=65_536)], ...], Field(min_length=1, max_length=16)]
+ObservationKeys = Annotated[
+    tuple[Annotated[str, StringConstraints(min_length=1, max_length=253)], ...], Field(max_length=64)
+]
+
+
+class Critic(Section):
+    """A separate network for the value function."""
+
+    network: Network | None = Field(default=None, description="As policy.network. Unset = the same as the actor's.")
+    kwargs: FreeObject | None = Field(
+        default=None,
+        description="Keyword arguments for a custom network. Unset = policy.kwargs, unless critic.network is set.",
+    )
+    hidden_sizes: HiddenSizes | None = Field(
+        default=None, description="Widths of the mlp's hidden layers. Unset = policy.hiddenSizes."
+    )
+    privileged: Annotated[ObservationKeys | None, EMPTY_MEANS_UNSET] = Field(
+        default=None,
+        description="Keys of a Dict observation that only the critic sees, nested ones as arm/torque. A loaded or"
+        " exported policy does not need them.",
+    )
+    ignored: Annotated[ObservationKeys | None, EMPTY_MEANS_UNSET] = Field(
+        default=None, description="Keys of a Dict observation that only the actor sees, such as a camera."
+    )
 
 
 class Policy(Section):
     """The policy network."""
 
-    network: Annotated[str, StringConstraints(max_length=253, pattern=NETWORK)] = Field(
+    network: Network = Field(
         default="auto",
         description="nature-32: a CNN for images of at least 36x36 pixels, alone or with vectors. mlp: for vectors."
         " auto: chosen by the observation space, with a small CNN for images of 10 to 35 pixels a side."
         " package.module:name: a custom network.",
     )
     kwargs: FreeObject = Field(default={}, description="Keyword arguments for a custom network.")
-    hidden_sizes: Annotated[
-        tuple[Annotated[Integer, Field(ge=1, le=65_536)], ...], Field(min_length=1, max_length=16)
-    ] = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
+    raw_observations: Annotated[Switch | None, EMPTY_MEANS_UNSET] = Field(
+        default=None,
+        description="Give a custom network the observation as the environment returns it: tensors of its shapes and"
+        " dtypes, in its Dict or Tuple, neither flattened nor normalised. Unset = off.",
+    )
+    critic: Critic | None = Field(
+        default=None,
+        description="A separate network for the value function, which may see other entries of the observation. Unset"
+        " = actor and critic share one network, unless it is an mlp without a GRU.",
+    )
+    hidden_sizes: HiddenSizes = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
     activation: Literal["tanh", "relu"] = Field(
         default="tanh", description="Activation function of the mlp's hidden layers."
     )
@@ -43,7 +78,8 @@ class Policy(Section):
     pretrained: Annotated[str, StringConstraints(min_length=1, max_length=4096)] | None = Field(
         default=None,
         description="Another run's model to initialise the parameters from: the path of its model.safetensors on the"
-        " learners' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong.",
+        " learners' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong. A safetensors"
+        " file with the state_dict of your own network is accepted too.",
     )
 
 

@@ -169,7 +169,7 @@ def test_modifying_the_input_in_place_changes_no_observation(normalises: bool) -
         ),
         ("doubles", {}, "got torch.float64 [2, 360]"),
         ("pair", {}, "one tensor of features, got tuple"),
-        ("batchnorm", {}, "num_batches_tracked is torch.int64"),
+        ("batchnorm", {}, "1 is a BatchNorm1d in training mode"),
         ("spoils", {}, "modified by an inplace operation"),
         ("nothing", {}, "torch.nn.Module, got NoneType"),
         ("leaves", {}, "SystemExit: 3"),

@@ -30,11 +30,12 @@ from gala import names
 from gala.errors import CheckpointError, UsageError
 from gala.formats import conventions, model_card
 from gala.plan import RunPlan
-from gala.spec import RunSpec
+from gala.spec import Policy, RunSpec
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
 from gala_worker.checkpointing.state import Counters
 from gala_worker.flat import FlatState, ModelDescription, Schema
+from gala_worker.model.weights import load_weights
 from gala_worker.system import files
 
 FORMAT: Final = "gala-model/2"
@@ -43,6 +44,7 @@ ORIGINAL_FORMAT: Final = "gala-model/1"
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
+_PICKLE_SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".pkl", ".zip")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -184,12 +186,19 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
 def read_conventions(path: Path) -> int | None:
     """Return a model's conventions from its header alone; None if it is unusable, which `load_model` explains."""
     try:
+        return _parse_conventions(_read_metadata(path) or {}, path)
+    except (CheckpointError, AttributeError, KeyError, ValueError):
+        return None
+
+
+def _read_metadata(path: Path) -> dict[str, str] | None:
+    """Return the metadata from the header of a safetensors file; None if it is unreadable or no such file."""
+    try:
         with path.open("rb") as file:
             prefix = file.read(8)
             (length,) = struct.unpack("<Q", prefix)
-            header = file.read(min(length, model_card.MAX_HEADER_BYTES))
-        return _parse_conventions(_metadata(prefix + header), path)
-    except (OSError, struct.error, CheckpointError, AttributeError, KeyError, ValueError, RecursionError):
+            return dict(_metadata(prefix + file.read(min(length, model_card.MAX_HEADER_BYTES))))
+    except (OSError, struct.error, AttributeError, TypeError, ValueError, RecursionError):
         return None
 
 
@@ -198,7 +207,7 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
     if name == ORIGINAL_FORMAT:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
-        raise CheckpointError(f"{path} is not a model that GALA wrote")
+        raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
     if name != FORMAT:
         raise CheckpointError(f"{path} is of format {name}, this GALA reads {ORIGINAL_FORMAT} and {FORMAT}; upgrade it")
     version = int(metadata["conventions"])
@@ -222,7 +231,7 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
 
 
 def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spec: RunSpec | None = None) -> None:
-    """Load the parameters and observation statistics of a trained model into `flat`.
+    """Load the parameters and observation statistics of a trained model, or a user's own weights, into `flat`.
 
     Args:
         spec: the new run's spec, with which the action bounds of a gala-model/1 are checked too.
@@ -231,6 +240,15 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
         UsageError: the model is unreadable or belongs to a different network, or has other action bounds.
     """
     try:
+        metadata = _read_metadata(Path(path))
+        if metadata is None and path.endswith(_PICKLE_SUFFIXES):
+            raise CheckpointError(
+                f"{path} is not a readable safetensors file; write the weights with "
+                'safetensors.torch.save_file(network.state_dict(), "weights.safetensors")'
+            )
+        if metadata is not None and not str(metadata.get("format")).startswith("gala-model/"):
+            _load_own_weights(path, flat, Policy(activation=activation) if spec is None else spec.policy)  # type: ignore[arg-type]
+            return
         model = load_model(Path(path), flat.schema)
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:
@@ -243,6 +261,17 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
         flat.load(model.tensors)
     except CheckpointError as error:
         raise UsageError(f"spec.policy.pretrained: {error}") from error
+
+
+def _load_own_weights(path: str, flat: FlatState, policy: Policy) -> None:
+    try:
+        tensors = safetensors.torch.load(Path(path).read_bytes())
+    except (OSError, safetensors.SafetensorError, KeyError, ValueError, RuntimeError) as error:
+        raise CheckpointError(f"{path} is truncated or not a model file: {error}") from error
+    try:
+        load_weights(dict(sorted(tensors.items())), flat, policy)
+    except ValueError as error:
+        raise CheckpointError(f"{path} {error}") from error
 
 
 def check_action_bounds(path: str, there: ModelDescription, here: ModelDescription) -> None:

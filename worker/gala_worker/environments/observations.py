@@ -5,13 +5,14 @@
 * Discrete: one-hot. MultiDiscrete: concatenated one-hot vectors.
 * Dict and Tuple of these: one concatenated vector or, if they contain images, a row of bytes (`packing`).
 
-Under conventions 1, only a uint8 Box with two or three axes is an image.
+Under conventions 1, only a uint8 Box with two or three axes is an image. Raw observations are not converted: their
+entries are packed into a row of bytes as they are.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final, NamedTuple
 
 import gymnasium
@@ -21,7 +22,7 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala_worker.environments.base import Flags
-from gala_worker.environments.packing import PackedSpace
+from gala_worker.environments.packing import Entry, Keys, PackedSpace, Position, RawSpace, join_entries
 
 MAX_ONE_HOT: Final = 65_536
 """The length of the longest one-hot vector. A larger Discrete becomes one one-hot vector per digit in `DIGIT_BASE`."""
@@ -33,7 +34,6 @@ MIN_GRID_SIDE: Final = 10
 
 Converter = Callable[[Any, Flags | None], npt.NDArray[Any]]
 """Converts a batch. The flags `[B]` mark terminal observations, which may hold anything."""
-Keys = tuple[Any, ...]
 
 
 class _Leaf(NamedTuple):
@@ -42,36 +42,41 @@ class _Leaf(NamedTuple):
 
 
 def adapt_observations(
-    environment_id: str, space: gymnasium.Space[Any], conventions: int
+    environment_id: str, space: gymnasium.Space[Any], conventions: int, *, raw: bool = False
 ) -> tuple[spaces.Box, Converter]:
     """Return the policy's observation space, and a function that converts a batch from `space` to it.
+
+    With `raw`, that space is a `RawSpace`.
 
     Raises:
         SimulatorError: the space is not supported. The function raises it for a value outside a discrete space.
     """
-    leaves: dict[str, _Leaf] = {}
+    entries: dict[str, Entry] = {}
+    converters: dict[str, Converter] = {}
     for keys, inner in walk_space(space):
         if is_text(inner):
             continue
         name = "/".join(map(str, keys))
-        if name in leaves:
+        if name in entries:
             raise SimulatorError(f"spec.environment.id: {environment_id} has two observations {name!r}; rename one")
-        leaf = _adapt_leaf(environment_id, inner, name, conventions)
+        leaf = _keep_leaf(inner) if raw else _adapt_leaf(environment_id, inner, name, conventions)
         if leaf is None:
             raise _unsupported(environment_id, space, keys, inner)
-        leaves[name] = _Leaf(leaf.space, _select(keys, leaf.convert)) if keys else leaf
-    if not leaves:
+        entries[name] = Entry(keys, inner, leaf.space)
+        converters[name] = _select(keys, leaf.convert) if keys else leaf.convert
+    if not entries:
         raise _unsupported(environment_id, space, (), space)
-    if len(leaves) == 1:
-        return next(iter(leaves.values()))
-    if any(len(leaf.space.shape) == 3 for leaf in leaves.values()):
-        packed = PackedSpace({name: leaf.space for name, leaf in leaves.items()})
-        return packed, lambda batch, over: packed.pack({name: leaves[name].convert(batch, over) for name in leaves})
-    low = np.concatenate([leaf.space.low for leaf in leaves.values()])
-    high = np.concatenate([leaf.space.high for leaf in leaves.values()])
-    converters = [leaf.convert for leaf in leaves.values()]
-    joined = spaces.Box(low, high, dtype=np.float32)
-    return joined, lambda batch, over: np.concatenate([convert(batch, over) for convert in converters], axis=1)
+    joined = RawSpace(entries) if raw else join_entries(entries)
+    if isinstance(joined, RawSpace | PackedSpace):
+        pack = joined.pack
+
+        def to_bytes(batch: Any, over: Flags | None) -> npt.NDArray[Any]:
+            return pack({name: convert(batch, over) for name, convert in converters.items()})
+
+        return joined, _replace_terminal_rows(to_bytes) if raw else to_bytes
+    if len(entries) == 1:
+        return joined, next(iter(converters.values()))
+    return joined, lambda batch, over: np.concatenate([convert(batch, over) for convert in converters.values()], axis=1)
 
 
 def walk_space(space: gymnasium.Space[Any], keys: Keys = ()) -> Iterator[tuple[Keys, gymnasium.Space[Any]]]:
@@ -80,7 +85,27 @@ def walk_space(space: gymnasium.Space[Any], keys: Keys = ()) -> Iterator[tuple[K
         yield keys, space
         return
     for key, inner in space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces):
-        yield from walk_space(inner, (*keys, key))
+        yield from walk_space(inner, (*keys, key if isinstance(space, spaces.Dict) else Position(key)))
+
+
+def remove_keys(space: gymnasium.Space[Any], names: Collection[str], prefix: str = "") -> gymnasium.Space[Any]:
+    """Return a nested Dict without the keys `names`, such as `arm/torque`, and without the Dicts that this empties."""
+    if not isinstance(space, spaces.Dict):
+        return space
+    kept = (
+        (key, remove_keys(part, names, f"{prefix}{key}/"))
+        for key, part in space.items()
+        if f"{prefix}{key}" not in names
+    )
+    return spaces.Dict([(key, part) for key, part in kept if not isinstance(part, spaces.Dict) or part.spaces])
+
+
+def describe_encoding(entry: Entry) -> str:
+    """Return the conversion of an entry that is not raw, in a few words."""
+    if isinstance(entry.original, spaces.Discrete | spaces.MultiDiscrete):
+        has_digits = OneHotEncoder("", entry.original, "").units.max() > 1
+        return f"one-hot by digits in base {DIGIT_BASE}, lowest first" if has_digits else "one-hot"
+    return "channels first" if len(entry.space.shape) == 3 else "flattened"
 
 
 def is_text(space: gymnasium.Space[Any]) -> bool:
@@ -103,6 +128,39 @@ def _select(keys: Keys, convert: Converter) -> Converter:
     return select
 
 
+def _keep_leaf(space: gymnasium.Space[Any]) -> _Leaf | None:
+    """Return a space without parts as a Box of the same shape and dtype, or None if it is not supported."""
+    box: Any = space
+    if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
+        sizes = space.n if isinstance(space, spaces.Discrete) else space.nvec
+        low, high = (np.asarray(bound, space.dtype) for bound in (space.start, space.start + sizes - 1))
+        box = spaces.Box(low, high, dtype=low.dtype.type)
+    elif isinstance(space, spaces.MultiBinary):
+        box = spaces.Box(0, 1, space.shape, np.int8)
+    if not isinstance(box, spaces.Box) or 0 in box.shape:
+        return None
+    return _Leaf(box, lambda batch, _: np.asarray(batch, box.dtype))
+
+
+def _replace_terminal_rows(pack: Converter) -> Converter:
+    """Return `pack` with each terminal observation replaced by the simulator's previous one.
+
+    No constant can stand in for it. Zeros may be outside the space, or mean an empty set, whose mean is NaN; the loss
+    masks these rows, but NaN times a zero gradient is still NaN.
+    """
+    previous: npt.NDArray[Any] | None = None
+
+    def convert(batch: Any, over: Flags | None) -> npt.NDArray[Any]:
+        nonlocal previous
+        rows = pack(batch, over)
+        if over is not None and previous is not None and previous.shape == rows.shape:
+            rows[over] = previous[over]
+        previous = rows
+        return rows
+
+    return convert
+
+
 def _adapt_leaf(environment_id: str, space: gymnasium.Space[Any], name: str, conventions: int) -> _Leaf | None:
     """Return the conversion for a space without parts, or None if it is not supported."""
     if isinstance(space, spaces.Box):
@@ -117,7 +175,7 @@ def _adapt_leaf(environment_id: str, space: gymnasium.Space[Any], name: str, con
     if isinstance(space, spaces.MultiBinary):
         return _Leaf(spaces.Box(0.0, 1.0, (math.prod(space.shape),), np.float32), _flatten)
     if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
-        encoder = _OneHotEncoder(environment_id, space, name)
+        encoder = OneHotEncoder(environment_id, space, name)
         return _Leaf(spaces.Box(0.0, 1.0, (encoder.size,), np.float32), encoder)
     return None
 
@@ -153,11 +211,15 @@ def _is_image(space: spaces.Box, conventions: int) -> bool:
     return min(height, width) >= (MIN_GRID_SIDE if is_grid else MIN_MATRIX_SIDE)
 
 
+def split_image_shape(shape: tuple[int, ...]) -> tuple[int, int, int, int]:
+    """Return an image's shape as four axes: the channels before its height, height, width, and the channels after."""
+    axis = _find_height_axis(shape)
+    return math.prod(shape[:axis]), shape[axis], shape[axis + 1], math.prod(shape[axis + 2 :])
+
+
 def _adapt_image(space: spaces.Box) -> _Leaf:
     """Move all axes but height and width into the channels, in their order: a stack's newest frame comes last."""
-    axis = _find_height_axis(space.shape)
-    height, width = space.shape[axis : axis + 2]
-    before, after = math.prod(space.shape[:axis]), math.prod(space.shape[axis + 2 :])
+    before, height, width, after = split_image_shape(space.shape)
 
     def fold(batch: npt.NDArray[Any]) -> npt.NDArray[Any]:
         frames = batch.reshape(len(batch), before, height, width, after).transpose(0, 1, 4, 2, 3)
@@ -176,32 +238,33 @@ def _adapt_image(space: spaces.Box) -> _Leaf:
     return _Leaf(make_float_box(fold(space.low[None])[0], fold(space.high[None])[0]), convert)
 
 
-class _OneHotEncoder:
+class OneHotEncoder:
     """A `Converter` for Discrete and MultiDiscrete observations."""
 
     def __init__(self, environment_id: str, space: spaces.Discrete[Any] | spaces.MultiDiscrete, name: str) -> None:
         self._id, self._space, self._name = environment_id, space, name
         sizes = space.n if isinstance(space, spaces.Discrete) else space.nvec
         self._sizes = np.asarray(sizes, np.uint64).reshape(-1)
-        self._starts = np.asarray(space.start, np.int64).reshape(-1)
+        self.starts = np.asarray(space.start, np.int64).reshape(-1)
         digits = [
             (column, *digit) for column, size in enumerate(self._sizes.tolist()) for digit in _split_into_digits(size)
         ]
-        self._columns, self._units, self._lengths = np.array(digits, np.int64).T
-        self._offsets = np.cumsum(self._lengths) - self._lengths
-        self.size = int(self._lengths.sum())
+        self.columns, self.units, self.lengths = np.array(digits, np.int64).T
+        """For each one-hot vector: its column in the observation, the unit of its digit, and its length."""
+        self.offsets = np.cumsum(self.lengths) - self.lengths
+        self.size = int(self.lengths.sum())
 
     def __call__(self, batch: npt.NDArray[Any], over: Flags | None) -> npt.NDArray[Any]:
-        indices = batch.reshape(len(batch), -1).astype(np.int64, copy=False) - self._starts
+        indices = batch.reshape(len(batch), -1).astype(np.int64, copy=False) - self.starts
         is_outside = indices.view(np.uint64) >= self._sizes  # a negative index is a very large unsigned one
         if is_outside.any():
             if (wrong := is_outside.any(1) if over is None else is_outside.any(1) & ~over).any():
                 raise self._outside_error(batch[wrong][0])
             indices[is_outside] = 0
-        if len(self._columns) > len(self._sizes):
-            indices = indices[:, self._columns] // self._units % self._lengths
+        if len(self.columns) > len(self._sizes):
+            indices = indices[:, self.columns] // self.units % self.lengths
         rows = np.zeros((len(indices), self.size), np.float32)
-        rows[np.arange(len(rows))[:, None], indices + self._offsets] = 1.0
+        rows[np.arange(len(rows))[:, None], indices + self.offsets] = 1.0
         return rows
 
     def _outside_error(self, value: npt.NDArray[Any]) -> SimulatorError:

@@ -8,39 +8,94 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
-from gymnasium import spaces
+from gymnasium import Space, spaces
 
 Rows = npt.NDArray[np.uint8]
+Keys = tuple[Any, ...]
 
 
-class PackedSpace(spaces.Box):
-    """A space of byte rows [N]: all vectors as float32, then all images in their dtypes, smallest image first."""
+class Position(int):
+    """The key of a Tuple's part. A Dict's keys may be integers too."""
 
-    def __init__(self, parts: Mapping[str, spaces.Box]) -> None:
-        """`parts` are images, uint8 or float32 [C, H, W], and vectors, float32 [D]."""
-        vectors = {name: part for name, part in parts.items() if len(part.shape) == 1}
-        images = sorted(parts.keys() - vectors.keys(), key=lambda name: (min(parts[name].shape[1:]), name))
-        self.parts = {**vectors, **{name: parts[name] for name in images}}
-        """The parts by name, in their order within a row."""
-        self.images = [parts[name].shape for name in images]
-        self.num_floats = sum(part.shape[0] for part in vectors.values())
-        """The total length of the vectors."""
+
+class Entry(NamedTuple):
+    """One array of an environment's observation."""
+
+    keys: Keys
+    """The path to it through Dicts and Tuples; empty if it is the whole observation."""
+    original: Space[Any]
+    """Its space in the environment."""
+    space: spaces.Box
+    """Its space as rows hold it."""
+
+
+class EntrySpace(spaces.Box):
+    """A space whose values hold one or more entries of an observation in a row."""
+
+    def __init__(self, entries: Mapping[str, Entry], low: npt.NDArray[Any], high: npt.NDArray[Any]) -> None:
+        self.entries = dict(entries)
+        """The entries by name, in their order within a row. A name is the entry's keys, joined by slashes."""
         self.slices: dict[str, slice] = {}
-        """The bytes of each part within a row."""
+        """The columns of each entry within a flattened row."""
         end = 0
-        for name, part in self.parts.items():
-            start, end = end, end + part.low.nbytes
+        for name, entry in entries.items():
+            start, end = end, end + entry.space.low.nbytes // low.itemsize
             self.slices[name] = slice(start, end)
-        super().__init__(0, 255, (end,), np.uint8)
+        super().__init__(low, high, dtype=low.dtype.type)
+
+
+def list_entries(space: spaces.Box) -> dict[str, Entry]:
+    """Return the entries of a policy's observation space without its mask. Atari's plain Box is one entry."""
+    return space.entries if isinstance(space, EntrySpace) else {"": Entry((), space, space)}
+
+
+def join_entries(entries: Mapping[str, Entry]) -> EntrySpace:
+    """Return the space of converted entries: one image, one vector, or a `PackedSpace` if an image is among several."""
+    parts = {name: entry.space for name, entry in entries.items()}
+    if len(parts) > 1 and any(len(part.shape) == 3 for part in parts.values()):
+        return PackedSpace(parts, entries)
+    low, high = zip(*((part.low, part.high) for part in parts.values()), strict=True)
+    return EntrySpace(entries, np.concatenate(low), np.concatenate(high))
+
+
+class _ByteSpace(EntrySpace):
+    """A space of byte rows [N] that hold each entry in its dtype."""
+
+    def __init__(self, entries: Mapping[str, Entry]) -> None:
+        size = sum(entry.space.low.nbytes for entry in entries.values())
+        super().__init__(entries, np.zeros(size, np.uint8), np.full(size, 255, np.uint8))
+        self.parts = {name: entry.space for name, entry in entries.items()}
+        """The entries' spaces by name, in their order within a row."""
 
     def pack(self, shown: Mapping[str, npt.NDArray[Any]]) -> Rows:
         """Pack a batch [B, ...] of each part into rows [B, N]."""
         flat = (shown[name].reshape(len(shown[name]), -1) for name in self.parts)
         return np.concatenate([np.ascontiguousarray(part).view(np.uint8) for part in flat], axis=1)
+
+    def __repr__(self) -> str:
+        return str(spaces.Dict({**self.parts}))
+
+
+class RawSpace(_ByteSpace):
+    """A space of byte rows [N] with the entries unconverted, for `spec.policy.rawObservations`."""
+
+
+class PackedSpace(_ByteSpace):
+    """A space of byte rows [N]: all vectors as float32, then all images in their dtypes, smallest image first."""
+
+    def __init__(self, parts: Mapping[str, spaces.Box], entries: Mapping[str, Entry] | None = None) -> None:
+        """`parts` are images, uint8 or float32 [C, H, W], and vectors, float32 [D]. `entries` give their origins."""
+        entries = entries or {name: Entry((name,), part, part) for name, part in parts.items()}
+        vectors = [name for name, part in parts.items() if len(part.shape) == 1]
+        images = sorted(parts.keys() - vectors, key=lambda name: (min(parts[name].shape[1:]), name))
+        super().__init__({name: entries[name] for name in (*vectors, *images)})
+        self.images = [parts[name].shape for name in images]
+        self.num_floats = sum(parts[name].shape[0] for name in vectors)
+        """The total length of the vectors."""
 
     def floats(self, rows: Rows) -> npt.NDArray[np.float32]:
         """Return all floats [..., F] of rows [..., N]: the vectors, then the pixels of float32 images."""
@@ -52,16 +107,13 @@ class PackedSpace(spaces.Box):
         name, part = next(reversed(self.parts.items()))
         return np.ascontiguousarray(row[self.slices[name]]).view(part.dtype).reshape(part.shape)
 
-    def __repr__(self) -> str:
-        return str(spaces.Dict({**self.parts}))
-
 
 class MaskedSpace(spaces.Box):
     """A space of rows [N + M] in `inner`'s dtype: a flattened observation, then the action mask, 1 for legal."""
 
     def __init__(self, inner: spaces.Box, mask_size: int) -> None:
         self.inner = inner
-        """The space without the mask: a vector, an image or a `PackedSpace`."""
+        """The space without the mask: a vector, an image, a `PackedSpace` or a `RawSpace`."""
         self.mask_size = mask_size
         """M: n for Discrete(n), and the sum of `nvec` for MultiDiscrete."""
         self._inner_size = math.prod(inner.shape)

@@ -49,9 +49,9 @@ def forward_batch(
     is_convolutional = policy.is_convolutional
     use_autocast = compute_type != torch.float32
     with torch.autocast(flat.device.type, compute_type, enabled=use_autocast):
-        inputs = policy.prepare(flat)
+        inputs, critic_inputs = policy.prepare_both(flat)
         features = policy.trunk(inputs)
-        critic_features = None if policy.critic_trunk is None else policy.critic_trunk(inputs)
+        critic_features = None if policy.critic_trunk is None else policy.critic_trunk(critic_inputs)
         if is_convolutional:
             features = features.to(torch.float32)
         if policy.memory is None:
@@ -60,24 +60,32 @@ def forward_batch(
         else:
             # As in the activation cache: after a convolutional trunk, the GRU is too small to gain from bfloat16.
             with torch.autocast(flat.device.type, compute_type, enabled=use_autocast and not is_convolutional):
-                parameters, values = unroll_recurrent(policy, features.unflatten(0, (steps, batch)), starts, state)
+                parameters, values = unroll_recurrent(
+                    policy, features.unflatten(0, (steps, batch)), starts, state, critic_features
+                )
     parameters = policy.apply_mask(parameters.reshape(steps, batch, -1), policy.extract_mask(observations))
     return Replay(parameters, values.reshape(steps, batch))
 
 
 def unroll_recurrent(
-    policy: ActorCritic, features: Tensor, starts: Tensor | None, state: Tensor | None
+    policy: ActorCritic,
+    features: Tensor,
+    starts: Tensor | None,
+    state: Tensor | None,
+    critic_features: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Run the GRU and the heads over features [T, B, H], and return parameters [T, B, A'] and values [T, B].
 
-    The initial `state` is a constant: no gradient flows into earlier rollouts.
+    The initial `state` is a constant: no gradient flows into earlier rollouts. `critic_features` [T * B, H'] are
+    those of a separate critic.
     """
     states = []
     for t, step in enumerate(features):
         state = policy.advance_state(step, state, None if starts is None else starts[t])
         states.append(state)
     stacked = torch.stack(states)
-    return policy.compute_action_parameters(stacked), policy.compute_values(stacked)
+    judged = stacked if critic_features is None else critic_features.reshape(*stacked.shape[:2], -1)
+    return policy.compute_action_parameters(stacked), policy.compute_values(judged)
 
 
 def _check(policy: ActorCritic, observations: Tensor, starts: Tensor | None, state: Tensor | None) -> None:

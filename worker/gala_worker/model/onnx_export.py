@@ -2,8 +2,9 @@
 
 The graph is traced from the policy's forward pass and accepts any batch size B.
 
-Inputs: `observation` as the run's simulators return it, or one named input per part of a packed observation; for a
-masked environment `action_mask`, bool [B, A]; for a recurrent policy also `state` [B, H] and `episode_start`.
+Inputs: `observation` as the run's simulators return it, or one named input per part of a packed observation, or, per
+key, each entry as the environment gives it; for a masked environment `action_mask`, bool [B, A]; for a recurrent policy
+also `state` [B, H] and `episode_start`. The metadata `inputs` describe them all, as JSON.
 Outputs: `action` in the environment's action space, the tensors of `ActionDistribution.describe_parameters`, `value` in
 the learner's reward units and, for a recurrent policy, `next_state`.
 """
@@ -11,9 +12,10 @@ the learner's reward units and, for a recurrent policy, `next_state`.
 from __future__ import annotations
 
 import io
+import json
 import logging
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,7 +25,8 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import SimulatorError, UsageError, describe_exception, describe_installation
-from gala_worker.environments.packing import MaskedSpace, PackedSpace
+from gala_worker.environments.observations import OneHotEncoder, abbreviate_space, describe_encoding, split_image_shape
+from gala_worker.environments.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
 from gala_worker.model.custom import CustomTrunk
 from gala_worker.model.distributions import make_distribution
 from gala_worker.model.policy import ActorCritic
@@ -33,6 +36,13 @@ if TYPE_CHECKING:
 
 OPSET: Final = 18
 """The oldest ONNX operator set that torch writes natively, so that old runtimes can load the model."""
+INPUTS_KEY: Final = "inputs"
+"""The metadata that describe each input: its `description`, and the `entries` of the observation that it holds."""
+_OTHER_INPUTS: Final = {
+    "state": "the next_state of the previous call; anything where episode_start is true",
+    "episode_start": "true for the first observation of an episode",
+    "action_mask": "true for the legal actions",
+}
 
 
 def check_installed() -> None:
@@ -47,13 +57,31 @@ def check_installed() -> None:
 class ExportedPolicy(nn.Module):
     """The module that is traced: the policy with the inputs and outputs of the ONNX model."""
 
-    def __init__(self, policy: ActorCritic, action_space: gymnasium.Space[Any]) -> None:
-        """Wrap `policy`. `action_space` is the environment's original action space."""
+    def __init__(
+        self,
+        policy: ActorCritic,
+        action_space: gymnasium.Space[Any],
+        *,
+        entries: Sequence[Entry] = (),
+        with_value: bool = True,
+    ) -> None:
+        """Wrap `policy`.
+
+        Args:
+            action_space: the environment's original action space.
+            entries: those that the inputs give as the environment does, to be converted in the graph.
+        """
         super().__init__()
+        self._entries, self._with_value = entries, with_value
         self.policy = policy
         self._actions = make_distribution(action_space, policy.conventions)
         described = self._actions.describe_parameters(torch.zeros(1, self._actions.num_parameters))
-        self.outputs = ["action", *described, "value", *(["next_state"] if policy.memory is not None else [])]
+        self.outputs = [
+            "action",
+            *described,
+            *(["value"] if with_value else []),
+            *(["next_state"] if policy.memory is not None else []),
+        ]
 
     def forward(
         self,
@@ -62,40 +90,86 @@ class ExportedPolicy(nn.Module):
         episode_start: Tensor | None = None,
         action_mask: Tensor | None = None,
     ) -> tuple[Tensor, ...]:
-        """Return the tensors that `outputs` names. `parts` has one tensor unless the observations are `PackedSpace`."""
-        row = parts[0] if len(parts) == 1 else torch.cat([part.flatten(1).to(torch.float32) for part in parts], 1)
-        if action_mask is not None:
-            row = torch.cat((row.flatten(1), action_mask.to(row.dtype)), 1)
-        output = self.policy(row, state, episode_start)
+        """Return the tensors that `outputs` names. `parts` are the inputs that hold the observation."""
+        policy = self.policy
+        if isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw:
+            output = policy.apply_heads(
+                policy.trunk.forward_raw([part.clone() for part in parts]), None, state, episode_start
+            )
+            output = output._replace(parameters=policy.apply_mask(output.parameters, action_mask))
+        else:
+            if self._entries:
+                parts = [_convert_entry(entry, part) for entry, part in zip(self._entries, parts, strict=True)]
+            row = parts[0] if len(parts) == 1 else torch.cat([part.flatten(1).to(torch.float32) for part in parts], 1)
+            if action_mask is not None:
+                row = torch.cat((row.flatten(1), action_mask.to(row.dtype)), 1)
+            output = policy(row, state, episode_start)
         action = self._actions.to_space(self._actions.mode(output.parameters))
-        outputs = action, *self._actions.describe_parameters(output.parameters).values(), output.value
-        return outputs if output.state is None else (*outputs, output.state)
+        optional = output.value if self._with_value else None, output.state
+        described = self._actions.describe_parameters(output.parameters).values()
+        return action, *described, *(each for each in optional if each is not None)
+
+
+def _convert_entry(entry: Entry, batch: Tensor) -> Tensor:
+    """Convert an entry [B, ...] from the environment's form to the rows', as `environments.observations` does."""
+    if len(entry.space.shape) == 3:
+        frames = batch.reshape(-1, *split_image_shape(entry.original.shape or ())).permute(0, 1, 4, 2, 3)
+        return frames.reshape(-1, *entry.space.shape).to(
+            torch.uint8 if entry.space.dtype == np.uint8 else torch.float32
+        )
+    numbers = batch.reshape(batch.shape[0], -1)
+    if not isinstance(entry.original, gymnasium.spaces.Discrete | gymnasium.spaces.MultiDiscrete):
+        return numbers.to(torch.float32)
+    code = OneHotEncoder("", entry.original, "")
+    digits = (numbers.to(torch.int64) - torch.tensor(code.starts))[:, torch.tensor(code.columns)]
+    if code.units.max() > 1:
+        digits = digits // torch.tensor(code.units) % torch.tensor(code.lengths)
+    vectors = np.repeat(np.arange(len(code.lengths)), code.lengths)
+    values = np.arange(code.size) - code.offsets[vectors]
+    return (digits[:, torch.tensor(vectors)] == torch.tensor(values)).to(torch.float32)
 
 
 def make_onnx(
-    policy: ActorCritic, observation_space: gymnasium.Space[Any], action_space: gymnasium.Space[Any]
+    policy: ActorCritic,
+    observation_space: gymnasium.Space[Any],
+    action_space: gymnasium.Space[Any],
+    *,
+    per_key: bool = False,
+    with_value: bool = True,
 ) -> onnx_ir.Model:
     """Convert a policy on the CPU to an ONNX model in `eval()` mode, with the parameters embedded.
 
     Args:
         observation_space: the space of one simulator, as the policy receives it.
         action_space: the environment's original action space.
+        per_key: take each entry of the observation as the environment gives it. Raw observations are always taken so.
+        with_value: False for the actor of `model.actor`.
 
     Raises:
         SimulatorError: a custom network does something that ONNX cannot express.
     """
     from onnx_ir.passes.common import ClearMetadataAndDocStringPass, NameFixPass
 
-    graph = ExportedPolicy(policy, action_space).eval()
     other_inputs = {}
     if (state := policy.initial_state(2)) is not None:
         other_inputs = {"state": state, "episode_start": torch.ones(2, dtype=torch.bool)}
     if isinstance(observation_space, MaskedSpace):
         other_inputs["action_mask"] = torch.ones(2, observation_space.mask_size, dtype=torch.bool)
         observation_space = observation_space.inner
-    parts = (
-        observation_space.parts if isinstance(observation_space, PackedSpace) else {"observation": observation_space}
-    )
+    assert isinstance(observation_space, gymnasium.spaces.Box)
+    entries = list_entries(observation_space)
+    per_key = per_key or (isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw)
+    converted = [*entries.values()] if per_key and isinstance(observation_space, EntrySpace) else []
+    graph = ExportedPolicy(policy, action_space, entries=converted, with_value=with_value).eval()
+    parts: dict[str, gymnasium.Space[Any]] = {"observation": observation_space}
+    columns = observation_space.slices if isinstance(observation_space, EntrySpace) and len(entries) > 1 else {}
+    descriptions = [_describe_input(entries, columns)]
+    if per_key or isinstance(observation_space, PackedSpace):
+        parts = {name or "observation": each.original if per_key else each.space for name, each in entries.items()}
+        descriptions = [_describe_input({name: entry}, is_converted=not per_key) for name, entry in entries.items()]
+    names = _input_names(parts, [*graph.outputs, *other_inputs])
+    inputs = dict(zip(names, descriptions, strict=True))
+    inputs |= {name: {"description": _OTHER_INPUTS[name], "entries": []} for name in other_inputs}
     example = {"parts": [_make_example(part) for part in parts.values()], **other_inputs}
     batch = {0: torch.export.Dim("batch")}
     axes = {"parts": [batch] * len(parts), **dict.fromkeys(other_inputs, batch)}
@@ -107,7 +181,7 @@ def make_onnx(
             program = torch.onnx.export(
                 traced,
                 dynamic_shapes=axes,  # names the dynamic axes
-                input_names=[*_input_names(parts, [*graph.outputs, *other_inputs]), *other_inputs],
+                input_names=[*inputs],
                 output_names=graph.outputs,
                 opset_version=OPSET,
                 dynamo=True,
@@ -125,7 +199,27 @@ def make_onnx(
     assert program is not None
     NameFixPass()(program.model)  # an intermediate value may have the same name as an input
     ClearMetadataAndDocStringPass()(program.model)  # removes source locations, which contain this machine's paths
+    program.model.metadata_props[INPUTS_KEY] = json.dumps(inputs)
+    for value in program.model.graph.inputs:
+        value.doc_string = inputs[str(value.name)]["description"]
     return program.model
+
+
+def _describe_input(
+    entries: Mapping[str, Entry], columns: Mapping[str, slice] | None = None, *, is_converted: bool = True
+) -> dict[str, Any]:
+    """Return the metadata of an input that holds `entries`: one, or several in `columns`."""
+    listed, lines = [], []
+    for name, entry in entries.items():
+        encoding = describe_encoding(entry) if is_converted else "as the environment gives it"
+        item: dict[str, Any] = {"key": name, "space": abbreviate_space(entry.original), "encoding": encoding}
+        place = ""
+        if columns:
+            item["columns"] = [columns[name].start, columns[name].stop]
+            place = f"columns {columns[name].start}:{columns[name].stop} are "
+        listed.append(item)
+        lines.append(f"{place}{name or 'the observation'}, {encoding}: {item['space']}")
+    return {"description": "\n".join(lines), "entries": listed}
 
 
 def _make_example(space: gymnasium.Space[Any]) -> Tensor:

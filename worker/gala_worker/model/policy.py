@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import gymnasium
-import numpy as np
 import torch
 from torch import Tensor, nn
 
-from gala.errors import Problem, SimulatorError, SpecError
-from gala_worker.environments.packing import MaskedSpace, PackedSpace
+from gala.errors import SimulatorError
+from gala_worker.environments.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
-from gala_worker.model.custom import CustomTrunk, make_custom_trunk
+from gala_worker.model.custom import CustomTrunk
 from gala_worker.model.distributions import (
     ActionDistribution,
     Categorical,
@@ -24,26 +22,19 @@ from gala_worker.model.distributions import (
     mask_logits,
 )
 from gala_worker.model.image_normalisation import FloatImageNormalisation, ImageNormalisation, measure_statistics
+from gala_worker.model.inputs import Feed
 from gala_worker.model.multi_input import MultiInputTrunk, PackedReader
-from gala_worker.model.network import (
-    MIN_IMAGE_SIZE,
-    MIN_SMALL_IMAGE_SIZE,
-    Mlp,
-    Nature32,
-    SmallCnn,
-    init_orthogonal,
-    make_nature32,
-)
+from gala_worker.model.network import Mlp, Nature32, SmallCnn, init_orthogonal
 from gala_worker.model.normalisation import RunningNormalisation
 from gala_worker.model.summary import NetworkSummary, summarise_network
+from gala_worker.model.trunks import Trunk as Trunk
+from gala_worker.model.trunks import describe_trunks, plan_trunks
 
 if TYPE_CHECKING:
     from gala.spec import Policy
 
 POLICY_GAIN = 0.01
 VALUE_GAIN = 1.0
-
-Trunk = Nature32 | SmallCnn | Mlp | MultiInputTrunk | CustomTrunk
 
 
 class PolicyOutput(NamedTuple):
@@ -62,13 +53,16 @@ class ActorCritic(nn.Module):
     """A trunk, an optional GRU, a policy head and a value head.
 
     Both heads share an image trunk, a custom trunk, or the trunk of a recurrent policy. A feed-forward MLP policy has
-    one trunk per head, as is usual. The names of the submodules are tensor names in checkpoints and models.
+    one trunk per head, as is usual, and so has any policy with `spec.policy.critic`. A separate critic has no GRU. The
+    names of the submodules are tensor names in checkpoints and models.
+
+    If the two trunks have different inputs, the observation statistics cover the actor's vector and then the critic's.
 
     The observations of a `MaskedSpace` end with an action mask. It is applied to the logits and is no input of a trunk.
     """
 
     normalisation: RunningNormalisation | None
-    critic_trunk: Mlp | None
+    critic_trunk: Trunk | None
     memory: nn.GRUCell | None
     """The GRU of a recurrent policy."""
     log_std: nn.Parameter | None
@@ -82,7 +76,8 @@ class ActorCritic(nn.Module):
         actions: ActionDistribution,
         *,
         reader: PackedReader | None = None,
-        critic_trunk: Mlp | None = None,
+        critic_trunk: Trunk | None = None,
+        feeds: Sequence[Feed] = (),
         recurrent: bool = False,
         initial_log_std: float = 0.0,
         normalisation: RunningNormalisation | None = None,
@@ -92,7 +87,8 @@ class ActorCritic(nn.Module):
         """Assemble the policy.
 
         Args:
-            reader: required for `PackedSpace` observations.
+            reader: required for `PackedSpace` observations, unless there are `feeds`.
+            feeds: the actor's and, if its inputs differ, the critic's.
             masked_space: required for observations that end with an action mask.
             conventions: the version of the treatment of spaces that the policy was built with.
         """
@@ -101,15 +97,24 @@ class ActorCritic(nn.Module):
         self.conventions = conventions
         self._masked = masked_space
         self.actions = actions
-        self.reader = reader
+        self.feeds = tuple(feeds) or (Feed(reader, isinstance(trunk, Mlp | SmallCnn) or None),)
+        self.reader = self.feeds[0].reader
         self.normalisation = normalisation
         self.trunk = trunk
         self.critic_trunk = critic_trunk
         self.memory = _make_gru(size) if recurrent else None
         self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
-        self.value_head = init_orthogonal(nn.Linear(size, 1), VALUE_GAIN)
+        critic_size = size if critic_trunk is None else critic_trunk.num_features
+        self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
         gaussian = isinstance(actions, DiagonalGaussian)
         self.log_std = nn.Parameter(torch.full((actions.num_outputs,), initial_log_std)) if gaussian else None
+        self.frozen_tensors = frozenset(
+            f"{prefix}.{name}"
+            for prefix, module in self.named_children()
+            if isinstance(module, CustomTrunk)
+            for name in module.frozen_tensors
+        )
+        """The names of the parameters and buffers that are neither trained nor sent; see `FlatState`."""
 
     def forward(self, observations: Tensor, state: Tensor | None = None, starts: Tensor | None = None) -> PolicyOutput:
         """Run the policy for one step of every simulator.
@@ -117,40 +122,48 @@ class ActorCritic(nn.Module):
         Shapes: observations [B, ...]; state [B, H] and starts bool [B], which only recurrent policies use. Where
         `starts` is true, the observation is the first of an episode and the recurrent state is reset.
         """
-        inputs = self.prepare(observations)
-        critic_features = None if self.critic_trunk is None else self.critic_trunk(inputs)
+        inputs, critic_inputs = self.prepare_both(observations)
+        critic_features = None if self.critic_trunk is None else self.critic_trunk(critic_inputs)
         output = self.apply_heads(self.trunk(inputs), critic_features, state, starts)
         return output._replace(parameters=self.apply_mask(output.parameters, self.extract_mask(observations)))
 
     @property
     def is_convolutional(self) -> bool:
-        """Whether the trunk is built from `Nature32`, whose activations are cached."""
-        return isinstance(self.trunk, Nature32 | MultiInputTrunk)
+        """Whether both heads share a trunk that is built from `Nature32`, whose activations are cached."""
+        return self.critic_trunk is None and isinstance(self.trunk, Nature32 | MultiInputTrunk)
 
     def prepare(self, observations: Tensor) -> Tensor:
-        """Convert observations [B, ...] to trunk inputs: vectors are flattened and normalised, images are unchanged."""
-        observations = self._strip_mask(observations)
-        vector = self._extract_vector(observations)
-        if vector is None:
-            return observations
+        """Convert observations [B, ...] to the actor's inputs: flattened, normalised vectors and unchanged images."""
+        return self.prepare_both(observations)[0]
+
+    def prepare_both(self, observations: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the inputs of the actor's trunk and of the critic's, which may be the same tensor."""
+        parts, vectors = self._select(observations)
         if self.normalisation is not None:
-            vector = self.normalisation(vector)
-        return vector if self.reader is None else self.reader.build_inputs(vector, observations)
+            first, last = vectors[0], vectors[-1]
+            if len(vectors) == 2 and first is not None and last is not None:
+                vectors = [*self.normalisation(torch.cat((first, last), 1)).split([first.shape[1], last.shape[1]], 1)]
+            else:
+                vectors = [None if vector is None else self.normalisation(vector) for vector in vectors]
+        inputs = [
+            feed.build_inputs(vector, part) for feed, vector, part in zip(self.feeds, vectors, parts, strict=True)
+        ]
+        return inputs[0], inputs[-1]
 
     def input_vector(self, inputs: Tensor) -> Tensor:
         """Return the vector [..., D] within trunk inputs from `prepare`. Not for image-only observations."""
         return inputs if self.reader is None else self.reader.input_vector(inputs)
 
     def extract_vector(self, observations: Tensor) -> Tensor | None:
-        """Return the float32 vector [B, D] of observations [B, ...], or None if they consist of images only."""
-        return self._extract_vector(self._strip_mask(observations))
+        """Return the float32 vector [B, D] of observations [B, ...], or None if they are raw or images only."""
+        vectors = [vector for vector in self._select(observations)[1] if vector is not None]
+        return torch.cat(vectors, 1) if len(vectors) > 1 else next(iter(vectors), None)
 
-    def _extract_vector(self, observations: Tensor) -> Tensor | None:
-        if self.reader is not None:
-            return self.reader.extract_vector(observations) if self.reader.vector_size else None
-        if observations.ndim > 2 and not isinstance(self.trunk, Mlp | SmallCnn):
-            return None
-        return observations.flatten(1).to(torch.float32)
+    def _select(self, observations: Tensor) -> tuple[list[Tensor], list[Tensor | None]]:
+        """Return each feed's part of observations [B, ...], and the part's vector."""
+        observations = self._strip_mask(observations)
+        parts = [feed.select(observations) for feed in self.feeds]
+        return parts, [feed.extract_vector(part) for feed, part in zip(self.feeds, parts, strict=True)]
 
     def extract_mask(self, observations: Tensor) -> Tensor | None:
         """Return the legal actions, bool [..., A], of observations [..., N], or None if the environment has no mask."""
@@ -248,14 +261,22 @@ class ActorCritic(nn.Module):
 
     def measure_images(self, batches: Iterable[Tensor]) -> None:
         """Set the image normalisation statistics from batches of observations [B, ...] on the CPU."""
-        normalisations = [module.normalisation for module in self.trunk.modules() if isinstance(module, Nature32)]
-        reader = self.reader
-        images = ([batch] if reader is None else reader.input_images(batch) for batch in map(self._strip_mask, batches))
-        measure_statistics(normalisations, images)
+        trunks = zip((self.trunk, self.critic_trunk), (self.feeds[0], self.feeds[-1]), strict=True)
+        convolutional = [(trunk, feed) for trunk, feed in trunks if isinstance(trunk, Nature32 | MultiInputTrunk)]
+        encoders = [module for trunk, _ in convolutional for module in trunk.modules() if isinstance(module, Nature32)]
+
+        def list_images(observations: Tensor) -> list[Tensor]:
+            images = []
+            for _, feed in convolutional:
+                part = feed.select(self._strip_mask(observations))
+                images += [part] if feed.reader is None else feed.reader.input_images(part)
+            return images
+
+        measure_statistics([encoder.normalisation for encoder in encoders], map(list_images, batches))
 
     def gossiped_buffers(self) -> list[str]:
         """Return the names of the float buffers that neighbours average along with the parameters."""
-        return [name for name, _ in self.named_buffers()]
+        return [name for name, _ in self.named_buffers() if name not in self.frozen_tensors]
 
     def describe(self) -> NetworkSummary:
         """Return the description of the network of a policy from `make_policy`."""
@@ -298,58 +319,38 @@ def make_policy(
             f"an action mask of {masked_space.mask_size} entries does not fit the actions {action_space}; return one "
             "entry for each value of a Discrete or MultiDiscrete action space"
         )
-    images = _list_images(space)
-    network = _choose_network(images, conventions) if policy.network == "auto" else policy.network
-    is_flat = network in ("mlp", "small-cnn")
-    reader = None
-    if isinstance(space, PackedSpace):
-        reader = PackedReader(space, math.inf if is_flat else MIN_IMAGE_SIZE if network == "nature-32" else 0)
-        vector_size = reader.vector_size
-    else:
-        vector_size = math.prod(space.shape) if is_flat or len(space.shape) == 1 else 0
-    smallest = {"nature-32": MIN_IMAGE_SIZE, "small-cnn": MIN_SMALL_IMAGE_SIZE}.get(network, math.inf)
-    convolved = [image for image in images if min(image.shape[1:]) >= smallest]
-    _check_network(space, policy, network, convolved, has_vector=vector_size > 0)
+    plans = plan_trunks(space, policy, conventions)
+    actor = plans[0]
+    distinct = plans[:1] if plans[-1].has_inputs_of(actor) else plans
+    vector_size = sum(plan.vector_size for plan in distinct)
     normalises = vector_size > 0 and policy.normalize_observations is not False
 
     def build() -> ActorCritic:
-        critic_trunk = None
-        trunk: Trunk
-        match network:
-            case "nature-32" if reader is not None:
-                trunk = MultiInputTrunk(reader, normalises=policy.normalize_images)
-            case "nature-32":
-                trunk = make_nature32(space, normalises=policy.normalize_images)
-            case "small-cnn":
-                scales = [1.0 / 255.0 if image.dtype == np.uint8 and not normalises else 1.0 for image in convolved]
-                trunk = SmallCnn(vector_size, [image.shape for image in convolved], scales)
-            case "mlp":
-                layers = vector_size, policy.hidden_sizes, policy.activation
-                trunk = Mlp(*layers)
-                critic_trunk = None if policy.recurrent else Mlp(*layers)
-            case _:
-                trunk = make_custom_trunk(policy, space, reader)
+        trunks = [plan.build() for plan in plans]
         return ActorCritic(
-            trunk,
+            trunks[0],
             actions,
-            critic_trunk=critic_trunk,
+            critic_trunk=trunks[1] if len(trunks) > 1 else None,
+            feeds=[plan.feed for plan in distinct],
             recurrent=policy.recurrent,
             initial_log_std=policy.initial_log_std,
-            reader=reader,
             normalisation=RunningNormalisation(vector_size) if normalises else None,
             masked_space=masked_space,
             conventions=conventions,
         )
 
-    model = _build_seeded(build, seed)
+    model, network = _build_seeded(build, seed), actor.network
+    num_frozen = sum(each.numel() for name, each in model.named_parameters() if name in model.frozen_tensors)
     model.summary = summarise_network(
         network,
         sum(parameter.numel() for parameter in model.parameters()),
-        observation_space,
+        actor.space if masked_space is None else MaskedSpace(actor.space, masked_space.mask_size),
         action_space,
         recurrent=policy.recurrent,
-        smallest=smallest if is_flat or network == "nature-32" else 0,
+        smallest=actor.smallest,
         conventions=conventions,
+        further_notes=([f"{num_frozen:,} are frozen and not sent"] if num_frozen else [])
+        + describe_trunks(plans, policy),
     )
     low = high = None
     if isinstance(action_space, gymnasium.spaces.Box):
@@ -357,20 +358,6 @@ def make_policy(
     described = {"name": network, "parameters": model.summary.parameters, "description": model.summary.text}
     model.model_description = ModelDescription(network=described, action_low=low, action_high=high)
     return model
-
-
-def _list_images(space: gymnasium.spaces.Box) -> list[gymnasium.spaces.Box]:
-    """Return the images of an observation, in their order within a row."""
-    parts = space.parts.values() if isinstance(space, PackedSpace) else [space]
-    return [part for part in parts if len(part.shape) == 3]
-
-
-def _choose_network(images: Sequence[gymnasium.spaces.Box], conventions: int) -> str:
-    """Return the built-in network that suits the largest image."""
-    side = max((min(image.shape[1:]) for image in images), default=0)
-    if side >= MIN_IMAGE_SIZE:
-        return "nature-32"
-    return "small-cnn" if side >= MIN_SMALL_IMAGE_SIZE and conventions >= 2 else "mlp"
 
 
 def _build_seeded(build: Callable[[], ActorCritic], seed: int) -> ActorCritic:
@@ -387,44 +374,3 @@ def _make_gru(size: int) -> nn.GRUCell:
             nn.init.orthogonal_(gate)
         nn.init.zeros_(bias)
     return cell
-
-
-def _check_network(
-    space: gymnasium.spaces.Box,
-    policy: Policy,
-    network: str,
-    convolved: Sequence[gymnasium.spaces.Box],
-    *,
-    has_vector: bool,
-) -> None:
-    problems = []
-    if network == "nature-32" and not convolved:
-        problems.append(
-            Problem(
-                path="spec.policy.network",
-                value=policy.network,
-                message=f"needs images of at least {MIN_IMAGE_SIZE}x{MIN_IMAGE_SIZE} pixels, "
-                f"but the environment's observations are {space}",
-                remedy="set mlp, or wrap the environment so that it returns such images as uint8",
-            )
-        )
-    if policy.normalize_observations and not has_vector:
-        problems.append(
-            Problem(
-                path="spec.policy.normalizeObservations",
-                value=True,
-                message="applies to vector observations only",
-                remedy="remove it; for images, use normalizeImages",
-            )
-        )
-    if policy.normalize_images and network != "nature-32":
-        problems.append(
-            Problem(
-                path="spec.policy.normalizeImages",
-                value=True,
-                message=f"needs nature-32 and uint8 images, got {network} and {space.dtype} {list(space.shape)}",
-                remedy="remove it",
-            )
-        )
-    if problems:
-        raise SpecError(problems)

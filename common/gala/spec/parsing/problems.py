@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import difflib
 import math
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final, get_args
@@ -55,6 +56,10 @@ _BOUND_MESSAGES: Final = {
 }
 _KIND_REMEDIES: Final = {"GalaRun": "use gala run for this kind", "GalaExperiment": "use gala experiment for this kind"}
 """The remedy for a document that was given to the command of the other kind."""
+_OFF_POLICY: Final = re.compile(
+    r"DQN|RAINBOW|\b(SAC|TD3|DDPG|D4PG|TQC|CROSSQ|DROQ|REDQ|C51|IQN|R2D2|HER)\b", re.IGNORECASE
+)
+"""Names of algorithms with a replay buffer, none of which is built in."""
 
 
 def translate_errors(model: type[Section], data: Any, error: ValidationError) -> list[Problem]:
@@ -95,6 +100,8 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
         options = [str(option) for option in schema.get("enum", [])]
         message = f"must be {options[0]}" if len(options) == 1 else f"must be one of {', '.join(options)}"
         remedy = _KIND_REMEDIES.get(str(value), "") if path == "kind" else ""
+        if path == "spec.algorithm" and _OFF_POLICY.search(str(value).replace("_", "-")):
+            remedy = "an algorithm with a replay buffer is a custom trainer: gala init sac writes one to use or adapt"
         remedy = remedy or did_you_mean(value, options)
     elif kind in _TYPE_MESSAGES:
         message = _TYPE_MESSAGES[kind]

@@ -63,15 +63,17 @@ class ActivationCache:
         self._starts = torch.ones(rollout_length, num_simulators, dtype=torch.bool, device=self._device)
         self._images: ConvolutionCache | MultiInputCache | None = None
         self._vectors: list[Tensor] = []
+        self._critic_inputs: list[Tensor] = []
+        """Empty unless they differ from the actor's."""
         self._masks: list[Tensor] = []
         self._values: list[Tensor] = []
         self._replays = replays
         self._num_slots = rollout_length if replays else 1
         self.numpy_mlp = numpy_mlp.NumpyMlp(policy) if numpy_mlp.is_supported(policy, compute_type) else None
         """The policy in NumPy, if it has such a form. A collector acts with it directly, and calls `store_inputs`."""
-        if isinstance(policy.trunk, Nature32):
+        if policy.is_convolutional and isinstance(policy.trunk, Nature32):
             self._images = ConvolutionCache(policy.trunk, self._num_slots * num_simulators, compute_type)
-        elif isinstance(policy.trunk, MultiInputTrunk):
+        elif policy.is_convolutional and isinstance(policy.trunk, MultiInputTrunk):
             self._images = MultiInputCache(policy.trunk, self._num_slots * num_simulators, compute_type)
 
     def begin(self) -> None:
@@ -79,6 +81,7 @@ class ActivationCache:
         self._step = 0
         self._first_state = self._state
         self._vectors.clear()
+        self._critic_inputs.clear()
         self._masks.clear()
         self._values.clear()
         if self._images is not None:
@@ -103,12 +106,17 @@ class ActivationCache:
             self._vectors.append(torch.from_numpy(prepared))
             return ActOutput(torch.from_numpy(np.ascontiguousarray(columns.T)), None)
         with self._autocast():
-            inputs = policy.prepare(observations)
+            inputs, critic_inputs = policy.prepare_both(observations)
             if self._images is None:
-                self._vectors.append(inputs if policy.normalisation is not None else inputs.clone())
+                is_new = policy.normalisation is not None and critic_inputs is inputs
+                self._vectors.append(inputs if is_new else inputs.clone())
                 features = policy.trunk(inputs)
                 if policy.critic_trunk is not None:  # `compute_values` runs the critic on all steps at once
-                    return ActOutput(policy.apply_mask(policy.compute_action_parameters(features), mask), None)
+                    if critic_inputs is not inputs:
+                        self._critic_inputs.append(critic_inputs.clone())
+                    if policy.memory is not None:
+                        features = self._state = policy.advance_state(features, self._state, starts)
+                    return ActOutput(policy.apply_mask(policy.compute_action_parameters(features), mask), self._state)
             elif only is not None:
                 selected = self._images.forward(inputs[only], slice(0, len(only)))
                 features = selected.new_zeros(self._batch, selected.shape[1]).index_copy_(0, only, selected)
@@ -128,12 +136,13 @@ class ActivationCache:
         """
         policy = self._policy
         with self._autocast():
-            inputs = policy.prepare(observations)
+            inputs, critic_inputs = policy.prepare_both(observations)
             if self._images is not None:
                 features = self._images.forward(inputs, None)
             else:
                 if policy.critic_trunk is not None:
-                    return policy.compute_values(policy.critic_trunk(torch.stack([*self._vectors, inputs])))
+                    joined = torch.cat([*(self._critic_inputs or self._vectors), critic_inputs])
+                    return policy.compute_values(policy.critic_trunk(joined)).view(-1, self._batch)
                 features = policy.trunk(inputs)
             last = policy.apply_heads(features, None, self._state, starts).value
         return torch.stack([*self._values, last])
@@ -165,13 +174,15 @@ class ActivationCache:
                 inputs = _join(self._vectors)
                 features = policy.trunk(inputs)
                 if policy.critic_trunk is not None:
-                    critic_features = policy.critic_trunk(inputs)
+                    critic_features = policy.critic_trunk(_join(self._critic_inputs) if self._critic_inputs else inputs)
             if policy.memory is None:
                 output = policy.apply_heads(features, critic_features, None, None)
                 parameters, values = output.parameters, output.value
             else:
                 features = features.reshape(self._length, self._batch, -1)
-                parameters, values = unroll_recurrent(policy, features, self._starts, self._first_state)
+                parameters, values = unroll_recurrent(
+                    policy, features, self._starts, self._first_state, critic_features
+                )
         shape = (self._length, self._batch)
         masks = _join(self._masks).view(*shape, -1) if self._masks else None
         return Replay(policy.apply_mask(parameters.reshape(*shape, -1), masks), values.reshape(shape))

@@ -1,0 +1,127 @@
+"""A user's own weights as `spec.policy.pretrained`: the `state_dict` of a network that GALA did not train."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+import torch
+from torch import Tensor
+
+from gala_worker.flat import FlatState
+
+if TYPE_CHECKING:
+    from gala.spec import Policy
+
+log = logging.getLogger(__name__)
+
+DEFAULT_COUNT: Final = 1_000_000.0
+"""The number of observations that given statistics stand for, unless the file has `normalisation.count`."""
+_MEAN, _VARIANCE, _COUNT = (f"normalisation.{name}" for name in ("mean", "variance", "count"))
+_LINEAR: Final = re.compile(r"(trunk\.layers\.\d+|policy_head)\.weight")
+_IMAGE_STATISTICS: Final = re.compile(r"(critic_)?trunk\.(eyes\.\d+\.)?normalisation\.\w+")
+_MAX_LISTED: Final = 12
+
+
+def load_weights(given: Mapping[str, Tensor], flat: FlatState, policy: Policy) -> None:
+    """Copy the tensors of a `state_dict` into `flat`, and log a notice. The tensors that it lacks stay as they are.
+
+    A tensor is found by its name in a custom network or in a model file. The layers of an mlp and the policy head are
+    also found by their shapes.
+
+    Raises:
+        ValueError: the weights would not act as they did for the user. The message continues the file's name.
+    """
+    own = flat.tensors()
+    is_policy = bool(flat.schema.description.network)
+    sources: dict[str, str] = {}
+    for name in given:
+        known = (each for each in (f"trunk.body.{name}", name) if each in own or each in flat.schema.frozen)
+        if (target := next(known, None)) is not None:
+            sources[target] = name
+    by_shape = _match_layers(
+        {name: given[name] for name in given if name not in sources.values()}, own.keys() - sources, own
+    )
+    sources |= by_shape
+    if not sources or given.keys() - sources.values():
+        left = _list((name for name in given if name not in sources.values()), given) or "nothing"
+        raise ValueError(
+            f"holds {left}, for which the network has no place; its remaining tensors are "
+            f"{_list((name for name in own if name not in sources), own) or 'none'}; "
+            "rename or remove them, or change the network"
+        )
+    tensors = {target: given[name].to(torch.float32) for target, name in sources.items() if target in own}
+    for target, tensor in tensors.items():
+        if tensor.shape != own[target].shape:
+            raise ValueError(f"holds {_list([sources[target]], given)}, but the network has {_list([target], own)}")
+        if not tensor.isfinite().all() or (target == _VARIANCE and tensor.min() < 0):
+            raise ValueError(f"holds values that are not finite, or a negative variance, in {sources[target]}")
+    # A layer without a bias is complete: GALA's biases start at zero.
+    loaded = {*tensors, *(name.replace(".weight", ".bias") for name in by_shape)}
+    if is_policy:
+        _check_actor(loaded, flat, own)
+        _check_statistics(loaded, own, policy)
+        if _MEAN in tensors and _COUNT not in tensors:
+            own[_COUNT].fill_(DEFAULT_COUNT)
+    flat.load(own | tensors)
+    notes = [f"loaded {len(tensors)} of the network's {len(own)} tensors, and the others start from the seed"]
+    if any(name.startswith("trunk.layers.") for name in tensors):
+        notes.append(f"the layers must have been trained with {policy.activation} (spec.policy.activation)")
+    if is_policy and flat.schema.description.action_low is not None and "policy_head.weight" in tensors:
+        notes.append("the outputs -1 and 1 stand for the bounds of the actions")
+    if pairs := [f"{name} as {target}" for target, name in by_shape.items() if target.endswith(".weight")]:
+        notes.append(f"matched by shape: {', '.join(pairs)}")
+    log.warning("spec.policy.pretrained: %s", "; ".join(notes))
+
+
+def _match_layers(given: Mapping[str, Tensor], free: set[str], own: Mapping[str, Tensor]) -> dict[str, str]:
+    """Return the given name for each free tensor of the actor's linear layers that has a layer of its shape.
+
+    safetensors does not keep the order of a `state_dict`, so layers of one shape must be numbered.
+    """
+    weights = [name for name in given if name.rpartition(".")[2] == "weight"]
+    weights.sort(key=lambda name: [int(number) for number in re.findall(r"\d+", name)])
+    sources = {}
+    for target in (name for name in own if name in free and _LINEAR.fullmatch(name)):
+        fitting = [name for name in weights if given[name].shape == own[target].shape]
+        if len({re.sub(r"\d+", "", name) for name in fitting}) > 1:
+            raise ValueError(
+                f"holds {_list(fitting, given)}, any of which could be {target}; give them the model's names"
+            )
+        if fitting:
+            weights.remove(fitting[0])
+            sources[target] = fitting[0]
+            if (bias := fitting[0].removesuffix("weight") + "bias") in given:
+                sources[target.removesuffix("weight") + "bias"] = bias
+    return sources
+
+
+def _check_actor(loaded: set[str], flat: FlatState, own: Mapping[str, Tensor]) -> None:
+    """Refuse a trained head on untrained layers."""
+    missing = [name for name in flat.trainable_names if name.startswith(("trunk.", "memory.")) and name not in loaded]
+    if missing and "policy_head.weight" in loaded:
+        raise ValueError(
+            f"holds a policy head, but not {_list(missing, own)} below it; describe your network with spec.policy."
+            "hiddenSizes or spec.policy.network"
+        )
+
+
+def _check_statistics(loaded: set[str], own: Mapping[str, Tensor], policy: Policy) -> None:
+    """Refuse to normalise the inputs of weights that may never have seen normalised ones."""
+    if missing := [name for name in own if _IMAGE_STATISTICS.fullmatch(name) and name not in loaded]:
+        raise ValueError(f"lacks the image statistics {_list(missing, own)}; add them, or use a custom network")
+    statistics = {_MEAN, _VARIANCE} & loaded
+    if _MEAN in own and len(statistics) < 2 and (statistics or not policy.normalize_observations):
+        raise ValueError(
+            "holds weights without observation statistics, but the policy normalises its inputs; if they were trained "
+            "on the observations as they are, set spec.policy.normalizeObservations: false; otherwise add "
+            f"{_list([_MEAN, _VARIANCE], own)} to the file, or set it to true to measure them anew"
+        )
+
+
+def _list(names: Iterable[str], tensors: Mapping[str, Tensor]) -> str:
+    listed = [f"{name} {list(tensors[name].shape)}" for name in names]
+    more = f" and {len(listed) - _MAX_LISTED} more" if len(listed) > _MAX_LISTED else ""
+    return ", ".join(listed[:_MAX_LISTED]) + more
