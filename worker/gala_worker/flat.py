@@ -115,7 +115,7 @@ class FlatState:
         self._stored = _list_stored(module, chosen, frozen) if frozen else chosen
         self._frozen_parameters = {name: each for name, each in module.named_parameters() if name in frozen}
         shapes = tuple(tuple(tensor.shape) for tensor in self._stored.values())
-        self.schema = Schema(tuple(self._stored), shapes, description, frozen)
+        self.schema = Schema(tuple(self._stored), shapes, description, frozen=frozen)
         self.trainable_names = tuple(parameters)
         num_trainable = sum(p.numel() for p in parameters.values())
         device = next(iter(chosen.values())).device
