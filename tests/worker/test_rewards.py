@@ -52,7 +52,7 @@ def test_one_giant_reward_does_not_set_the_scale_for_good() -> None:
     for number, (rewards, over, valid) in enumerate(rollouts(100)):
         giant = rewards + np.float32(1e12 * (number == 50)) * np.eye(T, B, dtype=np.float32)
         expected, found = usual(rewards, over, valid), corrupted(giant, over, valid)
-    np.testing.assert_allclose(found, expected, rtol=0.5)
+    np.testing.assert_allclose(found, expected, rtol=0.55)
 
 
 def test_large_rewards_that_appear_late_are_soon_distinguished() -> None:
@@ -64,6 +64,23 @@ def test_large_rewards_that_appear_late_are_soon_distinguished() -> None:
     for _ in range(20):
         found = normalise(prizes, always, always)
     np.testing.assert_allclose(found[1] / found[0], 2, rtol=1e-6)
+
+
+@pytest.mark.parametrize("sign", [1, -1], ids=["bonus", "penalty"])
+@pytest.mark.parametrize("ends_episode", [True, False])
+@pytest.mark.parametrize(("usual", "period"), [(0.1, 200), (1e-6, 200), (0.0, 3000), (1.0, 3000)])
+def test_rare_large_rewards_keep_their_ratio_after_the_first_few(sign, ends_episode, usual, period) -> None:
+    normalise, ratios = RewardNormalisation(0.99, ReturnStatistics()), []
+    always, over = np.ones((period, 2), bool), np.zeros((period, 2), bool)
+    over[-1] = ends_episode
+    rewards = np.full((period, 2), usual, np.float32)
+    rewards[-1] = sign * 1000, sign * 100
+    for _ in range(7):
+        normalise(rewards[:-5], over[:-5], always[:-5])
+        found = normalise(rewards[-5:], over[-5:], always[-5:])
+        ratios.append(found[-1, 0] / found[-1, 1])
+    assert ratios[-2:] == pytest.approx([10, 10])
+    assert np.abs(found).max() <= MAX_NORMALISED_REWARD
 
 
 def test_a_first_reward_after_a_long_time_without_any_is_bounded() -> None:

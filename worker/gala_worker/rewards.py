@@ -17,7 +17,9 @@ from gala.spec import RunSpec
 from gala_worker.environments import is_atari
 
 MAX_NORMALISED_REWARD: Final = 10.0
-"""The clip limit for normalised rewards. Without it, the first reward after a long run of zeros would be huge."""
+"""The scale is raised until no reward exceeds this. The first reward after a long run of zeros would be huge."""
+FIRST_GROWTH: Final = 2.0
+"""The largest factor by which one rollout raises the scale. It grows tenfold whenever it is not enough."""
 
 
 @dataclass(slots=True)
@@ -51,7 +53,10 @@ def configure_rewards(spec: RunSpec, statistics: ReturnStatistics) -> tuple[bool
 class RewardNormalisation:
     """Divides rewards by the running standard deviation of the discounted return (arXiv 2005.12729, algorithm 1).
 
-    If the returns barely vary, the divisor is raised so that their mean is at most `MAX_NORMALISED_REWARD` / 2.
+    All rewards get the same divisor, so that their ratios, and with them the task, stay the same. It is raised as far
+    as a rare large reward needs, and if the returns barely vary, so that their mean is at most
+    `MAX_NORMALISED_REWARD` / 2. A single outlier, such as that of a diverging simulation, must not set the scale for
+    good, so the divisor follows in growing steps, and only the first few rollouts with such a reward are clipped.
     """
 
     def __init__(self, discount: float, statistics: ReturnStatistics) -> None:
@@ -59,13 +64,13 @@ class RewardNormalisation:
         self._discount = discount
         self._statistics = statistics
         self._returns: npt.NDArray[Any] | float = 0.0
+        self._growth = FIRST_GROWTH
 
     def __call__(
         self, rewards: npt.NDArray[np.float32], over: npt.NDArray[np.bool_], valid: npt.NDArray[np.bool_]
     ) -> npt.NDArray[np.float32]:
         """Normalise a rollout's rewards. `over` marks episode ends and `valid` real steps; all are [T, B]."""
         statistics, returns = self._statistics, np.empty(rewards.shape)
-        # A single outlier, such as a sentinel for "no reading" or a diverging simulation, must not set the scale.
         limit = MAX_NORMALISED_REWARD * self._scale or math.inf
         low, high = np.array(statistics.mean - limit), np.array(statistics.mean + limit)
         for row, reward, continues in zip(returns, rewards.astype(np.float64), ~over, strict=True):
@@ -74,9 +79,15 @@ class RewardNormalisation:
             # A non-finite value would otherwise stay in the return until the episode ends, which may be never.
             self._returns = np.where(continues & np.isfinite(row), row, 0.0)
         statistics.add(returns[valid & np.isfinite(returns)])
-        scaled = (rewards / (self._scale or 1.0)).astype(np.float32)
+        is_finite = np.isfinite(rewards)
+        largest = float(np.maximum.reduce(np.abs(rewards), None, initial=0.0, where=valid & is_finite))
+        if largest > MAX_NORMALISED_REWARD * self._scale:
+            if largest > limit * self._growth:
+                largest, self._growth = limit * self._growth, 10.0 * self._growth
+            statistics.variance = max(statistics.variance, (largest / MAX_NORMALISED_REWARD) ** 2)
+        scaled = rewards.astype(np.float64) / (self._scale or 1.0)
         clipped = np.minimum(np.maximum(scaled, -MAX_NORMALISED_REWARD), MAX_NORMALISED_REWARD)
-        return np.where(np.isfinite(scaled), clipped, scaled)
+        return np.where(is_finite, clipped, scaled).astype(np.float32)
 
     @property
     def _scale(self) -> float:
