@@ -85,5 +85,5 @@ def test_observation_statistics_without_waits_equal_those_on_the_cpu() -> None:
             statistics.update(batch[:0])
             statistics.update(batch, valid.to(device))
         results.append([each.cpu() for each in (*statistics.moments, *statistics.pop_recent())])
-    assert float(results[1][0]) == 8
+    assert float(results[1][0]) == 10
     torch.testing.assert_close(results[1], results[0], rtol=1e-4, atol=1e-5)

@@ -7,7 +7,7 @@ import math
 import pytest
 import torch
 
-from gala_worker.model.normalisation import RunningNormalisation
+from gala_worker.model.normalisation import CLIP, MISSING, RunningNormalisation
 
 
 def observations(count: int, *, mean: float = 3.0, deviation: float = 2.0, seed: int = 0) -> torch.Tensor:
@@ -86,14 +86,25 @@ def test_invalid_rows_are_left_out() -> None:
 
 
 @pytest.mark.parametrize("bad", [math.nan, math.inf, -math.inf, 1e20, -torch.finfo(torch.float32).max])
-def test_observations_that_are_not_finite_or_whose_squares_may_not_be_are_left_out(bad: float) -> None:
-    module, expected = RunningNormalisation(4), RunningNormalisation(4)
-    batch = observations(6)
-    expected.update(batch[1:])
-    batch[0, 2] = bad
+def test_a_missing_reading_is_left_out_of_its_own_entry_only(bad: float) -> None:
+    module, batch = RunningNormalisation(4), observations(6)
+    others = batch[1:, 2].clone()
+    mean, variance = batch.mean(0), batch.var(0, correction=0)
+    mean[2], variance[2], batch[0, 2] = others.mean(), others.var(correction=0), bad
     module.update(batch)
-    for ours, theirs in zip(statistics(module), statistics(expected), strict=True):
-        torch.testing.assert_close(ours, theirs)
+    torch.testing.assert_close((module.mean, module.variance), (mean, variance))
+    assert float(module(batch)[0, 2]) == (MISSING if math.isnan(bad) else math.copysign(CLIP, bad))
+
+
+def test_an_entry_without_readings_stops_no_other_and_takes_the_scale_of_its_first() -> None:
+    module, expected = RunningNormalisation(4), RunningNormalisation(4)
+    for seed in range(5):
+        batch = observations(100, seed=seed)
+        batch[:, 1] = math.inf if seed < 4 else 5000 + batch[:, 1]
+        module.update(batch)
+        expected.update(observations(100, seed=seed))
+    expected.mean[1], expected.variance[1] = batch[:, 1].mean(), batch[:, 1].var(correction=0)
+    torch.testing.assert_close(statistics(module), statistics(expected))
 
 
 def test_nothing_usable_changes_nothing() -> None:

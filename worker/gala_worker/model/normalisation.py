@@ -9,9 +9,12 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
+from gala_worker.model.observation_survey import MAX_MAGNITUDE, ObservationSurvey
+
 CLIP = 10.0
 EPSILON = 1e-8
-_MAX_MAGNITUDE = 1e15
+MISSING = -3.0
+"""The normalised value of NaN: unlike most readings, and small enough not to saturate the first layer."""
 
 
 class Moments(NamedTuple):
@@ -27,7 +30,7 @@ class Moments(NamedTuple):
     def is_valid(self) -> bool:
         """Return whether observations that `RunningNormalisation` accepts can have these moments."""
         is_integer = self.weight == self.weight.floor()
-        bounded = (self.mean.abs() < _MAX_MAGNITUDE) & (self.variance >= 0) & (self.variance <= _MAX_MAGNITUDE**2)
+        bounded = (self.mean.abs() < MAX_MAGNITUDE) & (self.variance >= 0) & (self.variance <= MAX_MAGNITUDE**2)
         return bool((self.weight >= 0) & is_integer & bounded.all())
 
 
@@ -53,6 +56,9 @@ def _merge(*moments: Any) -> tuple[Any, Any, Any]:
 class RunningNormalisation(nn.Module):
     """Scales observations to mean 0 and variance 1 using running statistics, and clips them to [-10, 10].
 
+    A value that is not finite or not below `MAX_MAGNITUDE` is a missing reading. It stays out of its entry's
+    statistics, and becomes -10 or 10 by its sign, or `MISSING` if it is NaN.
+
     The statistics are float32 buffers and so part of the flat vector: neighbours average them like parameters, and
     checkpoints and the final model include them. They must only be changed in place.
     """
@@ -67,40 +73,56 @@ class RunningNormalisation(nn.Module):
         self.register_buffer("variance", torch.ones(num_features))
         self.register_buffer("count", torch.zeros(()))
         self._recent: Moments | None = None
+        self._unread: Tensor | None = None
+        """bool [D], the entries that have never had a reading; None before the first update."""
+        self.survey = ObservationSurvey()
 
     def forward(self, observations: Tensor) -> Tensor:
         """Normalise observations [B, D] of any numeric dtype to float32 [B, D]."""
         scale = torch.rsqrt(self.variance + EPSILON)
-        return ((observations - self.mean) * scale).clamp_(-CLIP, CLIP)
+        normalised = ((observations - self.mean) * scale).clamp_(-CLIP, CLIP)
+        return normalised.masked_fill_(normalised.isnan(), MISSING)
 
     @torch.no_grad()
     def update(self, observations: Tensor, valid: Tensor | None = None) -> None:
         """Add a batch [N, D] to the statistics, or only its rows where `valid` (bool [N]) is true.
 
-        Rows with values that are not finite, or whose squares might overflow, are skipped: a sentinel for "no reading"
-        would corrupt the statistics permanently.
+        Raises:
+            SimulatorError: see `ObservationSurvey`.
         """
+        self.survey.add(observations, valid)
+        if self._unread is None:
+            self._unread = (self.mean == 0) & (self.variance == 1)
         batch = observations.to(torch.float32)
-        if batch.device.type == "cpu":
-            self._update_in_numpy(batch.detach().numpy(), None if valid is None else valid.numpy())
-            return
-        # Masked sums, because selecting the usable rows would make the host wait for the GPU.
-        usable = (batch.abs() < _MAX_MAGNITUDE).all(-1, keepdim=True)  # false for NaN
+        if batch.device.type == "cpu" and not self._unread.numpy().any():
+            rows = batch.detach().numpy() if valid is None else batch.detach().numpy()[valid.numpy()]
+            if (np.abs(rows) < MAX_MAGNITUDE).all():
+                self._update_in_numpy(rows.astype(np.float64))
+                return
+        # Masked sums, because selecting the readings would make the host wait for a GPU.
+        usable = batch.abs() < MAX_MAGNITUDE  # false for NaN
         if valid is not None:
             usable &= valid.unsqueeze(-1)
-        weight = usable.sum(dtype=torch.float32)
-        batch, divisor = batch.to(torch.float64), weight.clamp(min=1.0)
-        mean = torch.where(usable, batch, 0.0).sum(0) / divisor
-        variance = torch.where(usable, batch - mean, 0.0).square().sum(0) / divisor
-        moments = Moments(weight, mean.to(torch.float32), variance.to(torch.float32))
-        self.merge(moments)
-        if self._recent is not None:
-            self._recent = merge_moments(self._recent, moments)
+        batch, readings = batch.to(torch.float64), usable.sum(0)
+        mean = torch.where(usable, batch, 0.0).sum(0) / readings
+        variance = torch.where(usable, batch - mean, 0.0).square().sum(0) / readings
+        # All entries share one count. One without readings therefore contributes the statistics that it has, and an
+        # entry's first readings replace its initial statistics, whatever weight those have gathered.
+        is_read = readings > 0
+        moments = Moments(
+            usable.any(1).sum(dtype=torch.float32),
+            torch.where(is_read, mean.to(torch.float32), self.mean),
+            torch.where(is_read, variance.to(torch.float32), self.variance),
+        )
+        is_first, self._unread = self._unread & is_read, self._unread & ~is_read
+        for known in (self.moments,) if self._recent is None else (self.moments, self._recent):
+            merged = merge_moments(known, moments)
+            known.weight.copy_(merged.weight)
+            known.mean.copy_(torch.where(is_first, moments.mean, merged.mean))
+            known.variance.copy_(torch.where(is_first, moments.variance, merged.variance))
 
-    def _update_in_numpy(self, batch: npt.NDArray[np.float32], valid: npt.NDArray[np.bool_] | None) -> None:
-        """Do what `update` does. On a CPU, torch's thirty small operations would cost a tenth of a short rollout."""
-        usable = (np.abs(batch) < _MAX_MAGNITUDE).all(-1)
-        rows = batch[usable if valid is None else usable & valid].astype(np.float64)
+    def _update_in_numpy(self, rows: npt.NDArray[np.float64]) -> None:
+        """Add rows [N, D] of readings. On a CPU, torch's forty operations would cost a tenth of a short rollout."""
         if not len(rows):
             return
         mean = np.add.reduce(rows) / len(rows)

@@ -20,7 +20,7 @@ from torch import Tensor, nn
 
 from gala_worker.model.distributions import MASKED_LOGIT
 from gala_worker.model.network import Mlp
-from gala_worker.model.normalisation import CLIP, EPSILON
+from gala_worker.model.normalisation import CLIP, EPSILON, MISSING
 from gala_worker.model.numpy_distributions import Array, make_numpy_distribution
 from gala_worker.model.policy import ActorCritic
 
@@ -140,6 +140,7 @@ class NumpyMlp:
             inputs -= self._statistics[0]
             inputs *= self._scale
             np.minimum(np.maximum(inputs, -CLIP, out=inputs), CLIP, out=inputs)
+            np.copyto(inputs, MISSING, where=np.isnan(inputs))
         return inputs, masks
 
     def to_parameters(self, outputs: Array, masks: npt.NDArray[np.bool_] | None) -> Array:
