@@ -26,7 +26,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector
-from gala_worker.training.skipped_updates import MAX_CONSECUTIVE_SKIPS, SkippedUpdates
+from gala_worker.training.skipped_updates import MAX_CONSECUTIVE_SKIPS, MAX_FIRST_SKIPS, SkippedUpdates
 from toy_environments import LENGTH, Flawed
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
@@ -111,17 +111,17 @@ def test_terminal_observations_are_not_in_the_observation_statistics() -> None:
     [
         ({"reward": np.nan}, "a reward of simulator 0 is not finite"),
         ({"reward": np.inf}, "a reward of simulator 0 is not finite"),
-        ({"on_the_way": np.nan}, "an observation of simulator 0 is not finite"),
+        ({"on_the_way": np.nan}, "an observation of simulator 0 is not finite at entry 0"),
         ({"reward": np.nan, "only": 1}, "a reward of simulator 1 is not finite"),
-        ({"on_the_way": np.nan, "only": 1}, "an observation of simulator 1 is not finite"),
-        ({"on_the_way": np.nan, "only": 1, "camera": True}, "an observation of simulator 1 is not finite"),
+        ({"on_the_way": np.nan, "only": 1}, "an observation of simulator 1 is not finite at entry 0"),
+        ({"on_the_way": np.nan, "only": 1, "camera": True}, "an observation of simulator 1 is not finite at entry 0"),
     ],
 )
 @pytest.mark.parametrize("algorithm", ["GALA-A2C", "GALA-PPO", "IMPALA"])
 def test_an_update_without_a_finite_gradient_is_skipped_and_has_a_cause(
     algorithm: str, flaw: dict[str, Any], message: str
 ) -> None:
-    learner = LocalLearner(algorithm, **flaw)
+    learner = LocalLearner(algorithm, policy=Policy(normalize_observations=False), **flaw)
     assert learner.step().is_skipped
     assert learner.collector.find_bad_data() == message
 
@@ -153,9 +153,9 @@ def test_ppo_skips_only_the_non_finite_minibatches_and_counts_the_update_as_skip
 
 
 def test_the_last_observation_of_a_rollout_is_checked_too() -> None:
-    learner = LocalLearner(on_the_way=np.nan, steps=1)
+    learner = LocalLearner(policy=Policy(normalize_observations=False), on_the_way=np.nan, steps=1)
     assert learner.step().is_skipped
-    assert learner.collector.find_bad_data() == "an observation of simulator 0 is not finite"
+    assert learner.collector.find_bad_data() == "an observation of simulator 0 is not finite at entry 0"
 
 
 def test_a_finite_rollout_has_no_bad_data() -> None:
@@ -229,14 +229,14 @@ def run_rollouts(skipped: SkippedUpdates, learner: LocalLearner, counters: Count
     ("reward", "observation", "message"),
     [
         (np.nan, 0.0, "a reward of simulator 0 is not finite"),
-        (0.0, np.inf, "an observation of simulator 0 is not finite"),
+        (0.0, np.inf, "an observation of simulator 0 is not finite at entry 0"),
         (-2.0 * MAX_REWARD, 0.0, f"a reward of simulator 0 is beyond {MAX_REWARD:g}"),
     ],
 )
 def test_an_actor_with_only_bad_data_fails_instead_of_acting_forever(
     reward: float, observation: float, message: str
 ) -> None:
-    learner, counters = LocalLearner("IMPALA", reward=reward, on_the_way=observation), Counters()
+    learner, counters = LocalLearner("IMPALA", reward=reward, on_the_way=observation), Counters(updates=1)
     skipped = skipped_updates("IMPALA", 1, Events(), lambda: 0.0)
     run_rollouts(skipped, learner, counters, MAX_CONSECUTIVE_SKIPS - 1)
     assert counters.skipped_updates == MAX_CONSECUTIVE_SKIPS - 1
@@ -247,7 +247,7 @@ def test_an_actor_with_only_bad_data_fails_instead_of_acting_forever(
 @pytest.mark.parametrize(
     ("flaw", "message"),
     [
-        ({"on_the_way": [0.0, np.inf]}, "an observation of simulator 0 is not finite"),  # its value may be finite
+        ({"on_the_way": [0.0, np.inf]}, "an observation of simulator 0 is not finite at entry 1"),
         ({"reward": 1e30}, "the gradient is not finite, though rewards and observations are"),
     ],
 )
@@ -273,7 +273,7 @@ def test_a_learner_whose_batches_all_lack_a_gradient_fails_instead_of_waiting_fo
 
 
 def test_one_good_rollout_resets_the_consecutive_count() -> None:
-    flawed, sound, counters = LocalLearner("IMPALA", reward=np.nan), LocalLearner("IMPALA"), Counters()
+    flawed, sound, counters = LocalLearner("IMPALA", reward=np.nan), LocalLearner("IMPALA"), Counters(updates=1)
     skipped = skipped_updates("IMPALA", 1, Events(), lambda: 0.0)
     run_rollouts(skipped, flawed, counters, MAX_CONSECUTIVE_SKIPS - 1)
     run_rollouts(skipped, sound, counters, 1)
@@ -281,11 +281,26 @@ def test_one_good_rollout_resets_the_consecutive_count() -> None:
     assert counters.skipped_updates == 2 * (MAX_CONSECUTIVE_SKIPS - 1)
 
 
-@pytest.mark.parametrize("reward", [np.nan, 1e30])
-def test_a_gossip_learner_continues_because_its_steps_count_anyway(reward: float) -> None:
-    learner, counters = LocalLearner(reward=reward), Counters()
-    skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)
-    for _ in range(MAX_CONSECUTIVE_SKIPS + 1):
+def run_updates(skipped: SkippedUpdates, learner: LocalLearner, counters: Counters, times: int) -> None:
+    for _ in range(times):
         counters.updates += 1
         skipped.check_update(learner.step(), learner.collector, counters)
-    assert counters.skipped_updates == MAX_CONSECUTIVE_SKIPS + 1
+
+
+@pytest.mark.parametrize(("earlier", "limit"), [(0, MAX_FIRST_SKIPS), (1, MAX_CONSECUTIVE_SKIPS)])
+def test_a_gossip_learner_with_only_bad_data_fails_and_sooner_if_it_never_had_other(earlier: int, limit: int) -> None:
+    learner, counters = LocalLearner(reward=np.nan), Counters(updates=earlier)
+    skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)
+    run_updates(skipped, learner, counters, limit - 1)
+    with pytest.raises(SimulatorError, match=f"last {limit} updates .*: a reward of simulator 0 is not finite"):
+        run_updates(skipped, learner, counters, 1)
+
+
+def test_a_gossip_learner_whose_gradient_overflows_continues_but_does_not_end_as_trained() -> None:
+    learner, counters = LocalLearner(reward=1e30), Counters()
+    skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)
+    run_updates(skipped, learner, counters, MAX_CONSECUTIVE_SKIPS + 1)
+    with pytest.raises(SimulatorError, match="101 of 101 updates were skipped: the gradient is not finite"):
+        skipped.check_end(counters)
+    counters.updates *= 2
+    skipped.check_end(counters)

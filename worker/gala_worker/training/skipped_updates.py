@@ -24,7 +24,11 @@ from gala_worker.rollout import Collector
 log = logging.getLogger(__name__)
 
 MAX_CONSECUTIVE_SKIPS: Final = 100
-"""Consecutive skips after which a rank with `must_learn` fails; its run would otherwise never end."""
+"""Consecutive skips after which a rank fails."""
+MAX_FIRST_SKIPS: Final = 20
+"""A rank fails sooner if these are the run's first updates and the environment is at fault."""
+MAX_SKIPPED_SHARE: Final = 0.5
+"""A rank that has skipped a larger share of its updates fails at the end of the run."""
 OVERFLOW_ADVICE: Final = (
     "the gradient is not finite, though rewards and observations are; let the environment return smaller numbers, or "
     "lower hyperparameters.learningRate"
@@ -45,7 +49,7 @@ class SkippedUpdates:
     ) -> None:
         """Create the tracker. `must_learn` says that this rank's steps count only once they are learned from.
 
-        Other ranks never fail here: their run still ends, and mixing with their peers may repair their parameters.
+        Other ranks continue after skips that their data does not explain: mixing may repair their parameters.
         """
         self._environment_id = environment_id
         self._is_actor = me.role == names.ROLE_ACTOR
@@ -55,12 +59,13 @@ class SkippedUpdates:
         self._clock = clock
         self._log = RateLimitedLogger(log)
         self._updates = self._consecutive = 0
+        self._advice = "the cause is in the `skipped` events of the learner's metrics.jsonl"
 
     def check_update(self, update: UpdateResult | None, collector: Collector | None, counters: Counters) -> None:
         """Count and report the update if it was skipped. Call it after every `Algorithm.step`, with its result.
 
         Raises:
-            SimulatorError: this rank produces no usable data, and the run would wait for it forever.
+            SimulatorError: this rank produces no usable data.
         """
         has_acted = self._is_actor and counters.updates > self._updates
         self._updates = counters.updates
@@ -74,12 +79,20 @@ class SkippedUpdates:
         counters.skipped_updates += 1
         self._consecutive += 1
         self._report(bad_data or "the gradient is not finite", counters)
-        if self._must_learn and self._consecutive >= MAX_CONSECUTIVE_SKIPS:
-            raise SimulatorError(
-                f"spec.environment.id: nothing can be learned from {self._environment_id} because "
-                f"the last {MAX_CONSECUTIVE_SKIPS} {self._unit}s were all skipped: "
-                + (f"{bad_data}; let it return finite numbers of moderate size" if bad_data else OVERFLOW_ADVICE)
-            )
+        self._advice = f"{bad_data}; let it return finite numbers of moderate size" if bad_data else OVERFLOW_ADVICE
+        limit = MAX_FIRST_SKIPS if bad_data and self._consecutive == counters.updates else MAX_CONSECUTIVE_SKIPS
+        if (self._must_learn or bad_data) and self._consecutive >= limit:
+            raise self._error(f"the last {limit} {self._unit}s were all skipped")
+
+    def check_end(self, counters: Counters) -> None:
+        """Raise SimulatorError if most updates of the completed run were skipped, so that it does not seem trained."""
+        if counters.skipped_updates > MAX_SKIPPED_SHARE * counters.updates:
+            raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped")
+
+    def _error(self, skips: str) -> SimulatorError:
+        return SimulatorError(
+            f"spec.environment.id: nothing can be learned from {self._environment_id} because {skips}: {self._advice}"
+        )
 
     def _report(self, cause: str, counters: Counters) -> None:
         text = f"skipped {self._unit} {counters.updates:,}: {cause} ({counters.skipped_updates:,} skipped so far)"
