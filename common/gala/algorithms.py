@@ -7,7 +7,7 @@ implementations are in `gala_worker.algorithms`, and the sources in docs/algorit
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
@@ -17,6 +17,7 @@ GALA_A2C: Final = "GALA-A2C"
 GALA_PPO: Final = "GALA-PPO"
 GALA: Final = "GALA"
 A2C: Final = "A2C"
+PPO: Final = "PPO"
 A3C: Final = "A3C"
 IMPALA: Final = "IMPALA"
 
@@ -42,7 +43,7 @@ class AlgorithmTraits:
     defaults: Mapping[str, Any] = field(default_factory=dict)
     """The hyperparameter defaults that differ from GALA-A2C's, by their Python names."""
     former_defaults: Mapping[str, Any] = field(default_factory=dict)
-    """Values that earlier versions had in `defaults`; see `gala.spec.checks.former_defaults`."""
+    """The defaults that earlier versions gave to new runs; see `gala.spec.checks.former_defaults`."""
 
     def role(self, rank: int) -> str:
         """Return the role of a rank."""
@@ -63,6 +64,31 @@ class AlgorithmTraits:
         return (0,) if self.server_role is not None else tuple(range(ranks))
 
 
+_ATARI_PPO_DEFAULTS: Final = {
+    "learning_rate": 2.5e-4,
+    "learning_rate_schedule": "linear",
+    "rollout_length": 128,
+    "gae_lambda": 0.95,
+    "value_coefficient": 0.25,
+}
+VECTOR_PPO_DEFAULTS: Final[Mapping[str, Any]] = {
+    "learning_rate": 3e-4,
+    "value_coefficient": 0.5,
+    "entropy_coefficient": 0.0,
+    "epochs": 10,
+    "minibatches": 32,
+    "clip_range": 0.2,
+}
+"""They replace PPO's defaults in a run without images; see `gala.spec.defaults`."""
+
+_SYNCHRONOUS: Final = AlgorithmTraits(
+    default_role=names.ROLE_ACTOR_LEARNER,
+    update="A2C",
+    opens_ports=True,
+    supports_tls=False,
+    shares_hyperparameters=True,  # all apply the same update to the same gradients
+)
+
 ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
     {
         GALA_A2C: AlgorithmTraits(default_role=names.ROLE_ACTOR_LEARNER, update="A2C", gossips=True),
@@ -70,22 +96,19 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             default_role=names.ROLE_ACTOR_LEARNER,
             update="PPO",
             gossips=True,
-            defaults={
+            defaults=_ATARI_PPO_DEFAULTS,
+            former_defaults={
                 "learning_rate": 2.5e-4,
-                "learning_rate_schedule": "linear",
-                "rollout_length": 128,
-                "gae_lambda": 0.95,
                 "value_coefficient": 0.25,
+                "entropy_coefficient": 0.01,
+                "epochs": 4,
+                "minibatches": 4,
+                "clip_range": 0.1,
             },
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
-        A2C: AlgorithmTraits(
-            default_role=names.ROLE_ACTOR_LEARNER,
-            update="A2C",
-            opens_ports=True,
-            supports_tls=False,
-            shares_hyperparameters=True,  # all apply the same update to the same gradients
-        ),
+        A2C: _SYNCHRONOUS,
+        PPO: replace(_SYNCHRONOUS, update="PPO", defaults=_ATARI_PPO_DEFAULTS),
         A3C: AlgorithmTraits(
             default_role=names.ROLE_ACTOR_LEARNER,
             server_role=names.ROLE_SERVER,

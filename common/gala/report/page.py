@@ -237,6 +237,7 @@ def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | No
         "Entropy is 0 for a deterministic policy. The gradient norm is measured before clipping. "
         f"{plots.describe_lines(run, plots.ENTROPY.path)} {frames}",
     )  # fmt: skip
+    yield from plots.plot_ppo(run)
     yield timeline.plot_timeline(run)
 
 

@@ -11,18 +11,20 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 
 from gala import names
-from gala.algorithms import default_overrides
+from gala.algorithms import VECTOR_PPO_DEFAULTS, default_overrides
 from gala.spec.base import Integer, Number, Section, Switch
 from gala.spec.parsing.schema import BY_ALGORITHM
 
 
 def algorithm_dependent_field(name: str, default: Any, description: str) -> Any:
     """Return a field whose default depends on the algorithm, with all defaults listed in its description."""
-    others = ", ".join(f"{algorithm} {value}" for algorithm, value in default_overrides(name).items())
+    others = [f"{algorithm} {value}" for algorithm, value in default_overrides(name).items()]
+    if name in VECTOR_PPO_DEFAULTS:
+        others.append(f"GALA-PPO and PPO without images {VECTOR_PPO_DEFAULTS[name]}")
     usual = "unset" if default is None else default
     return Field(
         default=default,
-        description=f"{description} Default: {usual}; {others}.",
+        description=f"{description} Default: {usual}; {', '.join(others)}.",
         json_schema_extra={BY_ALGORITHM: True},
     )
 
@@ -33,8 +35,10 @@ class Hyperparameters(Section):
     learning_rate: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
         "learning_rate", 7e-4, "Step size of the optimiser."
     )
-    learning_rate_schedule: Literal["constant", "linear"] = algorithm_dependent_field(
-        "learning_rate_schedule", "constant", "constant, or linear from learningRate to 0 at totalSteps."
+    learning_rate_schedule: Literal["constant", "linear", "adaptive"] = algorithm_dependent_field(
+        "learning_rate_schedule",
+        "constant",
+        "constant; linear from learningRate to 0 at totalSteps; or adaptive, which keeps PPO's KL near targetKl.",
     )
     rollout_length: Annotated[Integer, Field(ge=1, le=names.MAX_ROLLOUT_LENGTH)] = algorithm_dependent_field(
         "rollout_length", 5, "Steps of each simulator per update (the n of the n-step return)."
@@ -47,8 +51,11 @@ class Hyperparameters(Section):
         None,
         "Lambda of generalised advantage estimation; unset = n-step returns. IMPALA: lambda of V-trace.",
     )
-    entropy_coefficient: Annotated[Number, Field(ge=0, le=10)] = Field(
-        default=0.01, description="Weight of the entropy bonus in the loss."
+    entropy_coefficient: Annotated[Number, Field(ge=0, le=10)] = algorithm_dependent_field(
+        "entropy_coefficient", 0.01, "Weight of the entropy bonus in the loss."
+    )
+    entropy_coefficient_schedule: Literal["constant", "linear"] | None = Field(
+        default=None, description="constant, or linear from entropyCoefficient to 0 at totalSteps. Unset = constant."
     )
     value_coefficient: Annotated[Number, Field(ge=0, le=100)] = algorithm_dependent_field(
         "value_coefficient", 0.5, "Weight of the value loss, which is the squared error, without a factor of one half."
@@ -69,9 +76,9 @@ class Hyperparameters(Section):
     )
     momentum_weight: Annotated[Number, Field(ge=0, le=100)] | None = Field(
         default=None,
-        description="GALA-A2C: a moving average of a learner's updates makes it move 1 + this times as far, so"
-        " that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus 1, but"
-        " none with gossip.mixing plain-average or in a run that began without.",
+        description="Gossip: a moving average of a learner's updates makes it move 1 + this times as far, so that more"
+        " learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus 1, but none for"
+        " a custom trainer, for GALA-PPO on images, with gossip.mixing plain-average or in a run that began without.",
     )
     reward_clipping: Switch | None = Field(
         default=None,
@@ -82,23 +89,36 @@ class Hyperparameters(Section):
         description="Divide rewards by the running standard deviation of the discounted return. Unset = on unless they"
         " are clipped, because large returns can prevent learning. Scores are raw.",
     )
-    epochs: Annotated[Integer, Field(ge=1, le=1000)] = Field(
-        default=4, description="GALA-PPO: passes over each rollout."
+    epochs: Annotated[Integer, Field(ge=1, le=1000)] = algorithm_dependent_field(
+        "epochs", 4, "PPO: passes over each rollout."
     )
-    minibatches: Annotated[Integer, Field(ge=1, le=65_536)] = Field(
-        default=4, description="GALA-PPO: minibatches per epoch, with one optimiser step each."
+    minibatches: Annotated[Integer, Field(ge=1, le=65_536)] = algorithm_dependent_field(
+        "minibatches",
+        4,
+        "PPO: minibatches per epoch, with one optimiser step each. The default is lowered, to 4 at least, where it"
+        " would leave fewer than 64 steps in each, and is 4 for a recurrent policy.",
     )
-    clip_range: Annotated[Number, Field(gt=0, le=1)] = Field(
-        default=0.1, description="GALA-PPO: the probability ratio is clipped to 1 plus or minus this."
+    clip_range: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
+        "clip_range", 0.1, "PPO: the probability ratio is clipped to 1 plus or minus this."
     )
     clip_range_schedule: Literal["constant", "linear"] = Field(
-        default="constant", description="GALA-PPO: constant, or linear from clipRange to 0 at totalSteps."
+        default="constant", description="PPO: constant, or linear from clipRange to 0 at totalSteps."
+    )
+    target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(
+        default=None,
+        description="PPO: an update ends early once a minibatch's approximate KL divergence from the acting policy"
+        " exceeds 1.5 times this. With learningRateSchedule adaptive, the rate changes instead. Unset = no target.",
+    )
+    recompute_advantages: Switch | None = Field(
+        default=None,
+        description="PPO: compute the advantages and returns again before each epoch, with the present critic."
+        " Unset = false.",
     )
     normalize_advantages: Switch = Field(
-        default=True, description="GALA-PPO: normalise each minibatch's advantages to mean 0 and standard deviation 1."
+        default=True, description="PPO: normalise each minibatch's advantages to mean 0 and standard deviation 1."
     )
     adam_epsilon: Annotated[Number, Field(gt=0, le=1)] = Field(
-        default=1e-5, description="GALA-PPO: added to the square root in Adam's denominator."
+        default=1e-5, description="PPO: added to the square root in Adam's denominator."
     )
     batch_rollouts: Annotated[Integer, Field(ge=1, le=65_536)] = Field(
         default=32,

@@ -35,6 +35,7 @@ from gala.spec.base import (
     Switch,
 )
 from gala.spec.code import Code
+from gala.spec.defaults import choose_defaults
 from gala.spec.environment import Environment
 from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
@@ -152,10 +153,10 @@ class RunPolicy(Section):
 class RunSpec(Section):
     """The algorithm, environment and settings of the training run."""
 
-    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA", "A2C", "A3C", "IMPALA"] = Field(
+    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
         default=GALA_A2C,
         description="GALA-A2C, GALA-PPO: learners gossip their parameters. GALA: the same with a custom trainer."
-        " A2C: learners average their gradients at every update. A3C: rank 0 is a parameter server that the others"
+        " A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others"
         " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors.",
         json_schema_extra=IMMUTABLE,
     )
@@ -321,10 +322,27 @@ class RunSpec(Section):
                 or spec.hyperparameters.minibatches <= spec.hyperparameters.rollout_length * spec.environment.simulators
             ),
             cel=f"!(self.algorithm in {_WITH_PPO}) || !has(self.environment)"
-            " || !has(self.hyperparameters.rolloutLength)"
+            " || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)"
             " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators",
             message="must be at most rolloutLength x simulators",
             remedy="lower it: a minibatch needs at least one step",
+        ),
+        Rule(
+            path="hyperparameters.targetKl",
+            holds=lambda spec: spec.hyperparameters.target_kl is None or spec.algorithm in _WITH_PPO,
+            cel=f"!has(self.hyperparameters.targetKl) || self.algorithm in {_WITH_PPO}",
+            message=f"must be unset except for algorithm {' and '.join(_WITH_PPO)}",
+            remedy="remove it: the other algorithms make one step per rollout",
+        ),
+        Rule(
+            path="hyperparameters.learningRateSchedule",
+            holds=lambda spec: (
+                spec.hyperparameters.learning_rate_schedule != "adaptive" or spec.hyperparameters.target_kl is not None
+            ),
+            cel="!has(self.hyperparameters.learningRateSchedule)"
+            " || self.hyperparameters.learningRateSchedule != 'adaptive' || has(self.hyperparameters.targetKl)",
+            message="must not be adaptive without hyperparameters.targetKl",
+            remedy="set targetKl, such as 0.01",
         ),
         Rule(
             path="evaluation.everySteps",
@@ -363,10 +381,9 @@ class RunSpec(Section):
             is_valid = isinstance(trainer_id, str) and re.fullmatch(CUSTOM_CLASS, trainer_id)
             data = {**data, "environment": {"id": trainer_id if is_valid else "unknown"}}
         name, given = data.get("algorithm"), data.get("hyperparameters")
-        traits = ALGORITHMS.get(name) if isinstance(name, str) else None
-        if traits is None or not (given is None or isinstance(given, Mapping)):
+        if not (isinstance(name, str) and name in ALGORITHMS and (given is None or isinstance(given, Mapping))):
             return data
-        defaults = {to_camel(key): value for key, value in traits.defaults.items()}
+        defaults = {to_camel(key): value for key, value in choose_defaults(data).items()}
         explicit = {key: value for key, value in (given or {}).items() if key not in defaults or value is not None}
         return {**data, "hyperparameters": {**defaults, **explicit}}
 

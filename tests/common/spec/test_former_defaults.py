@@ -34,3 +34,9 @@ def test_only_an_unset_field_of_a_run_with_the_former_default_keeps_it(started, 
 
 def test_other_algorithms_return_to_their_default():
     assert keep_former_defaults(make_run("A2C"), make_run("A2C", rmsPropEpsilon=0.1).spec) == make_run("A2C")
+
+
+def test_ppo_keeps_each_former_default_that_it_began_with():
+    started = make_run("GALA-PPO", learningRate=2.5e-4, epochs=4, minibatches=4, clipRange=0.3).spec
+    kept = keep_former_defaults(make_run("GALA-PPO", minibatches=32, clipRange=0.3), started)
+    assert kept == make_run("GALA-PPO", learningRate=2.5e-4, epochs=4, minibatches=32, clipRange=0.3)

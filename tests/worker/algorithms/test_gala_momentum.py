@@ -1,4 +1,4 @@
-"""The momentum weight of GALA-A2C: its default, after scaling, and after resuming."""
+"""The momentum weight of GALA-A2C and GALA-PPO: its default, after scaling, and after resuming."""
 
 import json
 import math
@@ -10,7 +10,7 @@ import torch
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
+from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM, OUTER_MOMENTUM, OUTER_RULE
 from gala_worker.checkpointing.state import capture
 from ports import hold_port
 from ranks import Rank
@@ -87,8 +87,41 @@ def test_plain_average_is_the_papers_algorithm_unless_a_weight_is_set(train):
     assert is_same(train(gossip={"mixing": "plain-average"}, hyperparameters={"momentumWeight": 1}), train())
 
 
-def test_ppo_has_no_momentum(train):
-    assert DAMPED_MOMENTUM not in train(algorithm="GALA-PPO", hyperparameters={"rolloutLength": 4}).tensors
+def ppo(**hyperparameters):
+    return {"algorithm": "GALA-PPO", "hyperparameters": {"rolloutLength": 4, "epochs": 1, **hyperparameters}}
+
+
+@pytest.mark.parametrize(("learners", "weight"), [(1, 0), (9, 2), (100, 7)])
+def test_the_default_weight_of_ppo_follows_the_number_of_learners(train, learners, weight):
+    default = train(learners=4, scale_to=learners, **ppo())
+    assert is_same(default, train(learners=learners, **ppo(momentumWeight=weight)))
+    assert not is_same(default, train(learners=learners, **ppo(momentumWeight=weight + 0.1)))
+
+
+def test_ppo_on_images_has_momentum_only_if_a_weight_is_set(train):
+    atari = {"environment": {"id": "ALE/Pong-v5", "simulators": 1}}
+    assert OUTER_MOMENTUM not in train(**atari, **ppo()).tensors
+    assert train(**atari, **ppo(momentumWeight=1)).tensors[OUTER_MOMENTUM].any()
+
+
+def test_ppo_that_began_without_momentum_resumes_without(train, tmp_path):
+    earlier = train(**ppo(momentumWeight=0))
+    resumed = train(resumes=earlier, **ppo())
+    assert is_same(resumed, earlier)
+    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/1"
+
+
+def test_ppo_resumes_with_its_average_and_the_rule_that_it_began_with(train, tmp_path):
+    path = checkpoint.save(tmp_path, train(**ppo()))
+    assert json.loads((path / "state.json").read_text())["format"] == "gala-checkpoint/4"
+    earlier = checkpoint.load(path)
+    assert not is_same(train(resumes=earlier, **ppo()), earlier)
+    earlier.tensors[OUTER_MOMENTUM].zero_()
+    assert is_same(train(resumes=earlier, **ppo()), earlier)
+    earlier.tensors[OUTER_RULE][0] = 0.5
+    resumed = train(resumes=earlier, **ppo())
+    assert not is_same(resumed, earlier)
+    assert resumed.tensors[OUTER_RULE][0] == 0.5
 
 
 def test_a_run_that_began_without_momentum_resumes_without_unless_a_weight_is_set(train):

@@ -200,7 +200,7 @@ def test_batches_with_one_valid_transition_or_none_equal_those_of_torch(algorith
     for steps in (1, 0, 1):
         (rollout, update), (_, expected) = fast.train(), plain.train()
         assert rollout.num_steps == steps
-        assert update.record() == pytest.approx(expected.record(), rel=1e-3, abs=1e-6)
+        assert update.record() == pytest.approx(expected.record(), rel=1e-3, abs=1e-6, nan_ok=True)
         assert_close(fast.flat.vector, plain.flat.vector)
 
 

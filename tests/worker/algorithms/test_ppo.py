@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
+from contextlib import nullcontext
 from typing import Any
 
 import gymnasium
@@ -15,10 +16,21 @@ from torch import Tensor
 from dummy_transitions import assert_dummies_do_not_matter
 from gala.spec import GalaRun, Hyperparameters, Policy, parse
 from gala_worker.algorithms.losses import A2CLoss
-from gala_worker.algorithms.ppo import PPO, normalise_advantages, ppo_loss
+from gala_worker.algorithms.outer_momentum import OuterMomentum
+from gala_worker.algorithms.ppo import (
+    ADAPTIVE_RATES,
+    MAX_UPDATE_KL,
+    PPO,
+    adapt_learning_rate,
+    measure_divergence,
+    normalise_advantages,
+    ppo_loss,
+)
+from gala_worker.algorithms.returns import compute_targets
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.batch import forward_batch
 from gala_worker.rollout import Collector, Rollout
 from plain_path import plain_path
 
@@ -208,8 +220,6 @@ def test_one_epoch_of_one_minibatch_is_one_step_of_torch_adam_on_the_policy_grad
 
 def gradient_of_the_first_step(learner: Learner, rollout: Rollout) -> Tensor:
     """Compute the gradient from the activation cache, which PPO does not use. The ratio is 1 throughout."""
-    from gala_worker.algorithms.returns import compute_targets
-
     hyper, distribution = learner.hyper, learner.policy.actions
     returns, advantages = compute_targets(
         *(rollout.rewards, rollout.values, rollout.terminated, rollout.truncated),
@@ -263,6 +273,104 @@ def test_a_recurrent_policy_has_at_most_one_minibatch_per_simulator() -> None:
     learner = Learner(recurrent=True, simulators=2, epochs=1, minibatches=4)
     learner.ppo.update(learner.rollout, 0.0)
     assert int(learner.ppo.optimizer.state["optimizer.steps"]) == 2
+
+
+both_paths = pytest.mark.parametrize("path", [nullcontext, plain_path], ids=["numpy", "torch"])
+
+
+def test_the_approximate_kl_and_the_clip_fraction_are_those_of_the_distributions() -> None:
+    old, new = torch.tensor([0.5, 0.3, 0.2]), torch.tensor([0.3, 0.33, 0.37])
+    actions = torch.tensor([[0] * 5 + [1] * 3 + [2] * 2 + [0]])  # in their exact shares, and a dummy step
+    valid = torch.arange(11).unsqueeze(0) < 10
+    kl, fraction = measure_divergence(new.log()[actions], old.log()[actions], valid, 0.2)
+    assert (float(kl), float(fraction)) == pytest.approx((float((old * (old / new).log()).sum()), 0.7), rel=1e-5)
+
+
+def replay(learner: Learner) -> tuple[float, Tensor]:
+    """Return the KL of the present policy from the acting one, and its values."""
+    rollout, log_prob = learner.rollout, learner.policy.actions.log_prob
+    with torch.no_grad():
+        parameters, values = forward_batch(learner.policy, rollout.recording.observations)
+    log_probs = log_prob(parameters[:-1], rollout.actions), log_prob(rollout.recording.parameters, rollout.actions)
+    return float(measure_divergence(*log_probs, rollout.valid, 0.2)[0]), values
+
+
+@both_paths
+def test_an_update_records_its_diagnostics(path: Any) -> None:
+    with path():
+        once, twice = (Learner(epochs=epochs, minibatches=1, learningRate=0.02) for epochs in (1, 2))
+    rollout = once.rollout
+    returns = compute_targets(
+        rollout.rewards, rollout.values, rollout.terminated, rollout.truncated, discount=0.99, gae_lambda=0.95
+    ).returns[rollout.valid]
+    first, second = once.ppo.update(rollout, 0.0).record(), twice.ppo.update(twice.rollout, 0.0).record()
+    explained = 1 - (returns - rollout.values[:-1][rollout.valid]).var() / returns.var()
+    assert first["explainedVariance"] == pytest.approx(float(explained), abs=1e-5)
+    assert (first["approxKl"], first["clipFraction"]) == pytest.approx((0, 0), abs=1e-6)
+    assert second["approxKl"] == pytest.approx(replay(once)[0] / 2, rel=1e-2)
+    assert second["approxKl"] > 1e-4
+    assert "actionStd" not in first
+
+
+@both_paths
+def test_a_target_kl_ends_the_update_before_the_first_step_that_starts_beyond_it(path: Any) -> None:
+    with path():
+        limited = Learner(epochs=100, minibatches=1, targetKl=0.002)
+        limited.ppo.update(limited.rollout, 0.0)
+        steps = int(limited.ppo.optimizer.state["optimizer.steps"])
+        shorter = Learner(epochs=steps - 1, minibatches=1)
+    shorter.ppo.update(shorter.rollout, 0.0)
+    assert replay(shorter)[0] <= 1.5 * 0.002 < replay(limited)[0]
+
+
+@pytest.mark.parametrize(
+    ("rate", "kl", "expected"),
+    [(3e-3, 0.021, 2e-3), (3e-3, 0.02, 3e-3), (3e-3, 0.005, 3e-3), (2e-3, 0.004, 3e-3), (1e-3, math.nan, 1e-3),
+     (9e-3, 0.0, ADAPTIVE_RATES[1]), (1.1e-5, 1.0, ADAPTIVE_RATES[0]), (1e-6, 1.0, 1e-6)],
+)  # fmt: skip
+def test_the_adaptive_rate_moves_towards_the_target_within_its_bounds(rate: float, kl: float, expected: float) -> None:
+    assert adapt_learning_rate(rate, kl, 0.01) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(("target", "direction"), [(1e-7, -1), (10, 1)])
+def test_an_adaptive_rate_changes_after_every_minibatch_and_carries_over(target: float, direction: int) -> None:
+    learner = Learner(epochs=3, minibatches=1, targetKl=target, learningRateSchedule="adaptive")
+    rates = [learner.ppo.update(learner.rollout, 0.5).learning_rate for _ in range(2)]
+    assert rates == pytest.approx([1e-3 * 1.5 ** (2 * direction), 1e-3 * 1.5 ** (4 * direction)])
+
+
+@both_paths
+def test_recomputed_advantages_are_those_of_the_critic_after_the_previous_epoch(path: Any) -> None:
+    with path():
+        learner, twin, plain = (
+            Learner(epochs=epochs, minibatches=1, learningRate=0.02, recomputeAdvantages=recomputes)
+            for epochs, recomputes in ((2, True), (1, False), (2, False))
+        )
+    for each in (learner, twin, plain):
+        each.ppo.update(each.rollout, 0.0)
+    twin.ppo.update(dataclasses.replace(twin.rollout, values=replay(twin)[1]), 0.0)
+    torch.testing.assert_close(learner.flat.trainable, twin.flat.trainable, rtol=1e-3, atol=1e-4)
+    assert not torch.allclose(learner.flat.trainable, plain.flat.trainable, rtol=1e-3, atol=1e-4)
+
+
+@pytest.mark.parametrize(("rate", "is_limited"), [(1e-4, False), (2e-2, True)])
+def test_momentum_extends_the_whole_update_within_a_limit_on_its_kl(rate: float, is_limited: bool) -> None:
+    settings = {"simulators": 1, "rolloutLength": 64, "epochs": 4, "learningRate": rate, "clipRange": 0.05}
+    learner, plain = Learner(**settings), Learner(**settings)
+    before = plain.flat.trainable.clone()
+    momentum = learner.ppo.momentum = OuterMomentum(before)
+    momentum.weight = 20.0
+    update = learner.ppo.update(learner.rollout, 0.0, measure_update=True)
+    plain.ppo.update(plain.rollout, 0.0)
+    expected = plain.flat.trainable.clone()
+    twin = OuterMomentum(before)
+    twin.weight = 20.0
+    twin.extend_(expected, before)
+    kl, limit = update.record()["updateKl"], MAX_UPDATE_KL * 0.05**2
+    assert (kl > limit) == is_limited
+    torch.testing.assert_close(learner.flat.trainable, before + min(1, math.sqrt(limit / kl)) * (expected - before))
+    assert update.update_norm == pytest.approx(float((learner.flat.trainable - before).norm()))
+    assert replay(learner)[0] < 1.5 * limit
 
 
 def test_ppo_learns_which_action_pays() -> None:

@@ -7,13 +7,15 @@ This module applies `returns`, `losses` and `rmsprop` to the flat parameter vect
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
-from typing import Any, Literal
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, SupportsFloat
 
 import numpy as np
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.losses import A2CLoss, a2c_loss
+from gala_worker.algorithms.momentum import SlowMomentum
 from gala_worker.algorithms.numpy_gradient import NumpyGradient, to_loss
 from gala_worker.algorithms.returns import compute_targets
 from gala_worker.algorithms.rmsprop import RMSprop, Step
@@ -29,6 +31,8 @@ class Update:
     loss: A2CLoss
     step: Step
     learning_rate: float
+    details: Mapping[str, SupportsFloat] = field(default_factory=dict)
+    """PPO's further fields for metrics.jsonl. They may be on a GPU, so they are only read when they are logged."""
 
     @property
     def update_norm(self) -> float | None:
@@ -51,6 +55,7 @@ class Update:
             "entropy": float(self.loss.entropy),
             "gradientNorm": self.step.gradient_norm,
             "learningRate": self.learning_rate,
+            **{name: float(value) for name, value in self.details.items()},
         }
 
 
@@ -66,23 +71,34 @@ class A2C:
             flat.trainable, decay=hyperparameters.rms_prop_decay, epsilon=hyperparameters.rms_prop_epsilon
         )
 
+    @property
+    def momentum(self) -> SlowMomentum | None:
+        """The optimiser's momentum."""
+        return self.optimizer.momentum
+
+    @momentum.setter
+    def momentum(self, momentum: SlowMomentum | None) -> None:
+        self.optimizer.momentum = momentum
+
     def update(self, rollout: Rollout, progress: float, *, measure_update: bool = False) -> Update:
         """Take one gradient step on `rollout`, updating `flat.trainable` in place.
 
-        `progress`, the fraction of the run's total steps in [0, 1], drives the learning-rate schedule.
+        `progress`, the fraction of the run's total steps in [0, 1], drives the schedules.
         """
-        loss = self.gradient(rollout)
+        loss = self.gradient(rollout, progress)
         return self.apply(loss, progress, measure_update=measure_update)
 
-    def gradient(self, rollout: Rollout) -> A2CLoss:
+    def gradient(self, rollout: Rollout, progress: float = 0.0) -> A2CLoss:
         """Return the loss of `rollout` and store its gradient in `flat.gradient` [P]. The parameters are unchanged."""
         hyper = self._hyper
+        entropy_coefficient = scheduled_entropy_coefficient(hyper, progress)
         if (mlp := rollout.cache.numpy_mlp) is not None:
             if self._numpy is None or self._numpy.mlp is not mlp:
                 self._numpy = NumpyGradient(mlp, self._flat, hyper)
             with np.errstate(all="ignore"):
                 transitions = self._numpy.read_cached(rollout)
-                return to_loss(self._numpy.differentiate(transitions, transitions.valid.nonzero()[0]))
+                chosen = transitions.valid.nonzero()[0]
+                return to_loss(self._numpy.differentiate(transitions, chosen, None, entropy_coefficient))
         returns, advantages = compute_targets(
             rollout.rewards,
             rollout.values,
@@ -100,7 +116,7 @@ class A2C:
             advantages,
             rollout.valid,
             value_coefficient=hyper.value_coefficient,
-            entropy_coefficient=hyper.entropy_coefficient,
+            entropy_coefficient=entropy_coefficient,
             reduction=hyper.loss_reduction,
         )
         self._flat.differentiate(loss.total)
@@ -123,6 +139,11 @@ def scheduled_learning_rate(hyperparameters: Hyperparameters, progress: float) -
     return scheduled_value(hyperparameters.learning_rate, hyperparameters.learning_rate_schedule, progress)
 
 
-def scheduled_value(start: float, schedule: Literal["constant", "linear"], progress: float) -> float:
-    """Return the value at `progress` in [0, 1] of a schedule that begins at `start`."""
+def scheduled_entropy_coefficient(hyperparameters: Hyperparameters, progress: float) -> float:
+    """Return the entropy coefficient at `progress` in [0, 1]."""
+    return scheduled_value(hyperparameters.entropy_coefficient, hyperparameters.entropy_coefficient_schedule, progress)
+
+
+def scheduled_value(start: float, schedule: str | None, progress: float) -> float:
+    """Return the value at `progress` in [0, 1] of a schedule that begins at `start`. Only `linear` changes it."""
     return start * max(0.0, 1.0 - progress) if schedule == "linear" else start

@@ -7,7 +7,7 @@ epsilon is added to the bias-corrected square root, and there is no weight decay
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import cast
 
 import numpy as np
@@ -109,19 +109,22 @@ class Adam:
         parameters -= scratch
         return Step(norm, compute_norm(scratch, squares=scratch) if measures else None)
 
-    def run(self, gradients: Iterable[Tensor], *, learning_rate: float, max_gradient_norm: float) -> list[float]:
+    def run(
+        self, gradients: Iterable[Tensor], *, learning_rate: float | Callable[[], float], max_gradient_norm: float
+    ) -> list[float]:
         """Make a `step` with each of at least one gradient [P], and return their norms.
 
         A gradient is requested only after the previous step, so a generator can compute it from the new parameters.
-        The host waits for a GPU only once, at the end.
+        A callable `learning_rate` is asked after each. The host waits for a GPU only once, at the end.
         """
+        rate = learning_rate if callable(learning_rate) else lambda: learning_rate
         if self._parameters.device.type == "cpu":
             return [
-                self.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm).gradient_norm
+                self.step(gradient, learning_rate=rate(), max_gradient_norm=max_gradient_norm).gradient_norm
                 for gradient in gradients
             ]
         steps = self._parameters.new_full((), int(self._steps), dtype=torch.float64)
-        queued = [self._queue_step(gradient, steps, learning_rate, max_gradient_norm) for gradient in gradients]
+        queued = [self._queue_step(gradient, steps, rate(), max_gradient_norm) for gradient in gradients]
         norms: list[float] = torch.stack(queued).tolist()
         self._steps.add_(sum(map(math.isfinite, norms)))
         return norms

@@ -20,6 +20,7 @@ from torch import Tensor
 from gala.errors import CheckpointError, RunError, SimulatorError, describe_exception
 from gala_worker.algorithms.base import Setup, UpdateResult
 from gala_worker.algorithms.gala import LATE_JOIN_SECONDS, GossipAlgorithm
+from gala_worker.algorithms.outer_momentum import OuterMomentum
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters
@@ -63,17 +64,22 @@ class CustomLearner(GossipAlgorithm):
         super().__init__(setup)
         self._trainer = trainer
         self._episodes: list[Episode] = []
+        has_weight = setup.plan.spec.hyperparameters.momentum_weight
+        self._momentum = OuterMomentum(setup.flat.trainable) if has_weight else None
 
     def fetch_state(self, seconds: float, *, is_behind: bool = False) -> bytes | None:
         # The neighbour may be in a long update, and needs seconds to serialise a large model with its optimiser.
         return super().fetch_state(max(seconds, LATE_JOIN_SECONDS), is_behind=is_behind)
 
     def checkpoint_tensors(self) -> Mapping[str, Tensor]:
+        tensors = {} if self._momentum is None else self._momentum.checkpoint_tensors()
         if not hasattr(self._trainer, "state_dict"):
-            return {}
-        return trainer_state.pack(self._trainer.state_dict())
+            return tensors
+        return {**tensors, **trainer_state.pack(self._trainer.state_dict())}
 
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
+        if self._momentum is not None:
+            self._momentum.resume(tensors)
         if trainer_state.TREE not in tensors or not hasattr(self._trainer, "load_state_dict"):
             return
         try:
@@ -95,9 +101,12 @@ class CustomLearner(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> tuple[UpdateResult, int]:
         time_shares.switch(time_shares.LEARNING)
         flat = self.setup.flat
-        if measure:
+        if measure or self._momentum is not None:
             flat.gradient.copy_(flat.trainable)
         result = self._update(self.fraction_done(counters))
+        if self._momentum is not None:
+            self._momentum.prepare(self.plan.spec)
+            self._momentum.extend_(flat.trainable, before=flat.gradient)
         if not is_finite(flat.vector):  # checked after every update, since any may become the final model
             raise RunError(
                 f"update {counters.updates + 1:,} of the trainer produced non-finite parameters; try a lower "

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gala import names
-from gala.algorithms import A2C, A3C, ALGORITHMS, IMPALA
+from gala.algorithms import A2C, A3C, ALGORITHMS, IMPALA, PPO
 from gala.errors import UsageError
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 
@@ -23,6 +23,10 @@ def make_algorithm(setup: Setup, acting: PolicySetup) -> Algorithm:
         from gala_worker.algorithms.allreduce.a2c import SynchronousA2C
 
         return SynchronousA2C(setup, acting)
+    if name == PPO:
+        from gala_worker.algorithms.allreduce.ppo import SynchronousPPO
+
+        return SynchronousPPO(setup, acting)
     if name == A3C:
         from gala_worker.algorithms.parameter_server import a3c
 

@@ -3,7 +3,8 @@
     one update by the local learner -> offer the parameters -> mix what the neighbours sent
 
 Gossip is independent of the local learner. Here that is advantage actor-critic (GALA-A2C) or PPO (GALA-PPO), acting in
-simulators; in `custom` it is a user's trainer. GALA-A2C adds `momentum`, so that more learners learn sooner.
+simulators; in `custom` it is a user's trainer. GALA-A2C adds `momentum` and GALA-PPO `outer_momentum`, so that more
+learners learn sooner.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from gala.plan import RunPlan
 from gala_worker.algorithms import momentum
 from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, UpdateResult
+from gala_worker.algorithms.outer_momentum import OuterMomentum
 from gala_worker.algorithms.ppo import PPO
-from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.history import History
@@ -243,7 +244,13 @@ def _make_a2c(setup: Setup, acting: PolicySetup) -> A2C:
 
 def _make_ppo(setup: Setup, acting: PolicySetup) -> PPO:
     hyperparameters = setup.plan.spec.hyperparameters
-    return PPO(acting.policy, setup.flat, hyperparameters, compute_type=acting.compute_type, seed=setup.me.seed)
+    learner = PPO(acting.policy, setup.flat, hyperparameters, compute_type=acting.compute_type, seed=setup.me.seed)
+    spec = setup.plan.spec
+    # Outer momentum has not been measured on images.
+    is_unmeasured = hyperparameters.momentum_weight is None and acting.policy.trunk.sees_images
+    if momentum.is_enabled(spec) and not is_unmeasured:
+        learner.momentum = OuterMomentum(setup.flat.trainable)
+    return learner
 
 
 _LEARNERS: Final[Mapping[str | None, Callable[[Setup, PolicySetup], A2C | PPO]]] = {"A2C": _make_a2c, "PPO": _make_ppo}
@@ -258,10 +265,6 @@ class Gala(GossipAlgorithm):
         self._learner = _LEARNERS[ALGORITHMS[setup.plan.spec.algorithm].update](setup, acting)
 
     @property
-    def _momentum(self) -> momentum.SlowMomentum | None:
-        return self._learner.optimizer.momentum if isinstance(self._learner, A2C) else None
-
-    @property
     def records(self) -> bool:
         return isinstance(self._learner, PPO)
 
@@ -270,25 +273,15 @@ class Gala(GossipAlgorithm):
         return self._learner.optimizer.state
 
     def checkpoint_tensors(self) -> Mapping[str, Tensor]:
-        if self._momentum is None:
-            return self.optimizer_state
-        name = DAMPED_MOMENTUM if self._momentum.is_damped else MOMENTUM
-        return {**self.optimizer_state, name: self._momentum.average}
+        added = self._learner.momentum
+        return {**self.optimizer_state, **({} if added is None else added.checkpoint_tensors())}
 
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
         """Restore the momentum and its rule. A run without one continues without, unless its spec sets a weight."""
-        if not isinstance(self._learner, A2C) or self._momentum is None:
-            return
-        if (stored := tensors.get(DAMPED_MOMENTUM, tensors.get(MOMENTUM))) is not None:
-            self._momentum.is_damped = DAMPED_MOMENTUM in tensors
-            if stored.shape == self._momentum.average.shape:
-                self._momentum.average.copy_(stored)
-            else:
-                shapes = list(stored.shape), list(self._momentum.average.shape)
-                log.warning("the stored momentum has the shape %s instead of %s, and restarts at 0", *shapes)
-        elif self.plan.spec.hyperparameters.momentum_weight is None:
+        added = self._learner.momentum
+        if added is not None and not added.resume(tensors) and self.plan.spec.hyperparameters.momentum_weight is None:
             log.info("this run began without momentum and continues so; hyperparameters.momentumWeight adds it")
-            self._learner.optimizer.momentum = None
+            self._learner.momentum = None
 
     def begin(self, collector: Collector | None, counters: Counters) -> None:
         assert collector is not None
@@ -298,6 +291,8 @@ class Gala(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> tuple[UpdateResult, int]:
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
-        if self._momentum is not None:
-            self._momentum.prepare(momentum.choose_weight(self.plan.spec), counters.updates)
+        if isinstance(added := self._learner.momentum, OuterMomentum):
+            added.prepare(self.plan.spec)
+        elif added is not None:
+            added.prepare(momentum.choose_weight(self.plan.spec), counters.updates)
         return self._learner.update(rollout, self.fraction_done(counters), measure_update=measure), rollout.num_steps

@@ -15,7 +15,9 @@ arXiv 1810.06801). It averages only local directions: momentum on the mixed upda
 
 from __future__ import annotations
 
+import logging
 import math
+from collections.abc import Mapping
 from typing import Final
 
 import numpy as np
@@ -24,6 +26,9 @@ import torch
 from torch import Tensor
 
 from gala.spec import RunSpec
+from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
+
+log = logging.getLogger(__name__)
 
 DECAY: Final = 0.97
 """The average covers about 33 updates."""
@@ -44,7 +49,7 @@ def choose_weight(spec: RunSpec) -> float:
 
 
 def is_enabled(spec: RunSpec) -> bool:
-    """Return whether a new run of GALA-A2C has momentum. By default the paper's `plain-average` has none."""
+    """Return whether a new run of gossip may have momentum. By default the paper's `plain-average` has none."""
     weight = spec.hyperparameters.momentum_weight
     return spec.gossip.mixing != "plain-average" if weight is None else weight > 0
 
@@ -68,6 +73,22 @@ class SlowMomentum:
         self.weight = weight
         self._own_share = (1 + weight) ** -DAMPING if self.is_damped else 1.0
         self._rate = (1 - DECAY) * min(1.0, (updates + 1) / WARM_UP_UPDATES)
+
+    def checkpoint_tensors(self) -> dict[str, Tensor]:
+        """Return the state by checkpoint tensor name, which also tells the rule."""
+        return {DAMPED_MOMENTUM if self.is_damped else MOMENTUM: self.average}
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> bool:
+        """Restore the state from a checkpoint's tensors, and return whether they have one."""
+        if (stored := tensors.get(DAMPED_MOMENTUM, tensors.get(MOMENTUM))) is None:
+            return False
+        self.is_damped = DAMPED_MOMENTUM in tensors
+        if stored.shape == self.average.shape:
+            self.average.copy_(stored)
+        else:
+            shapes = list(stored.shape), list(self.average.shape)
+            log.warning("the stored momentum has the shape %s instead of %s, and restarts at 0", *shapes)
+        return True
 
     def extend_(self, direction: Tensor, block: slice) -> None:
         """Enter one block of the direction into the average, then blend the two in `direction`."""

@@ -8,6 +8,7 @@ Shapes: N transitions, which are rows here and columns within `gala_worker.model
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
@@ -74,6 +75,8 @@ class NumpyGradient:
         """`flat` holds the parameters of `mlp.policy`."""
         mlp.refresh()
         self.mlp = mlp
+        self.divergence = 0.0, 0.0
+        """The approximate KL and the clip fraction of the last `differentiate`; see `ppo.measure_divergence`."""
         self._hyper = hyperparameters
         self._gradient = flat.gradient.numpy()
         self._of_actor = [flat.gradient_of(parameter).numpy() for parameter in mlp.actor.parameters]
@@ -99,12 +102,31 @@ class NumpyGradient:
         actions, valid = _flatten(rollout.actions.numpy()), rollout.valid.numpy().ravel()
         return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid)
 
-    def differentiate(self, transitions: Transitions, chosen: Array, clip_range: float | None = None) -> Losses:
+    def recompute_targets(self, transitions: Transitions, rollout: Rollout) -> Transitions:
+        """Return the transitions of a recorded rollout with the returns and advantages of the present critic."""
+        assert rollout.recording is not None
+        inputs = np.concatenate((transitions.inputs, self.mlp.prepare(rollout.recording.observations.numpy()[-1])[0]))
+        values = torch.from_numpy(self.mlp.critic.forward(inputs.T)[-1].reshape(rollout.values.shape))
+        returns, advantages = compute_targets(
+            replace(rollout, values=values), self._hyper.discount, self._hyper.gae_lambda
+        )
+        return transitions._replace(returns=returns.ravel(), advantages=advantages.ravel())
+
+    def differentiate(
+        self,
+        transitions: Transitions,
+        chosen: Array,
+        clip_range: float | None = None,
+        entropy_coefficient: float | None = None,
+    ) -> Losses:
         """Compute the loss and the gradient of the valid transitions with the indices `chosen`.
 
         With a `clip_range`, the objective is PPO's, and advantages are normalised if the hyperparameters say so.
+        `entropy_coefficient` replaces that of the hyperparameters.
         """
         mlp, hyper, count = self.mlp, self._hyper, len(chosen)
+        entropy_coefficient = hyper.entropy_coefficient if entropy_coefficient is None else entropy_coefficient
+        self.divergence = 0.0, 0.0
         if count == 0:
             self._gradient.fill(0.0)
             return 0.0, 0.0, 0.0, 0.0
@@ -123,12 +145,14 @@ class NumpyGradient:
             if hyper.normalize_advantages and count > 1:
                 advantages -= _sum(advantages) / count
                 advantages /= (_sum(np.square(advantages)) / (count - 1)) ** 0.5 + NORMALISATION_EPSILON
-            ratio = np.exp(log_prob - transitions.behaviour_log_prob.take(chosen))
-            unclipped = ratio * advantages
-            objective = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range) * advantages
+            log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
+            ratio = np.exp(log_ratio)
+            clipped = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range)
+            self.divergence = _sum(ratio - 1.0 - log_ratio) / count, np.count_nonzero(clipped != ratio) / count
+            unclipped, objective = ratio * advantages, clipped * advantages
             by_log_prob = unclipped * (unclipped <= objective)  # a product, so that NaN reaches the gradient
             np.minimum(unclipped, objective, out=objective)
-        gradient = backward(-weight * by_log_prob, -weight * hyper.entropy_coefficient)
+        gradient = backward(-weight * by_log_prob, -weight * entropy_coefficient)
         if masks is not None:
             gradient *= parameters > MASKED_LOGIT / 2
         if self._of_log_std is not None:
@@ -140,7 +164,7 @@ class NumpyGradient:
         mlp.critic.backward(activations, (2.0 * weight * hyper.value_coefficient) * errors, self._of_critic)
 
         policy, value, mean_entropy = -_sum(objective) / count, _sum(np.square(errors)) / count, _sum(entropy) / count
-        total = policy + hyper.value_coefficient * value - hyper.entropy_coefficient * mean_entropy
+        total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy
         return total * count * weight, policy, value, mean_entropy
 
 

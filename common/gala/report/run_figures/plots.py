@@ -57,6 +57,33 @@ POLICY_LOSS = Quantity(("policyLoss",), "policy loss")
 VALUE_LOSS = Quantity(("valueLoss",), "value loss")
 ENTROPY = Quantity(("entropy",), "policy entropy, nats")
 GRADIENT_NORM = Quantity(("gradientNorm",), "gradient norm")
+PPO_STEPS = (
+    Quantity(("approxKl",), "approximate KL"),
+    Quantity(("updateKl",), "KL with momentum"),
+    Quantity(("clipFraction",), "clip fraction"),
+)
+PPO_FIT = (Quantity(("explainedVariance",), "explained variance"), Quantity(("actionStd",), "action noise"))
+
+
+def plot_ppo(run: Run) -> Iterator[Plot | None]:
+    """Plot those of PPO's diagnostics that the run has recorded."""
+    for title, quantities, caption in (
+        (
+            "Size of PPO's updates",
+            PPO_STEPS,
+            "The KL divergence from the acting policy, and the share of probability ratios outside the clip range.",
+        ),
+        (
+            "Critic and exploration",
+            PPO_FIT,
+            "Explained variance is 1 for a perfect critic and 0 for a constant one. The action noise is the mean"
+            " standard deviation of continuous actions, whose bounds count as −1 and 1.",
+        ),
+    ):
+        recorded = [q for q in quantities if any(build_curve(one, "globalSteps", *q.path) for one in run.learners)]
+        if recorded:
+            lines = describe_lines(run, recorded[0].path)
+            yield plot_learners(run, title, recorded, "globalSteps", f"{caption} {lines}")
 
 
 def plot_learners(run: Run, title: str, quantities: Sequence[Quantity], x: str, caption: str) -> Plot | None:

@@ -6,23 +6,52 @@ the former default keeps it, until the document sets the field.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from gala.algorithms import ALGORITHMS
+from gala.spec.defaults import choose_defaults
 from gala.spec.run import GalaRun, RunSpec
 
 
-def has_former_defaults(spec: RunSpec) -> bool:
-    """Return whether the algorithm has former defaults and the spec has their values."""
+def list_changed_defaults(spec: RunSpec) -> list[str]:
+    """Return the hyperparameters, by Python name, for which an earlier version gave this spec another default."""
     former = ALGORITHMS[spec.algorithm].former_defaults
-    return bool(former) and all(getattr(spec.hyperparameters, name) == value for name, value in former.items())
+    present = choose_defaults(spec.model_dump(mode="json", by_alias=True)) if former else {}
+    return [name for name, value in former.items() if present.get(name, value) != value]
+
+
+def find_former_defaults(spec: RunSpec) -> list[str]:
+    """Return those of `list_changed_defaults` that have their former value."""
+    former = ALGORITHMS[spec.algorithm].former_defaults
+    return [name for name in list_changed_defaults(spec) if getattr(spec.hyperparameters, name) == former[name]]
+
+
+def list_unset_fields(spec: RunSpec) -> list[str]:
+    """Return those of `list_changed_defaults` that the spec's document does not set."""
+    return [name for name in list_changed_defaults(spec) if name not in spec.hyperparameters.model_fields_set]
+
+
+def has_present_defaults(spec: RunSpec) -> bool:
+    """Return whether a field has left its former default behind, and no unset field still has it."""
+    former = set(find_former_defaults(spec))
+    return former != set(list_changed_defaults(spec)) and former.isdisjoint(list_unset_fields(spec))
+
+
+def set_former_defaults(spec: RunSpec, fields: Iterable[str]) -> RunSpec:
+    """Return the spec with the former defaults of these hyperparameters. They do not count as set by its document."""
+    former = ALGORITHMS[spec.algorithm].former_defaults
+    kept = {name: former[name] for name in fields}
+    hyperparameters = spec.hyperparameters.model_copy(update=kept)
+    hyperparameters.model_fields_set.difference_update(kept)
+    return spec.model_copy(update={"hyperparameters": hyperparameters})
 
 
 def with_former_defaults(run: GalaRun) -> GalaRun:
-    """Return a parsed run with its algorithm's former defaults for the fields that its document does not set."""
-    given, former = run.spec.hyperparameters, ALGORITHMS[run.spec.algorithm].former_defaults
-    kept = given.model_copy(update={name: former[name] for name in former.keys() - given.model_fields_set})
-    return run.model_copy(update={"spec": run.spec.model_copy(update={"hyperparameters": kept})})
+    """Return a parsed run with the former defaults for all fields that its document does not set."""
+    return run.model_copy(update={"spec": set_former_defaults(run.spec, list_unset_fields(run.spec))})
 
 
 def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
-    """Return `run`, with the former defaults if it continues a run whose spec, `started`, has them."""
-    return with_former_defaults(run) if has_former_defaults(started) else run
+    """Return a parsed run with those former defaults that `started` has, the spec of the run that it continues."""
+    kept = set(list_unset_fields(run.spec)).intersection(find_former_defaults(started))
+    return run.model_copy(update={"spec": set_former_defaults(run.spec, kept)})

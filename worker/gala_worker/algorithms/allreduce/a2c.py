@@ -16,9 +16,9 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import torch
 from torch import Tensor
@@ -32,10 +32,10 @@ from gala_worker.algorithms.allreduce.rendezvous import MAX_PACE_MS, RendezvousH
 from gala_worker.algorithms.allreduce.shared_statistics import SharedStatistics
 from gala_worker.algorithms.allreduce.state_sync import ReduceBuffer, StateSync, compute_checksum
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.losses import A2CLoss
+from gala_worker.algorithms.ppo import PPO
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
-from gala_worker.rollout import Collector
+from gala_worker.rollout import Collector, Rollout
 from gala_worker.system import time_shares
 from gala_worker.transport.stats import GossipStats
 
@@ -44,12 +44,15 @@ log = logging.getLogger(__name__)
 CHECK_EVERY_UPDATES: Final = 50
 """Interval between comparisons of the ranks' parameters, each of which costs a pass over them."""
 
+Finish = Callable[[float, bool], Update]
+"""Completes an update, given the run's progress and whether to measure the update's norm."""
+
 
 @dataclass(slots=True)
 class _Round:
     """An update in progress."""
 
-    loss: A2CLoss
+    finish: Finish
     sums: ReduceBuffer
     exchange: Collective
     confirming: bool = False
@@ -58,9 +61,12 @@ class _Round:
 class SynchronousA2C(Algorithm):
     """One rank of synchronous A2C. All ranks have the same role."""
 
+    _sends_gradient: ClassVar[bool] = True
+    """Whether `_start_update` leaves a gradient, which then travels with the counts and statistics."""
+
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         super().__init__(setup)
-        self._learner = A2C(acting.policy, setup.flat, setup.plan.spec.hyperparameters)
+        self._learner = self._make_learner(acting)
         self._statistics = SharedStatistics(acting.policy)
         self._builder: GroupBuilder | None = None
         self._group: ProcessGroup | None = None
@@ -160,17 +166,27 @@ class SynchronousA2C(Algorithm):
             self._diagnostics.close()
             self._diagnostics = None
 
+    # ---------------------------------------------------------------- the update rule, which `ppo` replaces
+
+    def _make_learner(self, acting: PolicySetup) -> A2C | PPO:
+        return A2C(acting.policy, self.setup.flat, self.plan.spec.hyperparameters)
+
+    def _start_update(self, rollout: Rollout, counters: Counters) -> Finish:
+        """Do the part of an update that precedes the first exchange, and return the rest."""
+        learner = self._learner
+        assert isinstance(learner, A2C)
+        loss = learner.gradient(rollout, self.fraction_done(counters))
+        self._record_gradient(counters)
+        return lambda progress, measure: learner.apply(loss, progress, measure_update=measure)
+
     # ---------------------------------------------------------------- a single rank
 
     def _step_single(self, counters: Counters, measure: bool) -> Update:
         self._waiting = False
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
-        loss = self._learner.gradient(rollout)
-        self._record_gradient(counters)
-        update = self._learner.apply(
-            loss, self.fraction_done(counters), measure_update=measure or self._diagnostics is not None
-        )
+        finish = self._start_update(rollout, counters)
+        update = finish(self.fraction_done(counters), measure or self._diagnostics is not None)
         time_shares.switch(time_shares.OTHER)
         self._count(counters, update, {self.setup.me.rank: rollout.num_steps})
         return update
@@ -259,38 +275,43 @@ class SynchronousA2C(Algorithm):
         check = compute_checksum(flat.trainable) if self._is_checked(counters) else 0
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
-        loss = self._learner.gradient(rollout)
-        self._record_gradient(counters)
+        finish = self._start_update(rollout, counters)
         self._rollout_ms.append(min(int(1000 * (time.monotonic() - started)), MAX_PACE_MS))
         time_shares.switch(time_shares.GOSSIP)
         began = time.perf_counter()
-        sums = ReduceBuffer(group, len(flat.trainable), self._statistics.num_elements)
-        # Means are weighted by their number of valid steps, which varies because dummy steps do not count.
-        weight = rollout.num_steps if self.plan.spec.hyperparameters.loss_reduction == "mean" else 1
-        torch.mul(flat.gradient, weight, out=flat.gradient)
-        sums.gradient.copy_(flat.gradient)
+        sums = ReduceBuffer(group, len(flat.trainable) * self._sends_gradient, self._statistics.num_elements)
+        if self._sends_gradient:
+            self._write_gradient(sums.gradient, rollout.num_steps)
         sums.steps[group.index] = rollout.num_steps
         sums.checksums[group.index] = check
         tail = torch.zeros(self._statistics.num_elements, device=flat.vector.device)
         self._statistics.write(tail)
         sums.statistics.copy_(tail)
-        round_ = _Round(loss, sums, group.all_reduce(sums.vector))
+        round_ = _Round(finish, sums, group.all_reduce(sums.vector))
         self._seconds += time.perf_counter() - began
         return round_
 
     def _finish_round(self, round_: _Round, steps: dict[int, int], counters: Counters, measure: bool) -> Update:
-        began = time.perf_counter()
-        flat = self.setup.flat
-        flat.gradient.copy_(round_.sums.gradient)
-        if self.plan.spec.hyperparameters.loss_reduction == "mean":
-            flat.gradient.div_(max(1, sum(steps.values())))
-        self._statistics.merge(round_.sums.statistics.to(flat.vector.device))
-        self._seconds += time.perf_counter() - began
+        if self._sends_gradient:
+            self._read_gradient(round_.sums.gradient, sum(steps.values()))
         time_shares.switch(time_shares.LEARNING)
-        measure = measure or self._diagnostics is not None
-        update = self._learner.apply(round_.loss, self.fraction_done(counters), measure_update=measure)
+        update = round_.finish(self.fraction_done(counters), measure or self._diagnostics is not None)
+        # Only now, because PPO replays the rollout with the statistics that it was collected with.
+        self._statistics.merge(round_.sums.statistics.to(self.setup.flat.vector.device))
         self._count(counters, update, steps)
         return update
+
+    def _write_gradient(self, into: Tensor, steps: float) -> None:
+        """Write `flat.gradient`, which comes from `steps` valid steps, to `into` [P] as a summand."""
+        # Means are weighted by their number of valid steps, which varies because dummy steps do not count.
+        gradient = self.setup.flat.gradient
+        into.copy_(gradient.mul_(steps) if self.plan.spec.hyperparameters.loss_reduction == "mean" else gradient)
+
+    def _read_gradient(self, summed: Tensor, steps: float) -> None:
+        """Set `flat.gradient` from the sum [P] of all ranks' summands, which come from `steps` valid steps."""
+        gradient = self.setup.flat.gradient.copy_(summed)
+        if self.plan.spec.hyperparameters.loss_reduction == "mean":
+            gradient.div_(max(1, steps))
 
     def _wait(self, exchange: Collective) -> bool:
         began = time.perf_counter()

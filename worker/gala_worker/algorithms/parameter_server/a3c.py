@@ -105,7 +105,7 @@ class ActorLearner(ParameterServerWorker):
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
         self._hub.request()  # fetch newer parameters during the backward pass
-        loss = self._learner.gradient(rollout)
+        loss = self._learner.gradient(rollout, self.fraction_done(counters))
         counters.updates += 1
         counters.steps += rollout.num_steps
         step = Step(float(torch.linalg.vector_norm(self.setup.flat.gradient)), None)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import torch
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.a2c import A2C, Update
+from gala_worker.algorithms.a2c import A2C, Update, scheduled_entropy_coefficient
 from gala_worker.algorithms.losses import a2c_loss
 from gala_worker.algorithms.parameter_server.impala_rollouts import Batch
 from gala_worker.algorithms.vtrace import vtrace
@@ -39,7 +39,7 @@ class Impala:
         """Take one gradient step on `batch`, updating `flat.trainable` in place and then the observation statistics.
 
         Nothing changes if the gradient norm is not finite. `progress`, the fraction of the run's total steps in [0, 1],
-        drives the learning-rate schedule.
+        drives the schedules.
         """
         hyper, policy = self._hyper, self._policy
         steps = len(batch.rewards)
@@ -67,7 +67,7 @@ class Impala:
             traced.advantages,
             batch.valid,
             value_coefficient=hyper.value_coefficient,
-            entropy_coefficient=hyper.entropy_coefficient,
+            entropy_coefficient=scheduled_entropy_coefficient(hyper, progress),
             reduction=hyper.loss_reduction,
         )
         self._flat.differentiate(loss.total)

@@ -1,0 +1,53 @@
+"""The hyperparameter defaults of a document, which depend on its algorithm and, for PPO, on what it trains on.
+
+The operator cannot create an environment, so the choice rests on the document alone.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from gala.algorithms import ALGORITHMS, VECTOR_PPO_DEFAULTS
+from gala.support.safe_json import at, count, text
+
+DEFAULT_SIMULATORS: Final = 16
+MINIBATCH_STEPS: Final = 64
+MIN_MINIBATCHES: Final = 4
+
+_GAMES: Final = """
+    Adventure AirRaid Alien Amidar Assault Asterix Asteroids Atlantis Atlantis2 Backgammon BankHeist BasicMath
+    BattleZone BeamRider Berzerk Blackjack Bowling Boxing Breakout Carnival Casino Centipede ChopperCommand
+    CrazyClimber Crossbow Darkchambers Defender DemonAttack DonkeyKong DoubleDunk Earthworld ElevatorAction Enduro
+    Entombed Et FishingDerby FlagCapture Freeway Frogger Frostbite Galaxian Gopher Gravitar Hangman HauntedHouse
+    Hero HumanCannonball IceHockey Jamesbond JourneyEscape Kaboom Kangaroo KeystoneKapers KingKong Klax Koolaid
+    Krull KungFuMaster LaserGates LostLuggage MarioBros MiniatureGolf MontezumaRevenge MrDo MsPacman NameThisGame
+    Othello Pacman Phoenix Pitfall Pitfall2 Pong Pooyan PrivateEye Qbert Riverraid RoadRunner Robotank Seaquest
+    SirLancelot Skiing Solaris SpaceInvaders SpaceWar StarGunner Superman Surround Tennis Tetris TicTacToe3D
+    TimePilot Trondead Turmoil Tutankham UpNDown Venture VideoCheckers VideoChess VideoCube VideoPinball WizardOfWor
+    WordZapper YarsRevenge Zaxxon
+"""
+_ATARI: Final = re.compile(
+    rf"(ale_py:)?(ALE/.*|({'|'.join(_GAMES.split())})(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)"
+)
+
+
+def trains_on_images(spec: Mapping[str, Any]) -> bool:
+    """Return whether a spec, which need not be valid, names an Atari game or the network for images."""
+    name = text(spec, "environment", "id")
+    is_atari = _ATARI.fullmatch(name) is not None and name != "Blackjack"  # alone, that is Gymnasium's card game
+    return is_atari or at(spec, "policy", "network") == "nature-32" or at(spec, "policy", "normalizeImages") is True
+
+
+def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the defaults that differ from GALA-A2C's, by Python name. Only the spec's algorithm must be valid."""
+    traits = ALGORITHMS[spec["algorithm"]]
+    if traits.update != "PPO" or trains_on_images(spec):
+        return dict(traits.defaults)
+    defaults = {**traits.defaults, **VECTOR_PPO_DEFAULTS}
+    length = count(spec, "hyperparameters", "rolloutLength") or defaults["rollout_length"]
+    steps = length * (count(spec, "environment", "simulators") or DEFAULT_SIMULATORS)
+    # A recurrent policy's minibatch is unrolled step by step, which costs the same for any number of sequences.
+    most = MIN_MINIBATCHES if at(spec, "policy", "recurrent") is True else steps // MINIBATCH_STEPS
+    return defaults | {"minibatches": max(MIN_MINIBATCHES, min(most, defaults["minibatches"]))}
