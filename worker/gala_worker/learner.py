@@ -33,7 +33,7 @@ from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.plan_file import PlanFile, describe_conventions
 from gala_worker.rollout import Collector, RolloutInterrupted
-from gala_worker.startup import fetch_other_states
+from gala_worker.startup import fetch_other_states, load_frozen_tensors
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
@@ -177,7 +177,9 @@ class Learner:
             self._counters.epoch = self._plan.epoch
             self.monitor.wall_before = self._counters.wall_seconds
             event = "joined" if found is of_peer else "resumed"
-        elif checkpoints and (event := checkpoints.initialize_parameters()) == "seeded":
+        elif checkpoints is None:
+            load_frozen_tensors(self._plan.spec, flat)
+        elif (event := checkpoints.initialize_parameters()) == "seeded":
             self._agent.calibrate(self._between_steps)
         steps, local_steps = self._counters.global_steps, self._counters.steps
         uid, device = self._plan.run_uid, str(flat.vector.device)

@@ -13,12 +13,16 @@ from collections.abc import Callable
 from typing import Final
 
 from gala.errors import CheckpointError
+from gala.spec import RunSpec
 from gala.storage import StorageError
 from gala.support.safe_json import count
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
+from gala_worker.checkpointing.model_file import load_pretrained
+from gala_worker.flat import FlatState
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat
+from gala_worker.storage import pretrained
 from gala_worker.storage.learner import LearnerStorage
 
 log = logging.getLogger(__name__)
@@ -54,6 +58,16 @@ def fetch_other_states(
         between_attempts()
         time.sleep(OUTAGE_POLL_SECONDS)
     return of_peer, None
+
+
+def load_frozen_tensors(spec: RunSpec, flat: FlatState) -> None:
+    """Give a rank that keeps no state the frozen tensors of the pretrained model, which its hub does not send.
+
+    Raises: UsageError if the model is unusable; StorageError.
+    """
+    if flat.schema.frozen and spec.policy.pretrained is not None:
+        with pretrained.open_locally(spec.policy.pretrained) as path:
+            load_pretrained(path, flat, spec.policy.activation, spec=spec)
 
 
 def _fetch_peer_state(algorithm: Algorithm, *, is_behind: bool) -> LearnerCheckpoint | None:

@@ -55,6 +55,8 @@ class UserCode:
         for section, key in (("policy", "network"), ("trainer", "id")):
             if isinstance(spec.get(section), Mapping):
                 spec[section] = self._replace(section, spec[section], key)
+        if isinstance(policy := spec.get("policy"), dict) and isinstance(policy.get("critic"), Mapping):
+            policy["critic"] = self._replace("policy.critic", policy["critic"], "network")
 
     def build_files(self) -> dict[str, bytes]:
         """Return the code file by name, or nothing if every object is importable.

@@ -22,6 +22,7 @@ PACKAGE_FILE: Final = "__init__.py"
 def list_named_modules(spec: RunSpec) -> list[str]:
     """Return the modules of the spec's environment, wrappers, network and trainer."""
     ids = [spec.environment.id, spec.policy.network, spec.trainer.id if spec.trainer else ""]
+    ids.append((spec.policy.critic and spec.policy.critic.network) or "")
     found = [each.partition(":")[0] for each in ids if ":" in each]
     found += [each.id.rpartition(":" if ":" in each.id else ".")[0] for each in spec.environment.wrappers or ()]
     return [module for module in dict.fromkeys(found) if module and module.partition(".")[0] not in _NEVER_LOCAL]

@@ -108,7 +108,8 @@ def _build_schema() -> Schema:
     ]
     fields = {name: section.get("properties", {}) for name, section in spec["properties"].items()}
     wrapper = fields["environment"]["wrappers"]["items"]["properties"]
-    for section in (fields["environment"], wrapper, fields["trainer"], fields["policy"], fields["evaluation"]):
+    critic = fields["policy"]["critic"]["properties"]
+    for section in (fields["environment"], wrapper, fields["trainer"], fields["policy"], critic, fields["evaluation"]):
         # CEL's equality overlooks a renamed key of a preserved object, but not of a map of preserved values.
         kwargs = section["kwargs"]
         kwargs["additionalProperties"] = {_PRESERVE: kwargs.pop(_PRESERVE), "nullable": True}

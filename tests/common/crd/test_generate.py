@@ -29,7 +29,7 @@ def nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[st
 
 
 ALL = dict(nodes(SCHEMA))
-WITH_KWARGS = ("environment", "environment.wrappers[]", "trainer", "policy", "evaluation")
+WITH_KWARGS = ("environment", "environment.wrappers[]", "trainer", "policy", "policy.critic", "evaluation")
 KWARGS_VALUES = [f".spec.{section}.kwargs[]" for section in WITH_KWARGS]
 """The only schemas without a type: they preserve any JSON value."""
 

@@ -81,7 +81,7 @@ def capture(
     Args:
         weight: the push-sum weight, stored for averaging checkpoints. A restarted learner begins with 1.0.
     """
-    kept = {VECTOR: flat.vector, **optimizer_state}
+    kept = {VECTOR: flat.gather(), **optimizer_state}
     tensors = {name: tensor.detach().to("cpu", copy=True) for name, tensor in kept.items()}
     for_peer = {}
     if generator is not None:
@@ -137,6 +137,7 @@ def restore(
         local_counters = next((known for found, _, known in usable if ACTION_GENERATOR in found.tensors), Counters())
         counters.episodes, counters.skipped_updates = local_counters.episodes, local_counters.skipped_updates
         counters.returns = local_counters.returns
+    flat.scatter(furthest.tensors[VECTOR])
     for local, found in tensors:
         local.copy_(found)
     return furthest, counters
@@ -151,8 +152,7 @@ def restore_training_state(
     """
     tensors, found = _read(state, flat, optimizer_state)
     for local, tensor in tensors:
-        if local is not flat.vector:
-            local.copy_(tensor)
+        local.copy_(tensor)
     statistics = counters.return_statistics  # the collector holds this object
     statistics.count, statistics.mean, statistics.variance = astuple(found.return_statistics)
     counters.wall_seconds = max(counters.wall_seconds, found.wall_seconds)
@@ -161,15 +161,18 @@ def restore_training_state(
 def _read(
     checkpoint: LearnerCheckpoint, flat: FlatState, optimizer_state: Mapping[str, Tensor]
 ) -> tuple[list[tuple[Tensor, Tensor]], Counters]:
-    """Return (destination, source) tensor pairs and the counters. Raises `CheckpointError` if any do not fit."""
-    local = {VECTOR: flat.vector, **optimizer_state}
-    return [(tensor, _matching_tensor(checkpoint, name, tensor)) for name, tensor in local.items()], _parse_counters(
-        checkpoint.counters
-    )
+    """Return the optimiser's (destination, source) tensor pairs and the counters.
+
+    Raises: CheckpointError if they or the stored vector do not fit.
+    """
+    stored = torch.empty(flat.schema.num_stored, dtype=torch.float32, device="meta")
+    _check_tensor(checkpoint.tensors.get(VECTOR), VECTOR, stored)
+    found = {name: flat.drop_frozen(tensor) for name, tensor in checkpoint.tensors.items() if name in optimizer_state}
+    pairs = [(tensor, _check_tensor(found.get(name), name, tensor)) for name, tensor in optimizer_state.items()]
+    return pairs, _parse_counters(checkpoint.counters)
 
 
-def _matching_tensor(checkpoint: LearnerCheckpoint, name: str, like: Tensor) -> Tensor:
-    tensor = checkpoint.tensors.get(name)
+def _check_tensor(tensor: Tensor | None, name: str, like: Tensor) -> Tensor:
     if tensor is None or tensor.shape != like.shape or tensor.dtype != like.dtype:
         found = "nothing" if tensor is None else f"{tensor.dtype} {list(tensor.shape)}"
         raise CheckpointError(f"{name} should be {like.dtype} {list(like.shape)}, found {found}")

@@ -269,7 +269,7 @@ class CheckpointManager:
         share = self._plan.spec.evaluation.max_time_share or DEFAULT_EVALUATION_SHARE
         if self._evaluator.is_within_share(share):
             self._is_evaluation_due = False
-            self._evaluator.submit(self._flat.vector, global_steps=steps)
+            self._evaluator.submit(self._flat.gather(), global_steps=steps)
         else:
             self._notices.add(
                 f"periodic evaluations are postponed so that they run for at most {100 * share:g} % of a learner's "
