@@ -254,6 +254,8 @@ class Learner:
                     self._storage.check()
                 self._poll_plan()
                 self._tick(now)
+        if self.is_complete:
+            skipped.check_end(counters)
 
     def _finish(self) -> None:
         """Write a checkpoint and, if the run is complete, the final model."""

@@ -6,13 +6,12 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS
 from gala.errors import Problem, SpecError
 from gala.formats import conventions
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun
-from gala.spec.checks.former_defaults import has_former_defaults
+from gala.spec.checks.former_defaults import has_present_defaults, list_unset_fields
 from gala_operator.actions import Manifest
 from gala_operator.kinds import UNHEALTHY_POLICY
 from gala_operator.manifests.metadata import (
@@ -103,9 +102,11 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
         names.ANNOTATION_COMMON_HASH: hash_common_fields(run),
         **conventions_annotation(plan),
     }
-    if ALGORITHMS[plan.spec.algorithm].former_defaults and not has_former_defaults(plan.spec):
-        annotations[names.ANNOTATION_DEFAULTS] = "2"
     data = {names.PLAN_FILE: text}
+    if has_present_defaults(plan.spec):
+        annotations[names.ANNOTATION_DEFAULTS] = "2"
+        if plan.spec.storage is not None and (unset := list_unset_fields(plan.spec)):
+            data[names.UNSET_FILE] = "\n".join(unset)
     if (version := plan.spec.environment.conventions) != conventions.ORIGINAL:
         data[names.CONVENTIONS_FILE] = conventions.to_json(version)
     return add_manifest_hash(

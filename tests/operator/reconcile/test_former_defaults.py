@@ -28,3 +28,15 @@ def test_a_run_of_an_older_operator_keeps_the_former_default_until_it_sets_the_f
     assert applied_epsilon(run.step()) == 0.1
     run.edit(hyperparameters={"rmsPropEpsilon": 8e-4})
     assert applied_epsilon(run.step()) == 8e-4
+
+
+def test_learners_are_told_which_changed_defaults_are_unset_if_they_may_resume_a_stored_run(scene):
+    spec = {"algorithm": "GALA-PPO", "environment": {"id": "Hopper-v5"}, "hyperparameters": {"epochs": 4}}
+    run = scene(**spec, storage={"uri": "s3://runs"}).start()
+    run.edit(totalSteps=777)
+    actions = run.step()
+    (config_map,) = [manifest for manifest in actions.apply if manifest["kind"] == "ConfigMap"]
+    hyperparameters = json.loads(config_map["data"]["plan.json"])["spec"]["hyperparameters"]
+    assert (hyperparameters["epochs"], hyperparameters["clipRange"]) == (4, 0.2)
+    unset = {"learning_rate", "value_coefficient", "entropy_coefficient", "minibatches", "clip_range"}
+    assert set(config_map["data"][names.UNSET_FILE].split()) == unset

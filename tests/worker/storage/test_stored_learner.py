@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import torch
 
-from gala import storage
+from gala import names, storage
 from gala.errors import SupersededError, UsageError
 from gala.formats import conventions
+from gala.plan import RunPlan
 from gala.run_folder.rundir import RunDirectory
 from gala_worker import startup
 from gala_worker.checkpointing import best_model, checkpoint, model_file
@@ -123,6 +124,18 @@ def test_a_stopped_learner_has_stored_its_files_and_a_new_pod_goes_on_from_them(
     assert (directory.read_record().state, directory.saved_steps()) == ("running", 50)
     assert directory.read_run().spec == directory.read_plan().spec
     assert conventions.read(directory.path) == conventions.CURRENT
+
+
+def test_another_galarun_resumes_a_stored_run_under_its_former_defaults(pods):
+    pods.write_plan(algorithm="GALA-PPO", hyperparameters={"epochs": 4, "clipRange": 0.1})
+    pods.train(1)
+    pods.write_plan(algorithm="GALA-PPO", uid="uid-2")
+    (pods.folder / names.UNSET_FILE).write_text("epochs\nlearning_rate")  # the document sets clipRange
+    pods.train(1)
+    stored = RunPlan.from_json(read_run_file(pods.store, "plan.json").decode())
+    for plan in (pods.algorithm.setup.plan, stored):
+        hyper = plan.spec.hyperparameters
+        assert (plan.run_uid, hyper.epochs, hyper.clip_range, hyper.learning_rate) == ("uid-2", 4, 0.2, 3e-4)
 
 
 def test_under_gala_run_a_learner_leaves_the_storage_to_its_launcher(pods):

@@ -19,6 +19,7 @@ from gala import names, report, storage
 from gala.errors import describe_exception
 from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
+from gala.spec.checks.former_defaults import list_changed_defaults
 from gala.support.safe_json import at, count, json_file
 from gala_worker.checkpointing import best_model
 from gala_worker.results.server import ResultsStatus
@@ -94,7 +95,15 @@ class ResultsStorage:
         for rank in sorted({*silent, *lost_ranks}):  # their processes may live on, and must not write to an ended run
             self._retry(partial(self._connect().dismiss, names.learner_directory(rank)))
         self._retry(lambda: storage.copy_histories(self._connect()))
+        self._retry(self._write_stored_defaults)
         self._upload(RECORD_FILES)
+
+    def _write_stored_defaults(self) -> None:
+        """Make this folder's plan and document show the former defaults, if the learners have resumed under them."""
+        kept = run_files.keep_stored_defaults(self._store, self._plan, list_changed_defaults(self._plan.spec))
+        if kept is not self._plan:
+            for name in (names.SPEC_FILE, names.PLAN_FILE):
+                self._store.download(name, self._run_dir / name)
 
     def close(self) -> None:
         """Leave the lease."""

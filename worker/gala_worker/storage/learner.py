@@ -13,7 +13,7 @@ import contextlib
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, Final
@@ -70,9 +70,15 @@ def _is_restored(path: str) -> bool:
 class LearnerStorage:
     """Keeps one learner's folder in the storage. The methods are for the learner thread, unless they say otherwise."""
 
-    def __init__(self, plan: RunPlan, rank: int, run_dir: Path, incarnation: int | None = None) -> None:
-        """Prepare the connection. Raises: UsageError if the storage's settings are unusable."""
+    def __init__(
+        self, plan: RunPlan, rank: int, run_dir: Path, incarnation: int | None = None, unset: Collection[str] = ()
+    ) -> None:
+        """Prepare the connection. `unset` lists the hyperparameters of `names.UNSET_FILE`.
+
+        Raises: UsageError if the storage's settings are unusable.
+        """
         self._plan = plan
+        self._unset = unset
         self._rank = rank
         self._incarnation = incarnation
         self._run_dir = run_dir
@@ -97,7 +103,7 @@ class LearnerStorage:
         """Once this learner is flushed, the results pod writes the run's files, and no write of its own may follow."""
 
     def connect(self, give_up: Callable[[], bool]) -> RunPlan:
-        """Try once to restore the folder, and return the plan with the stored run's conventions.
+        """Try once to restore the folder, and return the plan with the stored run's conventions and defaults.
 
         Raises:
             StorageRefusedError: wrong credentials, a missing bucket, a different run or a second writer.
@@ -224,10 +230,13 @@ class LearnerStorage:
                 lease.release()
                 return
             self._lease = lease
+        continued = run_files.keep_stored_defaults(self._store, self._plan, self._unset)
         if lease.conventions < self._plan.spec.environment.conventions:
+            continued = continued.with_conventions(lease.conventions)
+        if continued != self._plan:
             if self._has_tried.is_set():
-                raise RunError("the stored run has older conventions than this learner has started with; restarting")
-            self._plan = self._plan.with_conventions(lease.conventions)
+                raise RunError("the stored run has older conventions or defaults than this learner; restarting")
+            self._plan = continued
         with self._pause_metrics():
             storage.restore(lease, self._folder, prefix=self._prefix, include=_is_restored)
         self._restore_best(lease)

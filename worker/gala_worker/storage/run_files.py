@@ -6,18 +6,21 @@ In a cluster no launcher writes them. The learners keep them current, so that `g
 
 from __future__ import annotations
 
+import json
 import math
 import time
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from gala import names
-from gala.errors import CheckpointError
+from gala.errors import CheckpointError, SpecError
 from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.run_folder.rundir import RunRecord
 from gala.spec import GalaRun, parse
+from gala.spec.checks.former_defaults import find_former_defaults, set_former_defaults
 from gala.spec.parsing import loader
 from gala.storage import Lease, RunFiles, Store
 from gala.support.safe_json import count, json_file, json_object, number
@@ -61,6 +64,21 @@ def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
     lease.replace(names.CONVENTIONS_FILE, conventions.to_json(plan.spec.environment.conventions).encode())
     lease.replace(names.RUN_FILE, record.to_json().encode())
     lease.replace(names.PLAN_FILE, plan.to_json().encode())  # last, since it marks the others as stored
+
+
+def keep_stored_defaults(store: Store, plan: RunPlan, unset: Collection[str]) -> RunPlan:
+    """Return the plan with the stored run's former defaults for the hyperparameters in `unset`.
+
+    Raises: StorageError.
+    """
+    if not unset or not (stored := read_json(store, names.PLAN_FILE)):
+        return plan
+    try:
+        started = RunPlan.from_json(json.dumps(stored)).spec
+    except SpecError:  # it is about to be replaced
+        return plan
+    kept = set(find_former_defaults(started)).intersection(unset)
+    return replace(plan, spec=set_former_defaults(plan.spec, kept)) if kept else plan
 
 
 def store_code(store: Store, run_dir: Path) -> None:

@@ -28,9 +28,11 @@ CRASH_FLUSH_SECONDS: Final = 15.0
 def use_storage(config: WorkerConfig, plan: RunPlan, stop: StopFlag) -> Iterator[tuple[LearnerStorage, RunPlan]]:
     """Restore and mirror the learner's folder, with its log. After an error, store what has been saved.
 
-    Yields: the storage, and the plan with the stored run's conventions.
+    Yields: the storage, and the plan with the stored run's conventions and defaults.
     """
-    storage = LearnerStorage(plan, config.rank, config.output_dir, config.incarnation)
+    unset_file = config.plan_file.with_name(names.UNSET_FILE)
+    unset = unset_file.read_text(encoding="utf-8").split() if unset_file.exists() else []
+    storage = LearnerStorage(plan, config.rank, config.output_dir, config.incarnation, unset)
     with copy_output(config.learner_dir / names.LOG_FILE) as log_file, closing(storage):
         plan = storage.connect(give_up=stop.is_set)
         try:
