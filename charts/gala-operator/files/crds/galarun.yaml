@@ -238,22 +238,36 @@ spec:
               message: 'must name roles of the algorithm: actor for IMPALA, server for A3C; remove it; to train without GPUs,
                 set spec.worker.gpus to 0'
               fieldPath: .worker.cpuRoles
-            - rule: '!(self.algorithm in [''A2C'']) || !has(self.gossip.tls.secretName)'
-              message: 'must be unset for algorithm A2C; encrypt the network itself, or use another algorithm: torch.distributed
+            - rule: '!(self.algorithm in [''A2C'', ''PPO'']) || !has(self.gossip.tls.secretName)'
+              message: 'must be unset for algorithm A2C and PPO; encrypt the network itself, or use another algorithm: torch.distributed
                 has no TLS'
               fieldPath: .gossip.tls.secretName
-            - rule: '!(self.algorithm in [''GALA-PPO'']) || !has(self.environment) || !has(self.hyperparameters.rolloutLength)
-                || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators'
+            - rule: '!(self.algorithm in [''GALA-PPO'', ''PPO'']) || !has(self.environment) || !has(self.hyperparameters.rolloutLength)
+                || !has(self.hyperparameters.minibatches) || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength
+                * self.environment.simulators'
               message: 'must be at most rolloutLength x simulators; lower it: a minibatch needs at least one step'
               fieldPath: .hyperparameters.minibatches
+            - rule: '!has(self.hyperparameters.targetKl) || self.algorithm in [''GALA-PPO'', ''PPO'']'
+              message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms make one step
+                per rollout'
+              fieldPath: .hyperparameters.targetKl
+            - rule: '!has(self.hyperparameters.learningRateSchedule) || self.hyperparameters.learningRateSchedule != ''adaptive''
+                || has(self.hyperparameters.targetKl)'
+              message: must not be adaptive without hyperparameters.targetKl; set targetKl, such as 0.01
+              fieldPath: .hyperparameters.learningRateSchedule
             - rule: '!has(self.evaluation.stopAtReturn) || (has(self.evaluation.everySteps) && self.evaluation.everySteps
                 > 0 && self.evaluation.everySteps < self.totalSteps)'
               message: 'must be greater than 0 and less than spec.totalSteps when evaluation.stopAtReturn is set; lower it,
                 or set it if it is 0: only a periodic evaluation can end the run early'
               fieldPath: .evaluation.everySteps
-            - rule: '!(self.algorithm in [''A2C'', ''IMPALA'']) || self.runPolicy.suspend || oldSelf.runPolicy.suspend ||
-                (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
-              message: 'all workers of A2C and IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
+            - rule: '!has(self.evaluation.patience) || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0
+                && self.evaluation.everySteps < self.totalSteps)'
+              message: 'must be greater than 0 and less than spec.totalSteps when evaluation.patience is set; lower it, or
+                set it if it is 0: patience counts periodic evaluations'
+              fieldPath: .evaluation.everySteps
+            - rule: '!(self.algorithm in [''A2C'', ''PPO'', ''IMPALA'']) || self.runPolicy.suspend || oldSelf.runPolicy.suspend
+                || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
+              message: 'all workers of A2C and PPO and IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
                 wait until the run is Suspended, change them, and resume it'
             - rule: has(self.environment) == has(oldSelf.environment)
               message: 'environment is immutable: make a new run with another name to change it'
@@ -268,7 +282,7 @@ spec:
             properties:
               algorithm:
                 description: 'GALA-A2C, GALA-PPO: learners gossip their parameters. GALA: the same with a custom trainer.
-                  A2C: learners average their gradients at every update. A3C: rank 0 is a parameter server that the others
+                  A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others
                   push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors.'
                 type: string
                 default: GALA-A2C
@@ -277,6 +291,7 @@ spec:
                 - GALA-PPO
                 - GALA
                 - A2C
+                - PPO
                 - A3C
                 - IMPALA
                 x-kubernetes-validations:
@@ -508,11 +523,7 @@ spec:
                 type: object
                 default:
                   discount: 0.99
-                  entropyCoefficient: 0.01
                   rmsPropDecay: 0.99
-                  epochs: 4
-                  minibatches: 4
-                  clipRange: 0.1
                   clipRangeSchedule: constant
                   normalizeAdvantages: true
                   adamEpsilon: 1.0e-05
@@ -521,21 +532,23 @@ spec:
                   vtraceCClip: 1.0
                 properties:
                   learningRate:
-                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, IMPALA 0.0006.'
+                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, PPO 0.00025, IMPALA 0.0006,
+                      GALA-PPO and PPO without images 0.0003.'
                     type: number
                     minimum: 0
                     maximum: 1
                     exclusiveMinimum: true
                   learningRateSchedule:
-                    description: 'constant, or linear from learningRate to 0 at totalSteps. Default: constant; GALA-PPO linear,
-                      A3C linear, IMPALA linear.'
+                    description: 'constant; linear from learningRate to 0 at totalSteps; or adaptive, which keeps PPO''s KL
+                      near targetKl. Default: constant; GALA-PPO linear, PPO linear, A3C linear, IMPALA linear.'
                     type: string
                     enum:
                     - constant
                     - linear
+                    - adaptive
                   rolloutLength:
                     description: 'Steps of each simulator per update (the n of the n-step return). Default: 5; GALA-PPO 128,
-                      IMPALA 20.'
+                      PPO 128, IMPALA 20.'
                     type: integer
                     minimum: 1
                     maximum: 16384
@@ -547,19 +560,25 @@ spec:
                     maximum: 1
                   gaeLambda:
                     description: 'Lambda of generalised advantage estimation; unset = n-step returns. IMPALA: lambda of V-trace.
-                      Default: unset; GALA-PPO 0.95.'
+                      Default: unset; GALA-PPO 0.95, PPO 0.95.'
                     type: number
                     minimum: 0
                     maximum: 1
                   entropyCoefficient:
-                    description: Weight of the entropy bonus in the loss.
+                    description: 'Weight of the entropy bonus in the loss. Default: 0.01; GALA-PPO and PPO without images
+                      0.0.'
                     type: number
-                    default: 0.01
                     minimum: 0
                     maximum: 10
+                  entropyCoefficientSchedule:
+                    description: constant, or linear from entropyCoefficient to 0 at totalSteps. Unset = constant.
+                    type: string
+                    enum:
+                    - constant
+                    - linear
                   valueCoefficient:
                     description: 'Weight of the value loss, which is the squared error, without a factor of one half. Default:
-                      0.5; GALA-PPO 0.25, IMPALA 0.25.'
+                      0.5; GALA-PPO 0.25, PPO 0.25, IMPALA 0.25, GALA-PPO and PPO without images 0.5.'
                     type: number
                     minimum: 0
                     maximum: 100
@@ -591,9 +610,10 @@ spec:
                     maximum: 1
                     exclusiveMinimum: true
                   momentumWeight:
-                    description: 'GALA-A2C: a moving average of a learner''s updates makes it move 1 + this times as far,
-                      so that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus
-                      1, but none with gossip.mixing plain-average or in a run that began without.'
+                    description: 'Gossip: a moving average of a learner''s updates makes it move 1 + this times as far, so
+                      that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8) minus
+                      1, but none for a custom trainer, for GALA-PPO on images, with gossip.mixing plain-average or in a run
+                      that began without.'
                     type: number
                     minimum: 0
                     maximum: 100
@@ -605,37 +625,49 @@ spec:
                       they are clipped, because large returns can prevent learning. Scores are raw.
                     type: boolean
                   epochs:
-                    description: 'GALA-PPO: passes over each rollout.'
+                    description: 'PPO: passes over each rollout. Default: 4; GALA-PPO and PPO without images 10.'
                     type: integer
-                    default: 4
                     minimum: 1
                     maximum: 1000
                   minibatches:
-                    description: 'GALA-PPO: minibatches per epoch, with one optimiser step each.'
+                    description: 'PPO: minibatches per epoch, with one optimiser step each. The default is lowered, to 4 at
+                      least, where it would leave fewer than 64 steps in each, and is 4 for a recurrent policy. Default: 4;
+                      GALA-PPO and PPO without images 32.'
                     type: integer
-                    default: 4
                     minimum: 1
                     maximum: 65536
                   clipRange:
-                    description: 'GALA-PPO: the probability ratio is clipped to 1 plus or minus this.'
+                    description: 'PPO: the probability ratio is clipped to 1 plus or minus this. Default: 0.1; GALA-PPO and
+                      PPO without images 0.2.'
                     type: number
-                    default: 0.1
                     minimum: 0
                     maximum: 1
                     exclusiveMinimum: true
                   clipRangeSchedule:
-                    description: 'GALA-PPO: constant, or linear from clipRange to 0 at totalSteps.'
+                    description: 'PPO: constant, or linear from clipRange to 0 at totalSteps.'
                     type: string
                     default: constant
                     enum:
                     - constant
                     - linear
+                  targetKl:
+                    description: 'PPO: an update ends early once a minibatch''s approximate KL divergence from the acting
+                      policy exceeds 1.5 times this. With learningRateSchedule adaptive, the rate changes instead. Unset =
+                      no target.'
+                    type: number
+                    minimum: 0
+                    maximum: 10
+                    exclusiveMinimum: true
+                  recomputeAdvantages:
+                    description: 'PPO: compute the advantages and returns again before each epoch, with the present critic.
+                      Unset = false.'
+                    type: boolean
                   normalizeAdvantages:
-                    description: 'GALA-PPO: normalise each minibatch''s advantages to mean 0 and standard deviation 1.'
+                    description: 'PPO: normalise each minibatch''s advantages to mean 0 and standard deviation 1.'
                     type: boolean
                     default: true
                   adamEpsilon:
-                    description: 'GALA-PPO: added to the square root in Adam''s denominator.'
+                    description: 'PPO: added to the square root in Adam''s denominator.'
                     type: number
                     default: 1.0e-05
                     minimum: 0
@@ -695,6 +727,55 @@ spec:
                       description: One entry.
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
+                  rawObservations:
+                    description: 'Give a custom network the observation as the environment returns it: tensors of its shapes
+                      and dtypes, in its Dict or Tuple, neither flattened nor normalised. Unset = off.'
+                    type: boolean
+                  critic:
+                    description: A separate network for the value function, which may see other entries of the observation.
+                      Unset = actor and critic share one network, unless it is an mlp without a GRU.
+                    type: object
+                    properties:
+                      network:
+                        description: As policy.network. Unset = the same as the actor's.
+                        type: string
+                        maxLength: 253
+                        pattern: ^(auto|nature-32|mlp|[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*)$
+                      kwargs:
+                        description: Keyword arguments for a custom network. Unset = policy.kwargs, unless critic.network
+                          is set.
+                        type: object
+                        maxProperties: 64
+                        x-kubernetes-preserve-unknown-fields: true
+                      hiddenSizes:
+                        description: Widths of the mlp's hidden layers. Unset = policy.hiddenSizes.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: integer
+                          minimum: 1
+                          maximum: 65536
+                        maxItems: 16
+                        minItems: 1
+                      privileged:
+                        description: Keys of a Dict observation that only the critic sees, nested ones as arm/torque. A loaded
+                          or exported policy does not need them.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: string
+                          maxLength: 253
+                          minLength: 1
+                        maxItems: 64
+                      ignored:
+                        description: Keys of a Dict observation that only the actor sees, such as a camera.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: string
+                          maxLength: 253
+                          minLength: 1
+                        maxItems: 64
                   hiddenSizes:
                     description: Widths of the mlp's hidden layers.
                     type: array
@@ -736,7 +817,8 @@ spec:
                     default: false
                   pretrained:
                     description: 'Another run''s model to initialise the parameters from: the path of its model.safetensors
-                      on the learners'' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong.'
+                      on the learners'' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong. A
+                      safetensors file with the state_dict of your own network is accepted too.'
                     type: string
                     maxLength: 4096
                     minLength: 1
@@ -1605,6 +1687,73 @@ spec:
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+              callbacks:
+                description: Classes that each learner calls after its rollouts and updates, in this order.
+                type: array
+                items:
+                  description: A class of the user's that runs inside each learner.
+                  type: object
+                  required:
+                  - id
+                  properties:
+                    id:
+                      description: package.module:name of a class with any of the methods on_start, on_rollout, on_update
+                        and on_end.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*$
+                    kwargs:
+                      description: Keyword arguments for the callback's constructor.
+                      type: object
+                      default: {}
+                      maxProperties: 64
+                      x-kubernetes-preserve-unknown-fields: true
+                maxItems: 16
+              tracking:
+                description: Experiment trackers that receive the settings, curves, scores and final model.
+                type: object
+                x-kubernetes-validations:
+                - rule: has(self.mlflow) || has(self.wandb)
+                  message: 'must be set, unless wandb is; name a tracker, such as mlflow: {uri: ''http://mlflow:5000''} or
+                    wandb: {}'
+                  fieldPath: .mlflow
+                properties:
+                  mlflow:
+                    description: Report to MLflow. {} takes the defaults.
+                    type: object
+                    properties:
+                      uri:
+                        description: The tracking URI, such as http://mlflow:5000. Unset = MLFLOW_TRACKING_URI.
+                        type: string
+                        maxLength: 512
+                        pattern: ^(databricks|[a-z][-+.a-z0-9]*:[^@?#\s]+)$
+                      experiment:
+                        description: The experiment's name; it is created if need be. Unset = MLFLOW_EXPERIMENT_NAME, or else
+                          gala.
+                        type: string
+                        maxLength: 128
+                        minLength: 1
+                  wandb:
+                    description: Report to Weights & Biases. {} takes the defaults.
+                    type: object
+                    properties:
+                      project:
+                        description: The project. Unset = WANDB_PROJECT, or else gala.
+                        type: string
+                        maxLength: 128
+                        minLength: 1
+                      entity:
+                        description: The team or user. Unset = WANDB_ENTITY, or else the account's default.
+                        type: string
+                        maxLength: 128
+                        minLength: 1
+                  secretName:
+                    description: Secret in the run's namespace whose keys are the trackers' environment variables, such as
+                      MLFLOW_TRACKING_TOKEN or WANDB_API_KEY. `gala run` uses its own environment.
+                    type: string
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
               checkpoint:
                 description: Checkpoint schedule and storage.
                 type: object
@@ -1716,10 +1865,16 @@ spec:
                     maximum: 1000000000000
                   stopAtReturn:
                     description: The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score)
-                      is at least this; everySteps sets the evaluation interval. Unset = only totalSteps ends the run.
+                      is at least this; everySteps sets the evaluation interval. Unset = no score ends the run.
                     type: number
                     minimum: -1000000000000
                     maximum: 1000000000000
+                  patience:
+                    description: The run ends before totalSteps once this many evaluations in a row have not beaten the best
+                      mean greedy return so far. Unset = a run that has stopped improving trains on.
+                    type: integer
+                    minimum: 1
+                    maximum: 100
                   kwargs:
                     description: Keyword arguments for the environment in evaluations, such as other data than in training.
                       Each replaces the one of the same name in environment.kwargs. The spaces must stay the same.
@@ -1760,6 +1915,12 @@ spec:
                     description: Checkpoint and stop all learners until this is false again.
                     type: boolean
                     default: false
+                  finishAtSteps:
+                    description: The run ends with its final model at these steps, or at once if it is past them. Unlike a
+                      lower totalSteps, it leaves the schedules as they are. Unset = at totalSteps.
+                    type: integer
+                    minimum: 1
+                    maximum: 1000000000000000
                   backoffLimit:
                     description: Restarts of one learner before the run continues without it. Disruptions by the cluster do
                       not count, and ten minutes without a failure reset the count.
