@@ -14,7 +14,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 from torch import Tensor
 
@@ -25,6 +25,7 @@ from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, UpdateResult
 from gala_worker.algorithms.outer_momentum import OuterMomentum
 from gala_worker.algorithms.ppo import PPO
+from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.history import History
@@ -49,7 +50,7 @@ parameters. The transfer of a large state may itself put it far behind."""
 class GossipAlgorithm(Algorithm):
     """The base of all gossip learners. Subclasses implement `learn`, the local update between exchanges."""
 
-    max_state_bytes: ClassVar[int | None] = None
+    max_state_bytes: int | None = None
     """The size limit for a neighbour's state; None for the limit of the built-in algorithms."""
 
     def __init__(self, setup: Setup) -> None:
@@ -63,6 +64,8 @@ class GossipAlgorithm(Algorithm):
         self._events: list[dict[str, Any]] = []
         self._isolation = Isolation()
         spec, flat = setup.plan.spec, setup.flat
+        if flat.schema.frozen:  # a state has them, unlike a message
+            self.max_state_bytes = MAX_STATE_BYTES
         self._gossip = GossipPeer(
             setup.me.rank,
             setup.plan,

@@ -37,6 +37,7 @@ def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
         and type(policy.trunk) is type(policy.critic_trunk) is Mlp
         and policy.memory is None
         and policy.reader is None
+        and len(policy.feeds) == 1  # both trunks have the same inputs
         and compute_type == policy.value_head.weight.dtype == torch.float32
         and policy.device.type == "cpu"
         and all(parameter.requires_grad for parameter in policy.parameters())
@@ -120,7 +121,7 @@ class NumpyMlp:
     def _bind(self) -> None:
         policy = self.policy
         assert isinstance(policy.trunk, Mlp)
-        assert policy.critic_trunk is not None
+        assert isinstance(policy.critic_trunk, Mlp)
         self._address = self._probe.data_ptr()
         self.actor = Layers(policy.trunk, policy.policy_head)
         self.critic = Layers(policy.critic_trunk, policy.value_head)

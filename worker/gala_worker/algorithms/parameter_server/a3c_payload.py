@@ -35,7 +35,9 @@ class PayloadLayout:
 
     def __init__(self, policy: ActorCritic) -> None:
         normalisation = policy.normalisation
-        self._num_parameters = sum(parameter.numel() for parameter in policy.parameters())
+        self._num_parameters = sum(
+            each.numel() for name, each in policy.named_parameters() if name not in policy.frozen_tensors
+        )
         self._num_features = 0 if normalisation is None else normalisation.mean.numel()
         self._num_moments = 0 if normalisation is None else 1 + 2 * self._num_features
         self.num_bytes = 4 * (self._num_parameters + self._num_moments + _NUM_LOSSES)
