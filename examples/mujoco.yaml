@@ -1,0 +1,18 @@
+# Two PPO learners make a MuJoCo robot hop. It needs:  pip install 'gymnasium[mujoco]'
+apiVersion: gala.dev/v1alpha1
+kind: GalaRun
+metadata:
+  name: mujoco
+spec:
+  algorithm: GALA-PPO         # its defaults are for such tasks; docs/algorithms.md says what to tune
+  environment:
+    id: Hopper-v5             # or HalfCheetah-v5, Walker2d-v5, Ant-v5, Humanoid-v5
+    simulators: 8
+  learners: 2                 # at most one for each core
+  totalSteps: 1000000         # environment steps, summed over all learners
+  seed: 1
+  hyperparameters:
+    rolloutLength: 256        # steps of each simulator per update
+  worker:
+    gpus: 0
+  evaluation: {everySteps: 200000, episodes: 10}
