@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -20,9 +21,10 @@ from torch import nn
 
 from gala.errors import GalaError, RunError, SimulatorError
 from gala.plan import Address, RunPlan, plan
-from gala.spec import parse
+from gala.spec import Hyperparameters, parse
 from gala_worker import evaluate
 from gala_worker.algorithms.base import Setup
+from gala_worker.algorithms.outer_momentum import OuterMomentum
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture
@@ -227,6 +229,25 @@ def test_a_checkpoint_includes_the_optimiser_state(learner: Make) -> None:
         torch.manual_seed(5)
         algorithm.step(Counters(), measure=False)
     assert torch.equal(first.setup.flat.vector, second.setup.flat.vector)
+
+
+def test_a_momentum_weight_extends_a_trainers_updates_and_is_in_its_checkpoints(learner: Make) -> None:
+    run = run_of()
+    spec = run.spec.model_copy(update={"hyperparameters": Hyperparameters(momentum_weight=7)})
+    plain, extended = learner(), learner(replace(run, spec=spec))
+    before = plain.setup.flat.trainable.clone()
+    for algorithm in (plain, extended):
+        torch.manual_seed(5)
+        update = algorithm.step(Counters(), measure=True)
+    twin, expected = OuterMomentum(before), plain.setup.flat.trainable.clone()
+    twin.weight = 7
+    twin.extend_(expected, before)
+    torch.testing.assert_close(extended.setup.flat.trainable, expected)
+    assert update.update_norm == pytest.approx(float((expected - before).norm()))
+    assert checkpoint.OUTER_MOMENTUM not in plain.checkpoint_tensors()
+    resumed = learner(replace(run_of(), spec=spec))
+    resumed.resume(extended.checkpoint_tensors())
+    torch.testing.assert_close(resumed.checkpoint_tensors()[checkpoint.OUTER_MOMENTUM], twin.average)
 
 
 def test_a_trainer_that_rejects_its_checkpointed_state_is_an_error(
