@@ -23,8 +23,8 @@ MAX_RUN_NAME: Final = 50
 MAX_LEARNERS: Final = 1024
 """Ranks are 0 to 1023."""
 MAX_LEARNERS_PER_POD: Final = 32
-MAX_SIMULATORS: Final = 4096
-"""Simulators of one learner; a rank's range of simulator seeds is twice as wide (training, then evaluation)."""
+MAX_SIMULATORS: Final = 65_536
+"""Simulators of one learner."""
 MAX_ROLLOUT_LENGTH: Final = 16_384
 """Steps of one simulator per update."""
 HEALTHY_SECONDS: Final = 600

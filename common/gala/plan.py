@@ -37,6 +37,10 @@ FEATURES: Final[Mapping[str, int]] = {
     "worker.cpuRoles": 3,
     "worker.learnersPerPod": 3,
     "hyperparameters.momentumWeight": 4,
+    "environment.infoSums": FEATURES_FORMAT,
+    "environment.infoMeans": FEATURES_FORMAT,
+    "policy.critic": FEATURES_FORMAT,
+    "policy.rawObservations": FEATURES_FORMAT,
     "evaluation.maxTimeShare": FEATURES_FORMAT,
     "evaluation.patience": FEATURES_FORMAT,
     "callbacks": FEATURES_FORMAT,
@@ -48,11 +52,13 @@ FEATURES: Final[Mapping[str, int]] = {
 """The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
 oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""
 
-SEEDS_PER_LEARNER: Final = 2 * names.MAX_SIMULATORS
-"""Width of a learner's seed range. Its simulators take consecutive seeds from the start of the range. All evaluations
-take theirs from the middle of the first learner's range."""
-_SEED_RANGES: Final = 2**31 // SEEDS_PER_LEARNER
-"""Number of ranges below 2**31, the Atari emulator's limit for seeds."""
+SEEDS_PER_LEARNER: Final = 8192
+"""Width of a learner's seed range. Its simulators take consecutive seeds from the first half. All evaluations take
+theirs from the second half of the first learner's range."""
+_WIDE_SEED_RANGE: Final = 2 * names.MAX_SIMULATORS
+"""The width for more simulators than that half holds. Their seeds follow the first `SEEDS_PER_LEARNER`."""
+EVALUATION_INDICES: Final = 10
+"""The number of simulator indices that a process has for its evaluations."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -75,7 +81,7 @@ class LearnerPlan:
     role: str
     """One of `names.ROLE_*`."""
     seed: int
-    """First of this learner's `SEEDS_PER_LEARNER` simulator seeds; no two learners of a run share one."""
+    """The start of this learner's range of simulator seeds; no two learners of a run share one."""
     in_peers: tuple[int, ...]
     """Ranks that send to this one when all are alive, in any round of a time-varying topology; ascending."""
     out_peers: tuple[int, ...]
@@ -227,7 +233,7 @@ def plan(
                 rank=rank,
                 name=names.learner_name(run.metadata.name, rank),
                 role=traits.role(rank),
-                seed=simulator_seed(spec.seed, rank),
+                seed=simulator_seed(spec.seed, rank, spec.environment.simulators),
                 in_peers=_find_peers(spec, rank, topology.all_in_peers),
                 out_peers=_find_peers(spec, rank, topology.all_out_peers),
                 address=resolve(rank),
@@ -273,13 +279,32 @@ def cluster_addresses(run: GalaRun) -> Callable[[int], Address]:
     return address
 
 
-def simulator_seed(run_seed: int, rank: int) -> int:
-    """Return the first of a rank's simulator seeds, in [0, 2**31 - SEEDS_PER_LEARNER].
+def simulator_seed(run_seed: int, rank: int, simulators: int = 1) -> int:
+    """Return the start of a rank's range of simulator seeds. It ends below 2**31, the Atari emulator's limit.
 
     Ranges of different ranks of a run are disjoint. So are those of run seeds 0 to 255; seeds that differ by a multiple
-    of 256 share simulator seeds, but neither initial parameters nor actions.
+    of 256 share simulator seeds, but neither initial parameters nor actions. With over 4,096 simulators, 16 replaces
+    256.
     """
-    return (run_seed * names.MAX_LEARNERS + rank) % _SEED_RANGES * SEEDS_PER_LEARNER
+    width = _WIDE_SEED_RANGE if simulators > SEEDS_PER_LEARNER // 2 else SEEDS_PER_LEARNER
+    return (run_seed * names.MAX_LEARNERS + rank) % (2**31 // width) * width
+
+
+def training_seed(learner: LearnerPlan, simulators: int, offset: int = 0) -> int:
+    """Return the first of the consecutive seeds of a learner's simulators. Another `offset` gives other episodes."""
+    is_wide = simulators > SEEDS_PER_LEARNER // 2
+    start, end = (SEEDS_PER_LEARNER, _WIDE_SEED_RANGE) if is_wide else (0, SEEDS_PER_LEARNER // 2)
+    return learner.seed + start + offset % (end - start - simulators + 1)
+
+
+def training_index(simulators: int, rank: int) -> int:
+    """Return the first of the consecutive indices of a rank's simulators. It does not depend on the number of ranks."""
+    return EVALUATION_INDICES + rank * (simulators + EVALUATION_INDICES)
+
+
+def evaluation_index(simulators: int, rank: int | None) -> int:
+    """Return the first simulator index for the evaluations and checks of a rank, or of a process outside the ranks."""
+    return 0 if rank is None else training_index(simulators, rank) + simulators
 
 
 def _describe_format(spec: RunSpec) -> dict[str, Any]:

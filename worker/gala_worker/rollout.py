@@ -6,11 +6,12 @@ result.
 
 from __future__ import annotations
 
+import copy
 import logging
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -18,8 +19,11 @@ import torch
 from torch import Tensor
 
 from gala_worker.environments import Episode, Simulators, Transition
+from gala_worker.environments.tensors import is_tensor, map_leaves
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
+from gala_worker.model.distributions import ActionDistribution
 from gala_worker.model.numpy_mlp import NumpyMlp
 from gala_worker.rewards import RewardNormalisation
 from gala_worker.system import time_shares
@@ -50,6 +54,9 @@ class Rollout:
 
     Shapes: actions [T, B, ...]; values [T + 1, B], with the bootstrap row last; rewards float32 [T, B], clipped to
     [-1, 1] and normalised as configured; terminated, truncated, valid bool [T, B] as in `environments.Transition`.
+
+    If a simulator resets within the step of a time limit, the next row of `values` belongs to its new episode. That
+    step is then marked as terminated instead, and its reward includes the discounted value of the last observation.
     """
 
     cache: ActivationCache
@@ -65,8 +72,26 @@ class Rollout:
     """Set if the collector records. The next rollout overwrites it."""
 
 
+class _TimeLimit(NamedTuple):
+    """The K simulators that met a time limit in one step, and reset within it."""
+
+    positions: npt.NDArray[np.intp]
+    """[K], in a flattened array [T, B]."""
+    observations: Tensor | None
+    """[K, ...], the last ones of their episodes, if the environment gave them."""
+    state: Tensor | None
+    """[K, H], the recurrent state after the step."""
+
+
 class RolloutInterrupted(Exception):
     """A stop was requested during a rollout, which is discarded."""
+
+
+def _move_constants(distribution: ActionDistribution, device: torch.device) -> ActionDistribution:
+    """Return a copy whose `to_space` takes actions on the device instead of the CPU."""
+    moved = copy.copy(distribution)
+    vars(moved).update(map_leaves(lambda value: value.to(device) if is_tensor(value) else value, vars(distribution)))
+    return moved
 
 
 class Collector:
@@ -82,6 +107,7 @@ class Collector:
         compute_type: torch.dtype,
         device: torch.device,
         seed: int,
+        discount: float = 0.99,
         record: bool = False,
         observe: bool = True,
         normalise_rewards: RewardNormalisation | None = None,
@@ -91,6 +117,7 @@ class Collector:
         """Reset the simulators. Equal seeds and parameters give equal rollouts.
 
         Args:
+            discount: for the time limits of simulators that reset within the step; see `Rollout`.
             record: keep a `Recording`, for algorithms that learn from a rollout later or more than once.
             observe: update the policy's observation statistics. During the first rollout they are updated at every
                 step, since the scale is still unknown. A later rollout is added at the start of the next one, so that
@@ -118,7 +145,18 @@ class Collector:
         self._rewards = np.empty(shape, np.float32)
         self._flags = np.empty((3, *shape), np.bool_)
         self._starts = torch.ones(shape[1], dtype=torch.bool, device=device)
-        self._observations = self._to_device(simulators.reset(seed))
+        first = simulators.reset(seed)
+        self._observations = self._to_device(first)
+        self._device_steps: tuple[VectorSimulators, ActionDistribution] | None = None
+        """Set if observations and actions stay on the GPU: the simulators, and the conversion of actions there."""
+        if (
+            device.type == "cuda"
+            and isinstance(simulators, VectorSimulators)
+            and simulators.prepare_device_steps(first)
+        ):
+            self._device_steps = simulators, _move_constants(policy.actions, device)
+        self._discount = discount
+        self._time_limits: list[_TimeLimit] = []
         self._has_vector = policy.extract_vector(self._observations) is not None
         self._state = policy.initial_state(shape[1])
         self._recorded: Tensor | None = None
@@ -151,12 +189,15 @@ class Collector:
         rewards = np.clip(self._rewards, -1.0, 1.0) if self._clip_rewards else self._rewards
         if self._normalise_rewards is not None:
             rewards = self._normalise_rewards(rewards, terminated | truncated, valid)
+        scaled = self._to_device(rewards)
+        if self._time_limits:
+            self._bootstrap_time_limits(scaled, values)
         on_device = [self._to_device(flags) for flags in self._flags]
         self._last = Rollout(
             self._cache,
             actions,
             values,
-            self._to_device(rewards),
+            scaled,
             terminated=on_device[0],
             truncated=on_device[1],
             valid=on_device[2],
@@ -167,14 +208,39 @@ class Collector:
         self.after_rollout()
         return self._last
 
-    def _step_simulators(self, t: int, actions: npt.NDArray[Any]) -> Transition:
+    def _step_simulators(self, t: int, actions: Any) -> Transition:
         """Execute the actions of step `t`, and store the rewards and flags."""
         time_shares.switch(time_shares.SIMULATORS)
-        step = self._simulators.step(actions)
+        on_device = self._device_steps
+        step = self._simulators.step(actions) if on_device is None else on_device[0].step_on_device(actions)
         time_shares.switch(time_shares.ACTING)
         self._rewards[t] = step.rewards
         self._flags[0, t], self._flags[1, t], self._flags[2, t] = step.terminated, step.truncated, step.valid
+        if step.resets_at_once and len(rows := np.flatnonzero(step.truncated)):
+            final = None if step.final_observations is None else self._to_device(step.final_observations)
+            state = None if self._state is None else self._state[self._to_device(rows)]
+            self._time_limits.append(_TimeLimit(t * len(step.truncated) + rows, final, state))
         return step
+
+    @torch.no_grad()
+    def _bootstrap_time_limits(self, rewards: Tensor, values: Tensor) -> None:
+        """Turn the time limits at which simulators reset at once into terminations with the same return.
+
+        Without its last observation, an episode is bootstrapped from the one before, as rsl_rl does.
+        """
+        limits, self._time_limits = self._time_limits, []
+        if known := [each for each in limits if each.observations is not None]:
+            observations = torch.cat([each.observations for each in known if each.observations is not None])
+            states = [each.state for each in known if each.state is not None]
+            last = self._policy(observations, torch.cat(states) if states else None).value
+            values = values.flatten().index_copy(0, self._locate(known), last.to(values.dtype))
+        positions = self._locate(limits)
+        rewards.view(-1).index_add_(0, positions, values.flatten()[positions], alpha=self._discount)
+        self._flags[0] |= self._flags[1]
+        self._flags[1] = False
+
+    def _locate(self, limits: list[_TimeLimit]) -> Tensor:
+        return self._to_device(np.concatenate([each.positions for each in limits]))
 
     def _act_in_torch(self) -> tuple[Tensor, Tensor, Recording | None]:
         """Run the T steps with any policy, and return the `Rollout`'s actions, values and recording."""
@@ -188,7 +254,10 @@ class Collector:
             self._state = output.state
             actions.append(self._policy.actions.sample(output.parameters, self.generator))
             parameters.append(output.parameters)
-            step = self._step_simulators(t, self._policy.actions.to_environment(actions[-1]))
+            if self._device_steps is None:
+                step = self._step_simulators(t, self._policy.actions.to_environment(actions[-1]))
+            else:
+                step = self._step_simulators(t, self._device_steps[1].to_space(actions[-1]))
             self._observations = self._to_device(step.observations, copy=False)
             if output.state is not None or self._recorded is not None:
                 self._starts = self._to_device(step.starts)
@@ -256,7 +325,7 @@ class Collector:
         """
         over = step.terminated & ~step.starts
         if self._statistics is not None:
-            vectors = self._policy.extract_vector(self._to_device(step.observations[~over], copy=False))
+            vectors = self._policy.extract_vector(self._observations[self._to_device(np.flatnonzero(~over))])
             assert vectors is not None
             if self._is_first:
                 self._statistics.update(vectors)
@@ -296,11 +365,14 @@ class Collector:
         """Return the full episodes that ended since the last call."""
         return self._simulators.pop_episodes()
 
-    def _to_device(self, array: npt.NDArray[Any], *, copy: bool = True) -> Tensor:
-        """Return `array` on the learner's device. On a CPU, `copy=False` shares its memory.
+    def _to_device(self, array: npt.NDArray[Any] | Tensor, *, copy: bool = True) -> Tensor:
+        """Return `array` on the learner's device. If it is there already, `copy=False` shares its memory.
 
         Transfers to a GPU go through pinned memory, which torch's allocator caches, so that the host does not block.
         """
         if self._device.type == "cuda":
+            if isinstance(array, Tensor):
+                return array.to(self._device, copy=copy)
             return torch.from_numpy(array).pin_memory().to(self._device, non_blocking=True)
+        assert isinstance(array, np.ndarray)
         return torch.from_numpy(array.copy(order="K") if copy else array)

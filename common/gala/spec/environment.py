@@ -32,6 +32,7 @@ class Wrapper(Section):
 
 
 InfoKey = Annotated[str, StringConstraints(min_length=1, max_length=64)]
+InfoKeys = Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET]
 
 
 class Environment(Section):
@@ -40,7 +41,8 @@ class Environment(Section):
     id: EnvironmentId = Field(
         description="A Gymnasium id, such as ALE/Pong-v5, PongNoFrameskip-v4 or CartPole-v1; without its version, the"
         " latest. package.module:Name-v0 imports the module first. package.module:name is an environment class, or a"
-        " function that returns an environment, and needs no registration."
+        " function that returns an environment, and needs no registration. It may also be a batched environment or"
+        " PettingZoo's ParallelEnv."
     )
     simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
         default=16, description="Copies of the environment that each learner steps together, as one batch."
@@ -55,12 +57,19 @@ class Environment(Section):
     wrappers: Annotated[Annotated[tuple[Wrapper, ...], Field(max_length=MAX_WRAPPERS)] | None, EMPTY_MEANS_UNSET] = (
         Field(default=None, description="Wrappers around each simulator, innermost first.")
     )
-    info_keys: Annotated[Annotated[tuple[InfoKey, ...], Field(max_length=MAX_INFO_KEYS)] | None, EMPTY_MEANS_UNSET] = (
-        Field(
-            default=None,
-            description="Names of numbers in the `info` of an episode's last step. Their means appear in the metrics,"
-            " TensorBoard, evaluations and the report. is_success is always recorded.",
-        )
+    info_keys: InfoKeys = Field(
+        default=None,
+        description="Names of numbers in the `info` of an episode's last step. Their means appear in the metrics,"
+        " TensorBoard, evaluations and the report. is_success is always recorded. a/b is the entry b of the"
+        " dictionary a, and the name of a dictionary stands for all numbers in it.",
+    )
+    info_sums: InfoKeys = Field(
+        default=None,
+        description="Like infoKeys, but each number is summed over an episode's steps and reported as NAME/sum.",
+    )
+    info_means: InfoKeys = Field(
+        default=None,
+        description="Like infoKeys, but each number is averaged over the steps that have it and reported as NAME/mean.",
     )
 
     _conventions: int = PrivateAttr(default=CURRENT)
@@ -69,6 +78,12 @@ class Environment(Section):
     def conventions(self) -> int:
         """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
         return self._conventions
+
+    @property
+    def info_fields(self) -> dict[str, tuple[str, ...]]:
+        """The lists of `info` keys that are set, by their names in the document."""
+        lists = {"infoKeys": self.info_keys, "infoSums": self.info_sums, "infoMeans": self.info_means}
+        return {name: keys for name, keys in lists.items() if keys}
 
     def with_conventions(self, version: int) -> Environment:
         """Return a copy with other conventions."""

@@ -228,8 +228,15 @@ def test_an_id_registered_with_gym_is_named(mine, monkeypatch) -> None:
         check_environment(describe("mine:Old-v0"))
 
 
-@pytest.mark.parametrize("mode", [*AutoresetMode])
-@pytest.mark.parametrize("options", [{}, {"vectorization_mode": "async"}, {"max_episode_steps": 9}])
+@pytest.mark.parametrize(
+    ("mode", "options"),
+    [
+        (mode, options)
+        for mode in AutoresetMode
+        for options in ({}, {"vectorization_mode": "async"}, {"max_episode_steps": 9})
+        if options or mode is not AutoresetMode.SAME_STEP  # as one batch it has no dummy steps; see test_batched
+    ],
+)
 def test_a_vector_entry_point_gives_the_same_steps_in_every_autoreset_mode(start, mode, options) -> None:
     def create(num_envs):
         return SyncVectorEnv([lambda: Count(truncates=True)] * num_envs, copy=False, autoreset_mode=mode)

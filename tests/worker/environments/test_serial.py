@@ -10,12 +10,17 @@ import pytest
 from gymnasium.utils.env_checker import data_equivalence
 from gymnasium.vector import SyncVectorEnv
 
+from gala.spec import Environment
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.creation.single import SafeEnvWrapper
+from gala_worker.environments.infos import InfoTally
 
 
 def makers(name: str) -> list[Any]:
-    return [lambda: SafeEnvWrapper(gymnasium.make(name, max_episode_steps=15), name, info_keys=["prob"])] * 3
+    environment = Environment(id=name, info_keys=("prob",))
+    return [
+        lambda: SafeEnvWrapper(gymnasium.make(name, max_episode_steps=15), name, tally=InfoTally(1, environment))
+    ] * 3
 
 
 @pytest.mark.parametrize("name", ["CartPole-v1", "Pendulum-v1", "Blackjack-v1", "FrozenLake-v1"])

@@ -27,7 +27,7 @@ Adapter = Callable[[npt.NDArray[Any]], npt.NDArray[Any]]
 
 
 class SpaceAdapter:
-    """Converts an environment's observations and masks to a policy's rows, and the policy's actions back. Stateless."""
+    """Converts an environment's observations and masks to a policy's rows, and the policy's actions back."""
 
     def __init__(
         self,
@@ -36,6 +36,7 @@ class SpaceAdapter:
         *,
         conventions: int = 2,
         masked: bool = False,
+        raw: bool = False,
         environment_id: str = "the environment",
     ) -> None:
         """Create the adapter for the spaces of one environment.
@@ -44,6 +45,7 @@ class SpaceAdapter:
             conventions: the run's. Under 1, masks are ignored, and stacks and float images are vectors.
             masked: the environment gives masks through `action_masks()` or `info`. An entry of a Dict observation is
                 found without this.
+            raw: `spec.policy.rawObservations`. Such an adapter remembers its last batch, to replace terminal rows.
             environment_id: for messages.
         Raises:
             SimulatorError: a space is not supported.
@@ -61,7 +63,7 @@ class SpaceAdapter:
             others = [(key, part) for key, part in observation_space.items() if key != MASK_KEY and not is_text(part)]
             if others:  # otherwise the mask is all that the policy can see
                 observation_space = spaces.Dict(others)
-        inner, self._observe = adapt_observations(environment_id, observation_space, conventions)
+        inner, self._observe = adapt_observations(environment_id, observation_space, conventions, raw=raw)
         self.masked = self.has_mask_entry or (masked and self.can_mask)
         self.observation_space: spaces.Box = MaskedSpace(inner, self._checker.size) if self.masked else inner
         """The policy's observation space; see `Simulators.observation_space`."""

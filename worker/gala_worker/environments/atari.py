@@ -80,8 +80,8 @@ class AtariSimulators(WithoutAttributes):
 
     def __init__(self, environment: Environment, num: int, *, threads: int, for_evaluation: bool = False) -> None:
         rom, options = atari_ids.resolve_rom(environment.id), resolve_options(environment)
-        if environment.info_keys:
-            log.warning("spec.environment.infoKeys: ignored, because %s gives no info", environment.id)
+        for field in environment.info_fields:
+            log.warning("spec.environment.%s: ignored, because %s gives no info", field, environment.id)
         self._env: AtariVectorEnv | EmulatorPool | None
         try:
             self._env = make_emulators(

@@ -7,7 +7,10 @@ Episodes end in two ways, and confusing them silently ruins training:
 * A *real* end: the environment terminates or reaches its time limit. That step's observation is still the episode's
   last, so its value can be bootstrapped at a time limit. The next step is a dummy: its action is ignored, its reward is
   0, and its observation is the first of the new episode. Gymnasium calls this NEXT_STEP autoreset.
+  A batched environment may instead reset within the step (`Transition.resets_at_once`).
 * An end *for the learner only*: a life was lost. The episode, its score and its step count continue.
+
+In a game of several agents each agent has a row, so B is the number of games times that of their possible agents.
 """
 
 from __future__ import annotations
@@ -44,20 +47,27 @@ class Transition:
     evaluation simulators it is False only for dummy steps, so the rewards of valid steps add up to the score."""
     starts: Flags
     """bool `[B]`: this step's observation starts an episode for the learner, so the recurrent state is reset."""
+    resets_at_once: bool = False
+    """Whether the episodes that ended have restarted already: their rows are `starts`, and no dummy step follows."""
+    final_observations: Observations | None = None
+    """With `resets_at_once`, the last observations `[K, ...]` of the K `truncated` rows, if they are known."""
+    games: Transition | None = None
+    """With several agents, the step of the G games, with rewards that add up to their agents' mean return. Its
+    observations are those of the agents."""
 
 
 @dataclass(frozen=True, slots=True)
 class Episode:
-    """A full episode, up to its real end and across all lives."""
+    """A full episode, up to its real end and across all lives. With several agents it is a whole game."""
 
     return_: float
-    """Sum of the raw rewards, undiscounted."""
+    """Sum of the raw rewards, undiscounted. With several agents, its mean over those that took part."""
     steps: int
     """Environment steps, without dummy steps. An Atari step is four frames."""
     success: bool | None = None
     """`info["is_success"]` of the last step; None if the environment gave none."""
     info: Mapping[str, float] = field(default_factory=dict, hash=False)
-    """The finite numbers that `environment.infoKeys` names, from the last step. Keys that it lacked are absent."""
+    """The finite numbers that `environment.infoKeys`, `infoSums` and `infoMeans` name, if it had them (`infos`)."""
 
 
 class Simulators(Protocol):
@@ -134,7 +144,8 @@ class WithoutAttributes:
 class EpisodeLog:
     """An accumulator of each simulator's raw rewards and steps until the real end of its episode."""
 
-    def __init__(self, num_simulators: int) -> None:
+    def __init__(self, num_simulators: int, *, has_dummy_steps: bool = True) -> None:
+        self._first_count = -1 if has_dummy_steps else 0  # a dummy step brings it to 0
         self._returns = np.zeros(num_simulators, np.float64)
         self._steps = np.zeros(num_simulators, np.int64)
         self._finished: list[Episode] = []
@@ -157,11 +168,14 @@ class EpisodeLog:
         Args:
             read_info: returns `Episode.success` and `Episode.info` for a simulator's index.
         """
-        for i in ended.nonzero()[0].tolist():
+        rows = ended.nonzero()[0]
+        for i, return_, steps in zip(
+            rows.tolist(), self._returns[rows].tolist(), self._steps[rows].tolist(), strict=True
+        ):
             success, info = (None, {}) if read_info is None else read_info(i)
-            self._finished.append(Episode(float(self._returns[i]), int(self._steps[i]), success, info))
-        self._returns[ended] = 0.0
-        self._steps[ended] = -1  # the dummy step that follows brings it to 0
+            self._finished.append(Episode(return_, steps, success, info))
+        self._returns[rows] = 0.0
+        self._steps[rows] = self._first_count
 
     def pop(self) -> list[Episode]:
         """Return the episodes that ended since the last call."""

@@ -22,11 +22,11 @@ import numpy as np
 from gymnasium.vector.utils import batch_space
 
 from gala.errors import SimulatorError, describe_exception
-from gala.spec import Environment, RunSpec
+from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.masks import sample_legal_actions
-from gala_worker.environments.registry import MODE_KEY, prepare_start_method
+from gala_worker.environments.registry import MODE_KEY, has_vector_entry, prepare_start_method
 from gala_worker.system.child_process import call_in_child
 from gala_worker.system.slow_imports import exit_now
 
@@ -53,10 +53,19 @@ def check_run(spec: RunSpec) -> None:
     check_environment(spec.environment, spec.seed)
     if spec.evaluation.kwargs:
         try:
-            check_environment(spec.evaluation_environment, spec.seed)
+            if has_vector_entry(spec.environment, spec.seed):
+                _check_in_new_interpreter(spec)
+            else:
+                check_environment(spec.evaluation_environment, spec.seed)
         except SimulatorError as error:
             problem = str(error).removeprefix("spec.environment: ")
             raise SimulatorError(f"spec.evaluation.kwargs: {problem}") from error
+
+
+def _check_in_new_interpreter(spec: RunSpec) -> None:
+    """Check the evaluation's environment elsewhere, since a process may be able to create only one scene."""
+    alone = {"environment": spec.evaluation_environment, "evaluation": Evaluation()}
+    check_in_subprocess(spec.model_copy(update=alone), start_method="spawn")
 
 
 def check_environment(environment: Environment, seed: int = 0) -> None:
@@ -67,7 +76,8 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
     """
     if environment.kwargs.get(MODE_KEY) == "async":  # an exception's location would be lost in a subprocess
         environment = environment.model_copy(update={"kwargs": {**environment.kwargs, MODE_KEY: "sync"}})
-    for attempt in range(ATTEMPTS):
+    attempts = 1 if has_vector_entry(environment, seed) else ATTEMPTS  # a process may be able to create only one scene
+    for attempt in range(attempts):
         simulators, has_stepped = None, False
         try:
             simulators = make_simulators(environment, 1, seed=seed + attempt)
@@ -84,10 +94,11 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
         except Exception as error:  # a custom environment can raise anything
             if has_stepped:
                 log.warning("%s failed in a step with a random action: %s", environment.id, describe_exception(error))
-            elif attempt == ATTEMPTS - 1:
+            elif attempt == attempts - 1:
+                seeds = f", with each of {attempts} seeds" if attempts > 1 else ""
                 raise SimulatorError(
-                    f"spec.environment: {environment.id} failed in reset() or its first step(), with each of "
-                    f"{ATTEMPTS} seeds: {describe_exception(error)}"
+                    f"spec.environment: {environment.id} failed in reset() or its first step(){seeds}: "
+                    f"{describe_exception(error)}"
                 ) from error
             else:
                 continue
@@ -97,7 +108,7 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
         return
 
 
-def check_in_subprocess(spec: RunSpec) -> None:
+def check_in_subprocess(spec: RunSpec, *, start_method: str | None = None) -> None:
     """Run `check_run` in a child process. A child that dies or hangs proves nothing, and passes with a warning.
 
     Raises:
@@ -107,7 +118,9 @@ def check_in_subprocess(spec: RunSpec) -> None:
         return
     check = partial(_find_error_quietly, spec)
     try:
-        error = call_in_child(check, start_method=prepare_start_method(), timeout_seconds=TIMEOUT_SECONDS)
+        error = call_in_child(
+            check, start_method=start_method or prepare_start_method(), timeout_seconds=TIMEOUT_SECONDS
+        )
     except ChildProcessError:
         log.warning("the check of %s did not finish; training starts without it", spec.environment.id)
         return

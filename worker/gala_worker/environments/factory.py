@@ -14,18 +14,27 @@ def is_native_atari(environment: Environment) -> bool:
 
 
 def make_simulators(
-    environment: Environment, num: int, *, threads: int = 1, for_evaluation: bool = False, seed: int | None = None
+    environment: Environment,
+    num: int,
+    *,
+    threads: int = 1,
+    for_evaluation: bool = False,
+    seed: int | None = None,
+    first_index: int | None = None,
+    raw: bool = False,
 ) -> Simulators:
     """Create `num` simulators of the environment. Call `reset` before the first step.
 
     Args:
         environment: a run's `spec.environment`.
-        num: B, at least 1. A learner passes `environment.simulators`.
+        num: at least 1. A learner passes `environment.simulators`. It is B, except in games of several agents.
         threads: emulator threads, at least 1. Always passed on, because ale-py's default counts the machine's cores
             and ignores a container's CPU quota.
         for_evaluation: play full episodes. The preset still applies, but a lost life does not end an episode. Each
             Atari emulator then has a separate thread, regardless of `threads`, so that it can be dismissed.
         seed: seeds the process-wide RNGs before the environments are created, for constructors that draw from them.
+        first_index: the `simulator_index` of the first. By default that of this process's evaluations and checks.
+        raw: `spec.policy.rawObservations`: return the observations unconverted, as rows of a `packing.RawSpace`.
 
     Raises:
         SimulatorError: the id or ROM is unknown, the environment rejects a keyword argument, or no policy supports its
@@ -37,4 +46,4 @@ def make_simulators(
         raise SimulatorError(f"the number of simulator threads must be at least 1, got {threads}")
     if is_native_atari(environment):
         return atari.AtariSimulators(environment, num, threads=threads, for_evaluation=for_evaluation)
-    return vector.VectorSimulators(environment, num, seed=seed)
+    return vector.VectorSimulators(environment, num, seed=seed, first_index=first_index, raw=raw)

@@ -1,7 +1,8 @@
 """Creation of Gymnasium vector environments from `spec.environment`, with clear errors for faults in custom code.
 
-The vector environment always uses NEXT_STEP autoreset, and its observations fit its space. Its infos hold only the
-action mask `[B, M]` and, at an episode's last step, `is_success` and the numbers that `infoKeys` names.
+The vector environment uses NEXT_STEP autoreset, unless it is a batched one that resets in the same step. Its
+observations fit its space. Its infos hold only the action mask `[B, M]` and, at an episode's last step, its
+`infos.Numbers`; see also `batched.FINAL_KEY` and `games.GAMES_KEY`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import resource_tracker
@@ -27,7 +28,10 @@ from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment
 from gala_worker.environments import atari_ids
 from gala_worker.environments.creation import native
-from gala_worker.environments.creation.lookup import find_spec
+from gala_worker.environments.creation.batched import SafeVectorEnv
+from gala_worker.environments.creation.games import AgentRows, GameEnv, GameSpace, is_game
+from gala_worker.environments.creation.lookup import find_spec, list_parameters, load_creator
+from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.creation.single import SafeEnvWrapper as SafeEnvWrapper
 from gala_worker.environments.creation.single import SubprocessEnvWrapper as SubprocessEnvWrapper
@@ -38,6 +42,7 @@ from gala_worker.environments.creation.single import (
     list_wrappers,
 )
 from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
+from gala_worker.environments.infos import InfoTally
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -86,13 +91,14 @@ def limit_close_time() -> Iterator[None]:
 
 
 def make_vector_env(
-    environment: Environment, num: int, *, seed: int | None = None, masks: bool = True
+    environment: Environment, num: int, *, seed: int | None = None, masks: bool = True, first_index: int = 0
 ) -> VectorEnv[Any, Any, Any]:
     """Create a vector environment of `num` simulators in the spec's `vectorization_mode`.
 
     Args:
         seed: the process-wide RNGs are seeded with `seed + i` before simulator i is created.
         masks: pass action masks on.
+        first_index: the `simulator_index` of the first instance.
 
     Raises:
         SimulatorError: for every failure, including those in a user's module.
@@ -111,30 +117,55 @@ def make_vector_env(
             f"spec.environment.wrappers[{found[0][0]}]: {found[0][1].__name__} wraps vector environments, but "
             f"{environment.id} is created as single environments; use the wrapper of that name in gymnasium.wrappers"
         )
-    with _translate_creation_errors(environment):
-        if mode == "vector_entry_point" and (batched := _make_batched(environment, spec, num, seed, masks)):
-            return batched
-        recipe = _Recipe(environment, spec, is_native, seed, masks, os.getpid())
+    recipe = _Recipe(environment, spec, is_native, seed, masks, os.getpid(), first_index)
+    reason = ""
+    if mode == "vector_entry_point":
+        with _translate_creation_errors(environment):
+            if isinstance(batched := recipe.make_batched(num), SafeVectorEnv):
+                return batched
+        if num > 1:
+            reason = f"{batched}, so it runs as {num} vector environments of one simulator each"
+            log.warning("%s %s, which is slower", environment.id, reason)
+    with _translate_creation_errors(environment, reason and f"; it {reason}"):
         if mode != "async":
-            return _make_sync(recipe, num)
+            return _split_games(_make_sync(recipe, num))
         # A subprocess imports the user's module itself, since what a module registers may not be picklable.
         recipe.spec = None if ":" in environment.id else spec
         makers = [partial(recipe.make, SubprocessEnvWrapper, index) for index in range(num)]
         made = SafeAsyncVectorEnv(makers, context=prepare_start_method())
         # The wrapper logs errors already, and Gymnasium's logger fails on messages that contain a %.
         gymnasium.logger.min_level = logging.CRITICAL
-        return made
+        return _split_games(made)
+
+
+def _split_games(env: VectorEnv[Any, Any, Any]) -> VectorEnv[Any, Any, Any]:
+    return AgentRows(env) if isinstance(env.single_observation_space, GameSpace) else env
+
+
+def has_vector_entry(environment: Environment, seed: int) -> bool:
+    """Return whether one instance may hold several simulators. The user's module is imported as with this `seed`.
+
+    Raises:
+        SimulatorError: the id or the `vectorization_mode` is invalid.
+    """
+    if atari_ids.is_atari(environment.id):
+        return False
+    seed_global_rngs(seed)
+    return _choose_mode(environment, find_spec(environment.id)) == "vector_entry_point"
 
 
 def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:
     """Create one environment with its kwargs and wrappers, and with its observations and infos unchanged.
+
+    For a game of several agents, it is PettingZoo's parallel environment.
 
     Raises:
         SimulatorError: it cannot be created.
     """
     spec = find_spec(environment.id)
     with _translate_creation_errors(environment):
-        return _create_wrapped(environment, spec, is_native=spec.entry_point is None, warns=True)
+        kwargs = _get_constructor_kwargs(environment)
+        return _create_wrapped(environment, spec, kwargs, is_native=spec.entry_point is None, warns=True)
 
 
 def check_id(environment_id: str) -> None:
@@ -143,7 +174,7 @@ def check_id(environment_id: str) -> None:
 
 
 @contextmanager
-def _translate_creation_errors(environment: Environment) -> Iterator[None]:
+def _translate_creation_errors(environment: Environment, note: str = "") -> Iterator[None]:
     try:
         yield
     except SimulatorError:
@@ -151,14 +182,13 @@ def _translate_creation_errors(environment: Environment) -> Iterator[None]:
     except (Exception, SystemExit) as error:  # a custom constructor can raise anything
         raise SimulatorError(
             f"spec.environment: {environment.id} cannot be made with kwargs {environment.kwargs}: "
-            f"{describe_exception(error)}"
+            f"{describe_exception(error)}{note}"
         ) from error
 
 
 def _create_wrapped(
-    environment: Environment, spec: EnvSpec, *, is_native: bool, warns: bool
+    environment: Environment, spec: EnvSpec, kwargs: dict[str, Any], *, is_native: bool, warns: bool
 ) -> gymnasium.Env[Any, Any]:
-    kwargs = _get_constructor_kwargs(environment)
     env: gymnasium.Env[Any, Any]
     if is_native:
         env = native.UnbatchedEnv(native.create_native(environment, spec, kwargs, 1), environment.id, warns=warns)
@@ -187,30 +217,6 @@ def _get_constructor_kwargs(environment: Environment) -> dict[str, Any]:
     return {key: value for key, value in environment.kwargs.items() if key != MODE_KEY}
 
 
-def _make_batched(
-    environment: Environment, spec: EnvSpec, num: int, seed: int | None, masks: bool
-) -> VectorEnv[Any, Any, Any] | None:
-    """Return the user's vector environment of `num` simulators, or None if each simulator needs a separate one."""
-    kwargs = _get_constructor_kwargs(environment)
-    if list_wrappers(environment, vector=False) or native.get_external_time_limit(spec, kwargs) is not None:
-        return None
-    if seed is not None:
-        seed_global_rngs(seed)
-    env = native.create_native(environment, spec, kwargs, num)
-    if native.get_autoreset_mode(env) is AutoresetMode.NEXT_STEP:
-        return native.SafeVectorEnv(env, environment.id, info_keys=environment.info_keys or (), masks=masks)
-    with suppress_close_errors(environment.id):
-        env.close()
-    env.closed = True
-    if num > 1:
-        log.warning(
-            "%s does not declare NEXT_STEP autoreset in metadata['autoreset_mode'], so it runs as %d vector "
-            "environments of one simulator each, which is slower",
-            *(environment.id, num),
-        )
-    return None
-
-
 @dataclass
 class _Recipe:
     """The arguments for creating single environments, in this process or in a subprocess."""
@@ -223,22 +229,76 @@ class _Recipe:
     masks: bool
     parent: int
     """The id of the process that creates the vector environment."""
+    first_index: int
+
+    def make_batched(self, num: int) -> SafeVectorEnv | str:
+        """Return the user's vector environment of `num` simulators, or else why each needs a separate one."""
+        environment, spec = self.environment, self.spec
+        assert spec is not None
+        kwargs = self._prepare(spec, spec.vector_entry_point, 0)
+        if found := list_wrappers(environment, vector=False):
+            return f"has spec.environment.wrappers[{found[0][0]}], which is no VectorWrapper"
+        if native.get_external_time_limit(spec, kwargs) is not None:
+            return "has a time limit but no parameter max_episode_steps"
+        create = partial(native.create_native, environment, spec, kwargs, num)
+        env = Redraw(environment.id).attempt(create, create)
+        with ExitStack() as unused:
+            unused.callback(_close, env, environment.id)
+            mode = env.find_autoreset_mode()
+            if mode is None and env.is_scene():  # ManiSkill's declares no mode
+                mode = AutoresetMode.SAME_STEP
+            if mode is None or mode is AutoresetMode.DISABLED:
+                return "declares neither NEXT_STEP nor SAME_STEP autoreset in metadata['autoreset_mode']"
+            batched = SafeVectorEnv(env, environment, mode, masks=self.masks)
+            unused.pop_all()
+        return batched
 
     def make(self, guard: type[SafeEnvWrapper], index: int) -> gymnasium.Env[Any, Any]:
         """Create simulator `index` with all its wrappers."""
         environment = self.environment
         spec = self.spec or find_spec(environment.id)
-        if self.seed is not None:
-            seed_global_rngs(self.seed + index)
+        kwargs = self._prepare(spec, spec.vector_entry_point if self.is_native else spec.entry_point, index)
         # AsyncVectorEnv creates simulator 0 twice, first in the parent and only to read its spaces.
         warns = index == 0 and (guard is SafeEnvWrapper or os.getpid() != self.parent)
-        env = _create_wrapped(environment, spec, is_native=self.is_native, warns=warns)
-        try:
-            return guard(env, environment.id, info_keys=environment.info_keys or (), masks=self.masks, warns=warns)
-        except SimulatorError:
-            with suppress_close_errors(environment.id):
-                env.close()
-            raise
+
+        def create() -> gymnasium.Env[Any, Any]:
+            env = _create_wrapped(environment, spec, kwargs, is_native=self.is_native, warns=warns)
+            if not is_game(env):
+                return env
+            with _closing_on_refusal(env, environment.id):
+                env = GameEnv(env, environment, masks=self.masks, warns=warns)
+            limit = get_time_limit(environment)
+            return env if limit is None else gymnasium.wrappers.TimeLimit(env, limit)
+
+        redraw = Redraw(environment.id)
+        env = redraw.attempt(create, create)
+        with _closing_on_refusal(env, environment.id):
+            if isinstance(getattr(env, "observation_space", None), GameSpace):  # it reads its agents' infos itself
+                return guard(env, environment.id, masks=False, warns=False, restart=(redraw, create))
+            tally = InfoTally(1, environment)
+            return guard(env, environment.id, tally=tally, masks=self.masks, warns=warns, restart=(redraw, create))
+
+    def _prepare(self, spec: EnvSpec, entry_point: Any, index: int) -> dict[str, Any]:
+        """Seed the global RNGs for instance `index`, and return the kwargs with those that its constructor asks for."""
+        if self.seed is not None:
+            seed_global_rngs(self.seed + index)
+        offered = {"simulator_index": self.first_index + index, "simulator_seed": (self.seed or 0) + index}
+        asked = set(list_parameters(load_creator(entry_point))) - spec.kwargs.keys()
+        return {key: offered[key] for key in offered.keys() & asked} | _get_constructor_kwargs(self.environment)
+
+
+@contextmanager
+def _closing_on_refusal(env: Any, environment_id: str) -> Iterator[None]:
+    try:
+        yield
+    except SimulatorError:
+        _close(env, environment_id)
+        raise
+
+
+def _close(env: Any, environment_id: str) -> None:
+    with suppress_close_errors(environment_id):
+        env.close()
 
 
 def _make_sync(recipe: _Recipe, num: int) -> VectorEnv[Any, Any, Any]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import warnings
+from contextlib import suppress
+from itertools import chain
 from typing import Any, Final, Protocol
 
 import numpy as np
@@ -12,9 +14,11 @@ import numpy.typing as npt
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import atari, atari_ids
+from gala_worker.environments.attributes import iter_layers
 from gala_worker.environments.base import Observations, Simulators, Transition
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.registry import MODE_KEY
+from gala_worker.environments.tensors import to_host
 from gala_worker.environments.vector import VectorSimulators
 
 Frame = npt.NDArray[np.uint8]
@@ -109,12 +113,16 @@ class _RenderedVector(VectorSimulators):
             super().__init__(environment.model_copy(update={"kwargs": kwargs}), 1, seed=0)
         env = self._require_env()
         if not passes_mode:
-            for inner in getattr(env, "envs", None) or [env]:
-                getattr(inner.unwrapped, "vector", inner).unwrapped.render_mode = "rgb_array"
+            vectors = list(iter_layers(env))
+            for layer in chain(vectors, *map(iter_layers, getattr(vectors[-1], "envs", ()))):
+                with suppress(AttributeError):  # a wrapper's is read-only
+                    layer.render_mode = "rgb_array"
         self.frames_per_second = float(env.metadata.get("render_fps") or DEFAULT_FRAMES_PER_SECOND)
 
     def frame(self) -> Frame:
-        frames = self._require_env().render()
+        frames = to_host(self._require_env().render())
+        if isinstance(frames, np.ndarray) and frames.ndim == 3:  # one picture of a whole scene
+            frames = frames[None]
         if frames is None or not len(frames) or np.ndim(frames[0]) != 3:
             raise SimulatorError("render() returned no image")
         return np.array(np.asarray(frames[0])[..., :3], np.uint8)

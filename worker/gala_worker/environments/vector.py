@@ -2,39 +2,48 @@
 
 A `SpaceAdapter` converts observations, action masks and actions to the few kinds that policies support.
 
-The vector environment uses NEXT_STEP autoreset. With SAME_STEP, the observation at a time limit would be the next
-episode's first, and the return would be bootstrapped from the wrong state.
+A step has one of three forms: that of NEXT_STEP autoreset, that of a batched environment which resets within the step,
+and that of games with several agents.
 """
 
 from __future__ import annotations
 
 import logging
-import math
+import os
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import gymnasium
 import numpy as np
 import numpy.typing as npt
 from gymnasium.vector import VectorEnv
 
+from gala import names
 from gala.errors import SimulatorError
+from gala.plan import evaluation_index
 from gala.spec import Environment
 from gala_worker.environments.adapters import Adapter, SpaceAdapter
 from gala_worker.environments.attributes import call_instances, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
+from gala_worker.environments.creation.batched import FINAL_KEY, SafeVectorEnv
+from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
+from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEY
 from gala_worker.environments.masks import MASK_KEY, Masks
 from gala_worker.environments.observations import MAX_ONE_HOT
 from gala_worker.environments.registry import get_time_limit, limit_close_time, make_vector_env, suppress_close_errors
+from gala_worker.environments.tensors import DeviceAdapter, find_device, to_host
+
+if TYPE_CHECKING:
+    from torch import Tensor
 
 __all__ = ["MAX_ONE_HOT", "Adapter", "VectorSimulators"]
 
 log = logging.getLogger(__name__)
 
-SUCCESS_KEY: Final = "is_success"
 EPISODES_BEFORE_WARNING: Final = 10
-"""The number of episodes after which a key of `infoKeys` that none of them had is reported."""
+"""The number of episodes after which an info key that none of them had is reported."""
 
 Infos = Mapping[str, Any]
 
@@ -42,16 +51,29 @@ Infos = Mapping[str, Any]
 class VectorSimulators:
     """B Gymnasium environments of one kind. Implements `Simulators`."""
 
-    def __init__(self, environment: Environment, num: int, *, seed: int | None = None) -> None:
+    def __init__(
+        self,
+        environment: Environment,
+        num: int,
+        *,
+        seed: int | None = None,
+        first_index: int | None = None,
+        raw: bool = False,
+    ) -> None:
         """Create the environments. If their actions can be masked, also reset them to see whether they give masks.
 
         Args:
             seed: for the global RNGs and that reset. A first `reset` with the same seed takes its episodes over.
+            first_index, raw: see `factory.make_simulators`.
         """
-        self._id = environment.id
+        self._id, self._raw = environment.id, raw
         self._env: VectorEnv[Any, Any, Any] | None = None
         self._first_reset: tuple[int, Any, Infos] | None = None
-        env = self._env = make_vector_env(environment, num, seed=seed, masks=environment.conventions >= 2)
+        if first_index is None:
+            rank = os.environ.get(names.ENV_RANK, "")  # a learner's child processes inherit it
+            first_index = evaluation_index(environment.simulators, int(rank) if rank.isdecimal() else None)
+        masks = environment.conventions >= 2
+        env = self._env = make_vector_env(environment, num, seed=seed, masks=masks, first_index=first_index)
         try:
             self.adapter = self._make_adapter(env, environment.conventions, seed or 0)
         except BaseException:
@@ -62,11 +84,15 @@ class VectorSimulators:
         self.environment_action_space = env.single_action_space
         self.action_masks: Masks | None = None
         """`[B, M]`, the legal actions of the next step; None without masks, and before the first `reset`."""
-        self.num_simulators = num
+        num = self.num_simulators = env.num_envs
+        self.num_agents = env.num_agents if isinstance(env, AgentRows) else 1
+        """The number of consecutive rows that belong to one game."""
+        self._resets_at_once = isinstance(env, SafeVectorEnv) and env.resets_at_once
+        self._device_adapter: DeviceAdapter | None = None
         self.max_episode_steps = get_time_limit(environment)
-        self._log = EpisodeLog(num)
+        self._log = EpisodeLog(num // self.num_agents, has_dummy_steps=not self._resets_at_once)
         self._info_keys = environment.info_keys or ()
-        self._unseen_keys = set(self._info_keys)
+        self._unseen_keys = {field: set(keys) for field, keys in environment.info_fields.items()}
         self._num_episodes = 0
         self._none: Flags = np.zeros(num, np.bool_)
         self._all: Flags = np.ones(num, np.bool_)
@@ -74,7 +100,7 @@ class VectorSimulators:
 
     def _make_adapter(self, env: VectorEnv[Any, Any, Any], conventions: int, seed: int) -> SpaceAdapter:
         spaces = env.single_observation_space, env.single_action_space
-        make = partial(SpaceAdapter, *spaces, conventions=conventions, environment_id=self._id)
+        make = partial(SpaceAdapter, *spaces, conventions=conventions, raw=self._raw, environment_id=self._id)
         adapter = make()
         if not adapter.can_mask or adapter.masked:
             return adapter
@@ -100,6 +126,43 @@ class VectorSimulators:
         if self.action_masks is not None:
             self.adapter.check_actions(actions, self.action_masks)
         observations, rewards, terminated, truncated, infos = env.step(self.adapter.convert_actions(actions))
+        if self._resets_at_once or GAMES_KEY in infos:
+            finish = self._finish_same_step if self._resets_at_once else self._finish_games_step
+            return finish(observations, rewards, terminated, truncated, infos)
+        return self._finish_step(observations, rewards, terminated, truncated, infos)
+
+    def prepare_device_steps(self, first_rows: Observations) -> bool:
+        """Return whether `step_on_device` can be used: the environment's tensors are on a GPU, and can stay there.
+
+        Args:
+            first_rows: the result of `reset`, which must have been the last call.
+        """
+        env = self._require_env()
+        if not isinstance(env, SafeVectorEnv) or (device := env.vector.tensor_device) is None or device.type == "cpu":
+            return False
+        if DeviceAdapter.supports(self.adapter.observation_space):
+            adapter = DeviceAdapter(self._id, self.adapter.observation_space, env.single_action_space)
+            with suppress(SimulatorError):  # some entries are no tensors
+                rows = adapter.convert_observations(env.first_observations, self.num_simulators)
+                if np.array_equal(to_host(rows), first_rows, equal_nan=True):
+                    self._device_adapter = adapter
+                    return True
+        log.warning(
+            "%s: observations and actions are copied to the host and back at every step; they stay on the GPU only "
+            "if all observations are tensors that need no one-hot encoding, and there are no action masks",
+            self._id,
+        )
+        return False
+
+    def step_on_device(self, actions: Tensor) -> Transition:
+        """Do what `step` does, with actions within their bounds. The observations in the result are tensors."""
+        assert self._device_adapter is not None
+        results = self._require_env().step(self._device_adapter.convert_actions(actions))
+        return (self._finish_same_step if self._resets_at_once else self._finish_step)(*results)
+
+    def _finish_step(
+        self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
+    ) -> Transition:
         starts, valid = self._resetting, self._all
         if starts is not self._none:
             valid = ~starts
@@ -116,6 +179,37 @@ class VectorSimulators:
             rows = self._observe(observations, infos)
         return Transition(rows, rewards.astype(np.float32), terminated, truncated, valid, starts)
 
+    def _finish_same_step(
+        self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
+    ) -> Transition:
+        self._log.record(rewards)
+        ended, truncated = terminated | truncated, truncated & ~terminated
+        if np.count_nonzero(ended):
+            self._log.finish(ended, partial(self._read_episode_info, infos))
+        if (final := infos.get(FINAL_KEY)) is not None:
+            masks = None if self.action_masks is None else np.ones_like(self.action_masks[truncated])
+            final = self._convert(final, int(np.count_nonzero(truncated)), masks, None)
+        rows = self._observe(observations, infos)
+        return Transition(rows, rewards.astype(np.float32), terminated, truncated, self._all, ended, True, final)
+
+    def _finish_games_step(
+        self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
+    ) -> Transition:
+        step: GamesStep = infos[GAMES_KEY]
+        self._log.record(step.rewards)
+        if np.count_nonzero(step.ended):
+            self._log.finish(step.ended, partial(self._read_episode_info, infos))
+        rows = self._observe(observations, infos, terminated | truncated, terminated)
+        played = step.valid.reshape(len(step.ended), -1).any(1)
+        games = Transition(rows, step.rewards.astype(np.float32), step.ended, np.zeros_like(played), played, ~played)
+        return Transition(rows, rewards.astype(np.float32), terminated, truncated, step.valid, step.starts, games=games)
+
+    def _convert(self, observations: Any, num: int, masks: Masks | None, terminated: Flags | None) -> Any:
+        """Return the policy's rows for `num` observations. Only `step_on_device` passes tensors on."""
+        if self._device_adapter is not None and find_device(observations) is not None:
+            return self._device_adapter.convert_observations(observations, num, terminated)
+        return self.adapter.convert_observations(observations, masks, terminated)
+
     def _observe(
         self, observations: Any, infos: Infos, ended: Flags | None = None, terminated: Flags | None = None
     ) -> Observations:
@@ -125,7 +219,8 @@ class VectorSimulators:
             self.action_masks = adapter.read_masks(observations, self._read_info_masks(infos, ended), ended)
         elif MASK_KEY in infos and adapter.can_mask:
             raise self._missing_mask_error("the first reset()")
-        return adapter.convert_observations(observations, self.action_masks, terminated)
+        rows: Observations = self._convert(observations, self.num_simulators, self.action_masks, terminated)
+        return rows
 
     def _read_info_masks(self, infos: Infos, ended: Flags | None) -> Masks | None:
         """Return the masks of `action_masks()` or `info`, if any. A simulator that gave none has a row of True."""
@@ -145,22 +240,28 @@ class VectorSimulators:
 
     def _read_episode_info(self, infos: Infos, index: int) -> tuple[bool | None, dict[str, float]]:
         """Return `Episode.success` and `Episode.info` of the episode that simulator `index` has ended."""
-        numbers = {}
-        for key in (SUCCESS_KEY, *self._info_keys):
-            if key in infos and infos.get(f"_{key}", self._all)[index] and math.isfinite(infos[key][index]):
-                numbers[key] = float(infos[key][index])
+        pairs = infos[NUMBERS_KEY][index] if NUMBERS_KEY in infos else None
+        numbers = dict(pairs) if pairs else {}
+        if self._unseen_keys:
+            self._report_unseen_keys(numbers)
+        success = numbers.get(SUCCESS_KEY) if SUCCESS_KEY in self._info_keys else numbers.pop(SUCCESS_KEY, None)
+        return None if success is None else bool(success), numbers
+
+    def _report_unseen_keys(self, numbers: Mapping[str, float]) -> None:
+        for keys in self._unseen_keys.values():
+            keys -= {key for key in keys for name in numbers if f"{name}/".startswith(f"{key}/")}
         self._num_episodes += 1
-        self._unseen_keys.difference_update(numbers)
-        if self._unseen_keys and self._num_episodes == EPISODES_BEFORE_WARNING:
-            log.warning(
-                "spec.environment.infoKeys: none of %d episodes of %s ended with a number for %s in its info; "
-                "check the spelling, and return it from the last step()",
-                self._num_episodes,
-                self._id,
-                ", ".join(sorted(self._unseen_keys)),
-            )
-        success = bool(numbers[SUCCESS_KEY]) if SUCCESS_KEY in numbers else None
-        return success, {key: numbers[key] for key in self._info_keys if key in numbers}
+        if self._num_episodes < EPISODES_BEFORE_WARNING:
+            return
+        unseen, self._unseen_keys = self._unseen_keys, {}
+        for field, keys in unseen.items():
+            if keys:
+                log.warning(
+                    "spec.environment.%s: none of %d episodes of %s %s a number for %s in its info; "
+                    "check the spelling, and return it from %s",
+                    *(field, self._num_episodes, self._id, "ended with" if field == "infoKeys" else "had"),
+                    *(", ".join(sorted(keys)), "the last step()" if field == "infoKeys" else "step()"),
+                )
 
     def dismiss(self, which: Flags) -> None:
         """Do nothing: Gymnasium can only step all environments together."""

@@ -151,7 +151,13 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int) -> Simulators:
     Raises:
         SimulatorError: the environment cannot be made.
     """
-    return make_simulators(spec.evaluation_environment, count_rows(episodes), for_evaluation=True, seed=spec.seed)
+    return make_simulators(
+        spec.evaluation_environment,
+        count_rows(episodes),
+        for_evaluation=True,
+        seed=spec.seed,
+        raw=bool(spec.policy.raw_observations),
+    )
 
 
 def count_rows(episodes: int) -> int:
@@ -178,6 +184,7 @@ def evaluate(
 
     Each simulator runs a fixed quota of episodes and is then dismissed. Taking the first episodes to end would favour
     short ones, which in many environments are the bad ones. A greedy Atari episode that is stuck in a loop is cut.
+    With several agents, an episode is a whole game.
 
     Args:
         policy: run without gradients; must be in `eval()` mode, on any device.
@@ -195,10 +202,11 @@ def evaluate(
     Raises:
         EvaluationInterrupted: `stop` was set.
     """
-    num = simulators.num_simulators
+    num, agents = simulators.num_simulators, getattr(simulators, "num_agents", 1)
     device = policy.device
     generator = torch.Generator(device=device).manual_seed(seed)
-    tracker = _EpisodeTracker(num, episodes, max_steps=max(max_episode_steps, simulators.max_episode_steps or 0))
+    max_steps = max(max_episode_steps, simulators.max_episode_steps or 0)
+    tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps)
 
     observations = simulators.reset(seed if row is None else seed + row[0])
     simulators.pop_episodes()  # nothing else drains the episode log, which would grow with every evaluation
@@ -223,15 +231,17 @@ def evaluate(
             elif row is None:
                 actions = policy.actions.sample(output.parameters, generator=generator)
             else:
-                actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)[row[0], None]
+                actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)
+                actions = actions[row[0] * num : (row[0] + 1) * num]
             transition = simulators.step(policy.actions.to_environment(actions))
             if atari and (stuck := loops.update(transition, ~tracker.done)).any():
                 atari.truncate(stuck, transition)
             observations = transition.observations
             starts = torch.as_tensor(transition.starts, device=device)
-            if tracker.count(transition, stuck, simulators.pop_episodes() if with_info else (), on_episode):
-                simulators.dismiss(tracker.done)
-                active = torch.as_tensor(np.flatnonzero(~tracker.done), device=device)
+            logged = simulators.pop_episodes() if with_info else ()
+            if tracker.count(transition.games or transition, stuck, logged, on_episode):
+                simulators.dismiss(done := np.repeat(tracker.done, agents))
+                active = torch.as_tensor(np.flatnonzero(~done), device=device)
             if on_progress is not None:
                 on_progress(tracker.progress)
     return EvaluationResult.from_outcomes(environment_id, mode, list(itertools.chain.from_iterable(tracker.played)))
@@ -269,15 +279,16 @@ class _EpisodeTracker:
         rewards = np.where(active, transition.rewards, 0.0)
         self._returns += rewards
         self._lengths += active
-        self._resetting = (transition.terminated | transition.truncated) & active
+        over = (transition.terminated | transition.truncated) & active
+        self._resetting = over & (not transition.resets_at_once)
         # After a cut, the simulator continues without a reset.
-        ended = np.flatnonzero(self._resetting | (self._lengths >= self._max_steps))
+        ended = np.flatnonzero(over | (self._lengths >= self._max_steps))
         details = dict(zip(np.flatnonzero(transition.terminated | transition.truncated), logged, strict=False))
         for i in ended:
             episode = replace(
                 details.get(i, Episode(0.0, 0)), return_=float(self._returns[i]), steps=int(self._lengths[i])
             )
-            self.played[i].append(PlayedEpisode(episode, is_cut=not self._resetting[i], is_stuck=bool(stuck[i])))
+            self.played[i].append(PlayedEpisode(episode, is_cut=not over[i], is_stuck=bool(stuck[i])))
             self._returns[i] = self._lengths[i] = 0
             self.done[i] = len(self.played[i]) == self._quotas[i]
             if on_episode is not None:

@@ -22,6 +22,7 @@ from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
+from gala_worker.environments.registry import has_vector_entry
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
@@ -72,14 +73,14 @@ class Evaluator(ABC):
         self._flat.load(tensors)
 
     def load_vector(self, vector: Tensor) -> None:
-        """Load a flat vector [N].
+        """Load a stored vector [N]; see `FlatState.gather`.
 
         Raises:
             CheckpointError: its length does not match.
         """
-        if vector.shape != self._flat.vector.shape:
-            raise CheckpointError(f"{list(vector.shape)} parameters do not fit {list(self._flat.vector.shape)}")
-        self._flat.vector.copy_(vector)
+        if vector.shape != (self.schema.num_stored,):
+            raise CheckpointError(f"{list(vector.shape)} parameters do not fit {[self.schema.num_stored]}")
+        self._flat.scatter(vector)
 
     @abstractmethod
     def evaluate(
@@ -104,7 +105,7 @@ class Player(Evaluator):
     """Evaluates a policy on complete episodes, on the CPU.
 
     Instances of an environment may share process-wide state, so one simulator plays the episodes in turn (`sequence`).
-    They are played side by side only if they are known not to (`isolation`), and in a native vector environment that
+    They are played side by side only if they are known not to (`isolation`), and in a batched environment that
     training makes at least as large.
     """
 
@@ -120,10 +121,10 @@ class Player(Evaluator):
         self._spec, self._episodes, self._endless_steps = spec, episodes, endless_steps
         self._rows = count_rows(episodes)
         environment = spec.evaluation_environment
-        is_native_vector = environment.kwargs.get("vectorization_mode") == "vector_entry_point"
         self._is_parallel = has_independent_instances(environment) or (
-            is_native_vector and environment.simulators >= self._rows
+            environment.simulators >= self._rows and has_vector_entry(environment, spec.seed)
         )
+        self._num_opened = 0
         self._simulators: Simulators | None = None
         try:
             self.policy = make_evaluation_policy(spec, self._open(self._rows if self._is_parallel else 1))
@@ -224,9 +225,9 @@ class Player(Evaluator):
 
     def _open(self, num: int) -> Simulators:
         """Return `num` simulators. Others are closed first."""
-        if self._simulators is None or self._simulators.num_simulators != num:
+        if self._simulators is None or self._num_opened != num:
             self.close()
-            self._simulators = make_evaluation_simulators(self._spec, num)
+            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num), num
         return self._simulators
 
 

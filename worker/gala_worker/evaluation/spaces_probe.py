@@ -20,6 +20,8 @@ import gymnasium
 from gala import code, names
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.spec import Environment
+from gala_worker.environments.attributes import read_attribute
+from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
 
 _PROGRAM: Final = f"import sys, {__name__} as probe; probe.answer(sys.argv[1])"
@@ -32,6 +34,22 @@ class EnvironmentSpaces(NamedTuple):
     observation: gymnasium.Space[Any]
     action: gymnasium.Space[Any]
     has_masks: bool
+
+
+def get_spaces(env: Any) -> EnvironmentSpaces | None:
+    """Return the spaces of one simulator or agent of an instance; None if it is no environment."""
+    if is_game(env):
+        agent = env.possible_agents[0]
+        return EnvironmentSpaces(env.observation_space(agent), env.action_space(agent), False)
+    is_batched = read_attribute(env, "is_vector_env") and read_attribute(env, "num_envs") is not None
+    prefix = "single_" if is_batched or isinstance(env, gymnasium.vector.VectorEnv) else ""
+    observation, action = (  # SuperSuit's vector environments have no single spaces
+        read_attribute(env, f"{prefix}{kind}_space", getattr(env, f"{kind}_space", None))
+        for kind in ("observation", "action")
+    )
+    if not (isinstance(observation, gymnasium.Space) and isinstance(action, gymnasium.Space)):
+        return None
+    return EnvironmentSpaces(observation, action, hasattr(getattr(env, "unwrapped", env), "action_masks"))
 
 
 def read_spaces(environment: Environment, variables: Mapping[str, str]) -> EnvironmentSpaces:

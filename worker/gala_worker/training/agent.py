@@ -13,8 +13,7 @@ import torch
 from gymnasium.vector.utils import batch_space
 from torch import Tensor
 
-from gala import names
-from gala.plan import LearnerPlan, RunPlan
+from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing.state import Counters
@@ -44,7 +43,15 @@ class Agent:
         """
         self._spec, self._me, self._device = plan.spec, me, device
         environment = plan.spec.environment
-        self._simulators = make_simulators(environment, environment.simulators, threads=threads, seed=me.seed)
+        num = environment.simulators
+        self._simulators = make_simulators(
+            environment,
+            num,
+            threads=threads,
+            seed=training_seed(me, num),
+            first_index=training_index(num, me.rank),
+            raw=bool(plan.spec.policy.raw_observations),
+        )
         spaces = self._simulators.observation_space, self._simulators.action_space
         try:
             policy = make_policy(*spaces, plan.spec.policy, seed=plan.seed, conventions=environment.conventions).to(
@@ -124,7 +131,8 @@ class Agent:
             normalise_rewards=normalisation,
             compute_type=self._acting.compute_type,
             device=self._device,
-            seed=self._me.seed + seed_offset % (names.MAX_SIMULATORS - self._simulators.num_simulators + 1),
+            seed=training_seed(self._me, self._spec.environment.simulators, seed_offset),
+            discount=self._spec.hyperparameters.discount,
             record=algorithm.records,
             observe=algorithm.observes,
             max_reward=algorithm.max_reward,

@@ -177,6 +177,24 @@ class ObservationChecker:
         )
 
 
+def report_text_entries(environment_id: str, checker: ObservationChecker) -> None:
+    """Log the entries of the observations that the policy does not see."""
+    if checker.text_entries:
+        log.warning("%s: the policy does not see the text in %s", environment_id, ", ".join(checker.text_entries))
+
+
+def conform_last(checker: ObservationChecker, observation: Any, previous: Any, terminated: bool) -> Any:
+    """Return an episode's last observation, or the previous one in place of None or of an unused invalid one."""
+    if observation is None:
+        return previous
+    try:
+        return checker.conform(observation)
+    except SimulatorError:
+        if terminated:
+            return previous
+        raise  # the return is bootstrapped from it
+
+
 def _is_text(space: gymnasium.Space[Any]) -> bool:
     """Return whether the space holds only strings, as Text and MiniGrid's MissionSpace do."""
     if isinstance(space, spaces.Dict | spaces.Tuple):

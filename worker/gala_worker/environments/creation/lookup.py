@@ -10,7 +10,7 @@ from types import ModuleType
 from typing import Any, Final
 
 import gymnasium
-from gymnasium.envs.registration import EnvSpec, find_highest_version, get_env_id, parse_env_id
+from gymnasium.envs.registration import EnvSpec, find_highest_version, get_env_id, load_env_creator, parse_env_id
 from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
@@ -40,8 +40,7 @@ def find_spec(environment_id: str) -> EnvSpec:
     creator = getattr(module, name, None) if module is not None and name.isidentifier() else None
     # A class named like one of Gymnasium's environments, such as Taxi, must not resolve to that environment.
     if module is not None and callable(creator) and not (newest and _is_defined_in(newest, module)):
-        is_vector = issubclass(creator, VectorEnv) if isinstance(creator, type) else _takes_num_envs(creator)
-        return EnvSpec(name, vector_entry_point=creator) if is_vector else EnvSpec(name, creator)
+        return EnvSpec(name, vector_entry_point=creator) if _creates_batches(creator) else EnvSpec(name, creator)
     if newest is not None:
         return newest
     raise _describe_unknown_id(name, module)
@@ -69,11 +68,25 @@ def accepts_keyword(function: Callable[..., Any], keyword: str) -> bool:
     return keyword in parameters or any(each.kind is each.VAR_KEYWORD for each in parameters.values())
 
 
-def _takes_num_envs(function: Callable[..., Any]) -> bool:
+def list_parameters(function: Callable[..., Any]) -> list[str]:
+    """Return the names in a signature; none if it cannot be inspected."""
     try:
-        return "num_envs" in inspect.signature(function).parameters
+        return list(inspect.signature(function).parameters)
     except (TypeError, ValueError):
-        return False
+        return []
+
+
+def load_creator(entry_point: Any) -> Any:
+    """Return the class or function that an entry point is or names."""
+    return load_env_creator(entry_point) if isinstance(entry_point, str) else entry_point
+
+
+def _creates_batches(creator: Callable[..., Any]) -> bool:
+    if not isinstance(creator, type):
+        return "num_envs" in list_parameters(creator)
+    return issubclass(creator, VectorEnv) or (
+        "num_envs" in list_parameters(creator) and getattr(creator, "is_vector_env", False) is True
+    )
 
 
 def _import_module(environment_id: str) -> ModuleType:

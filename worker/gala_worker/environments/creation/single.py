@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
+import functools
 import logging
-import math
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Final
 
 import gymnasium
@@ -18,14 +19,15 @@ from gymnasium.vector import VectorEnv, VectorWrapper
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.spec import Environment
 from gala_worker.environments.attributes import find_owner
-from gala_worker.environments.creation.conformance import ObservationChecker
+from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
+from gala_worker.environments.creation.games import find_game, is_game
 from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accepts_keyword, find_wrapper
+from gala_worker.environments.creation.redraw import Redraw
+from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
 from gala_worker.environments.masks import MASK_KEY, MaskChecker
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
-
-SUCCESS_KEY: Final = "is_success"
 
 _NEW_API: Final = (
     "write `def reset(self, *, seed=None, options=None)` that returns `observation, {}`, and return "
@@ -33,8 +35,40 @@ _NEW_API: Final = (
 )
 
 
-def create_environment(environment_id: str, spec: EnvSpec, kwargs: dict[str, Any]) -> gymnasium.Env[Any, Any]:
-    """Create the environment of a registry entry, with its time limit."""
+class _FoundGame(Exception):
+    """Carries one of PettingZoo's environments past `gymnasium.make`, which would refuse it."""
+
+
+def create_environment(environment_id: str, spec: EnvSpec, kwargs: dict[str, Any]) -> Any:
+    """Create the environment of a registry entry with its time limit, or PettingZoo's parallel environment without."""
+    creator = spec.entry_point
+    if not callable(creator) or (isinstance(creator, type) and issubclass(creator, gymnasium.Env)):
+        return _make(environment_id, spec, kwargs)
+
+    @functools.wraps(creator, updated=())  # without `metadata`, which Gymnasium would check as its own
+    def create(**options: Any) -> Any:
+        made = creator(**options)
+        if (game := find_game(made, environment_id)) is not None:
+            raise _FoundGame(game)
+        if isinstance(made, VectorEnv):
+            with suppress_close_errors(environment_id):
+                made.close()
+            raise SimulatorError(
+                f"{FIELD}: {environment_id} returns a vector environment but has no parameter num_envs; add it, and "
+                "create as many simulators as it says"
+            )
+        return made
+
+    try:
+        env = _make(environment_id, dataclasses.replace(spec, entry_point=create), kwargs)
+    except _FoundGame as found:
+        return found.args[0]
+    if env.unwrapped.spec is not None:
+        env.unwrapped.spec.entry_point = creator
+    return env
+
+
+def _make(environment_id: str, spec: EnvSpec, kwargs: dict[str, Any]) -> gymnasium.Env[Any, Any]:
     try:
         # `SafeEnvWrapper` replaces Gymnasium's checker, which asserts where a conversion will do.
         return gymnasium.make(spec, **{"disable_env_checker": True, **copy.deepcopy(kwargs)})
@@ -56,7 +90,7 @@ def apply_wrappers(env: Any, environment: Environment) -> Any:
             options = {key: tuple(value) if isinstance(value, list) else value for key, value in options.items()}
         try:
             wrapped = wrapper(env, **options)
-            if not isinstance(wrapped, gymnasium.Env | VectorEnv):
+            if not (isinstance(wrapped, gymnasium.Env | VectorEnv) or is_game(wrapped)):
                 raise TypeError(f"it returned {type(wrapped).__name__} instead of the wrapped environment")
         except Exception as error:  # a custom wrapper can raise anything
             with suppress_close_errors(environment.id):
@@ -100,22 +134,6 @@ def suppress_close_errors(environment_id: str) -> Iterator[None]:
         log.warning("%s cannot be closed: %s", environment_id, describe_exception(error))
 
 
-def report_text_entries(environment_id: str, checker: ObservationChecker) -> None:
-    """Log the entries of the observations that the policy does not see."""
-    if checker.text_entries:
-        log.warning("%s: the policy does not see the text in %s", environment_id, ", ".join(checker.text_entries))
-
-
-def read_episode_info(info: Mapping[str, Any], keys: Sequence[str]) -> dict[str, Any]:
-    """Return `is_success` and the values of `keys` from the info of a last step, as far as they are finite numbers."""
-    numbers = {}
-    for key in (SUCCESS_KEY, *keys):
-        with suppress(KeyError, TypeError, ValueError):
-            if math.isfinite(number := float(np.asarray(info[key]).item())):
-                numbers[key] = number
-    return numbers
-
-
 class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
     """A wrapper that protects the learner from a misbehaving environment.
 
@@ -133,11 +151,20 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
         env: gymnasium.Env[Any, Any],
         environment_id: str,
         *,
-        info_keys: Sequence[str] = (),
+        tally: InfoTally | None = None,
         masks: bool = True,
         warns: bool = True,
+        restart: tuple[Redraw, Callable[[], gymnasium.Env[Any, Any]]] | None = None,
     ) -> None:
-        """`masks` passes action masks on. `warns` is true for only one of several equal simulators."""
+        """Wrap the environment.
+
+        Args:
+            tally: of one simulator; by default it reads only `is_success`.
+            masks: pass action masks on.
+            warns: true for only one of several equal simulators.
+            restart: the watcher of the environment's creation, and a function that creates another, for an OSError in
+                the first reset.
+        """
         super().__init__(env)
         self._id = environment_id
         check_spaces(environment_id, env, "observation_space", "action_space")
@@ -145,18 +172,34 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
         self.observation_space = self._checker.space
         if warns:
             report_text_entries(environment_id, self._checker)
-        self._info_keys = info_keys
+        self._tally, self._restart = tally or InfoTally(1), restart
         self._masks = MaskChecker(environment_id, env.action_space)
         self._reads_masks = masks and self._masks.size > 0
-        has_method = self._reads_masks and env.has_wrapper_attr("action_masks")
-        method = env.get_wrapper_attr("action_masks") if has_method else None
-        self._get_mask = method if callable(method) else None
+        self._get_mask = self._find_mask_method()
         self._has_given_mask = False
         self._previous: Any = None
 
     def reset(self, **options: Any) -> tuple[Any, dict[str, Any]]:
         if (seed := options.get("seed")) is not None:
             seed_global_rngs(seed)
+        self._tally.restart()
+        if self._restart is None:
+            return self._reset(options)
+        (redraw, create), self._restart = self._restart, None
+
+        def replace_and_reset() -> tuple[Any, dict[str, Any]]:
+            self.close()
+            self.env = create()
+            self._get_mask = self._find_mask_method()
+            result = self._reset(options)
+            if seed is not None:
+                seed_global_rngs(seed)
+            return result
+
+        return redraw.attempt(functools.partial(self._reset, options), replace_and_reset, OSError)
+
+    def _reset(self, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+        if (seed := options.get("seed")) is not None:
             _seed_spaces(self.env.unwrapped, seed)
         try:
             result: Any = self.env.reset(**options)
@@ -184,10 +227,14 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
         if type(terminated) is not bool or type(truncated) is not bool:
             terminated = bool(self._to_number("terminated flag", False if terminated is None else terminated))
             truncated = bool(self._to_number("truncated flag", False if truncated is None else truncated))
+        if self._tally.accumulates:
+            self._tally.add([info])
         if not (terminated or truncated):
             self._previous = self._checker.conform(observation)
             return self._previous, reward, False, False, self._read_mask(info)
-        numbers = read_episode_info(info if isinstance(info, Mapping) else {}, self._info_keys)
+        of_game = info.get(NUMBERS_KEY) if isinstance(info, Mapping) else None
+        pairs = of_game() if callable(of_game) else self._tally.finish([info], [0])[0]
+        numbers: dict[str, Any] = {NUMBERS_KEY: pairs} if pairs else {}
         if self._has_given_mask:
             numbers[MASK_KEY] = np.ones(self._masks.size, np.bool_)  # the next action is ignored
         return (
@@ -212,6 +259,11 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
     def set_wrapper_attr(self, name: str, value: Any, *, force: bool = True) -> bool:
         setattr(find_owner(self.env, name), name, value)
         return True
+
+    def _find_mask_method(self) -> Any:
+        has_method = self._reads_masks and self.env.has_wrapper_attr("action_masks")
+        method = self.env.get_wrapper_attr("action_masks") if has_method else None
+        return method if callable(method) else None
 
     def _read_mask(self, info: Any) -> dict[str, Any]:
         if not self._reads_masks:
@@ -267,18 +319,6 @@ class SubprocessEnvWrapper(SafeEnvWrapper):
         except Exception as error:  # a custom environment can raise anything
             log.exception("%s failed", self._id)
             raise RuntimeError(describe_exception(error)) from None
-
-
-def conform_last(checker: ObservationChecker, observation: Any, previous: Any, terminated: bool) -> Any:
-    """Return an episode's last observation, or the previous one in place of None or of an unused invalid one."""
-    if observation is None:
-        return previous
-    try:
-        return checker.conform(observation)
-    except SimulatorError:
-        if terminated:
-            return previous
-        raise  # the return is bootstrapped from it
 
 
 def _seed_spaces(env: gymnasium.Env[Any, Any], seed: int) -> None:

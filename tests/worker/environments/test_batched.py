@@ -1,0 +1,178 @@
+"""Batched environments: one instance per learner, torch tensors, same-step resets and time limits."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import closing
+
+import numpy as np
+import pytest
+import torch
+
+import fake_cuda
+from batched_environments import Echo, describe, make_collector, make_spec, train_and_score
+from gala import names
+from gala.errors import SimulatorError
+from gala.spec import Policy
+from gala_worker.algorithms.returns import compute_targets
+from gala_worker.environments import Episode, make_simulators
+from gala_worker.environments.check import check_run
+from gala_worker.evaluation.evaluators import Player
+from gala_worker.model import make_policy
+from gpu_process import on_fake_gpu, on_gpu
+
+pytestmark = pytest.mark.usefixtures("one_compute_thread", "gpu_processes")
+
+CLOCKS = "batched_environments:Clocks"
+ECHO = {"id": "batched_environments:Echo", "simulators": 16}
+
+
+def step(simulators, times=1):
+    for _ in range(times):
+        transition = simulators.step(np.zeros((simulators.num_simulators, 2), np.float32))
+    return transition
+
+
+def test_one_scene_of_tensors_is_trained_and_evaluated() -> None:
+    assert train_and_score(make_spec(ECHO)) == 10
+
+
+def test_a_scene_is_evaluated_again_and_again_without_another(monkeypatch) -> None:
+    monkeypatch.setattr(Echo, "is_taken", False)
+    with Player(make_spec(ECHO | {"kwargs": {"once": True}}), 25) as player:
+        results = [player.evaluate(mode=mode, seed=1) for mode in ("greedy", "sampled", "greedy")]
+    assert [result.episode_steps for result in results] == [(10,) * 25] * 3
+    assert results[0] == results[2]
+
+
+def test_the_check_of_evaluation_kwargs_needs_no_second_scene(monkeypatch) -> None:
+    monkeypatch.setattr(Echo, "is_taken", False)
+    with pytest.raises(SimulatorError, match=r"^spec.evaluation.kwargs: .*unexpected keyword argument 'colour'"):
+        check_run(make_spec(ECHO | {"kwargs": {"once": True}}, evaluation={"kwargs": {"colour": 1}}))
+
+
+def test_a_scene_that_must_be_split_is_told_why() -> None:
+    with pytest.raises(
+        SimulatorError, match=r"a scene already.*it has a time limit but no parameter max_episode_steps"
+    ):
+        make_simulators(describe(ECHO["id"], max_episode_steps=5), 2)
+
+
+@pytest.mark.parametrize(
+    ("name", "final"),
+    [("Clocks", "final_observation"), ("IsaacClocks", "final_obs"), ("make_wrapped_clocks", "ended")],
+)
+def test_a_same_step_reset_has_no_dummy_step_and_keeps_the_last_observation(name, final) -> None:
+    with closing(make_simulators(describe(f"batched_environments:{name}", final=final), 3)) as simulators:
+        simulators.reset(0)
+        assert simulators.get_attr("num_envs") == (3,)
+        transition = step(simulators, 4)
+        assert simulators.get_attr("actions")[0].tolist() == [[2, 2]] * 3
+        assert transition.observations.tolist() == [[0], [1], [0]]
+        assert transition.final_observations.tolist() == [[2], [4]]
+        assert transition.truncated.tolist() == transition.starts.tolist() == [True, False, True]
+        assert transition.valid.all()
+        assert simulators.pop_episodes() == [Episode(2, 2), Episode(3, 3), Episode(2, 2), Episode(4, 4)]
+
+
+def test_the_largest_batch_is_one_instance() -> None:
+    with closing(make_simulators(describe(CLOCKS, {"simulators": names.MAX_SIMULATORS}), 65_536)) as simulators:
+        simulators.reset(0)
+        assert step(simulators, 2).observations[[0, -1]].tolist() == [[0], [2]]
+
+
+def test_numbers_are_read_from_a_scenes_tensors() -> None:
+    fields = {"infoKeys": ["log"], "infoSums": ["terms"], "infoMeans": ["terms/time"]}
+    with closing(make_simulators(describe(CLOCKS, fields), 2)) as simulators:
+        simulators.reset(0)
+        step(simulators, 4)
+        short = {"log/Reward/all": 7, "terms/time/sum": 3, "terms/time/mean": 1.5}
+        long = short | {"terms/time/sum": 6, "terms/time/mean": 2}
+        assert [episode.info for episode in simulators.pop_episodes()] == [short, long, short]
+
+
+def check_time_limits(final: str, recurrent: bool, device: str) -> None:
+    """Compare the returns of each simulator's first episode with those of the critic's own value at its end."""
+    with closing(make_simulators(describe(CLOCKS, final=final, device=device), 3)) as simulators:
+        settings = Policy(recurrent=recurrent, normalize_observations=False)
+        policy = make_policy(simulators.observation_space, simulators.action_space, settings, seed=1).to(device)
+        rollout = make_collector(simulators, policy, 5, discount=0.5).collect()
+    returns = compute_targets(rollout.rewards, rollout.values, rollout.terminated, rollout.truncated, discount=0.5)[0]
+    state, values = None, []
+    for time in range(5):
+        with torch.no_grad():
+            _, value, state = policy(torch.full((1, 1), float(time), device=device), state)
+        values.append(float(value))
+    assert len(set(values)) == 5
+    for row, length in enumerate((2, 3, 4)):
+        assert float(returns[length - 1, row]) == pytest.approx(
+            1 + 0.5 * values[length - (not final)], abs=1e-3 if device == "cuda" else 1e-5
+        )
+    assert rollout.num_steps == 15
+
+
+@pytest.mark.parametrize("recurrent", [False, True])
+@pytest.mark.parametrize("final", ["final_obs", ""])
+def test_a_time_limit_is_bootstrapped_from_the_last_observation_that_is_known(final, recurrent, caplog) -> None:
+    check_time_limits(final, recurrent, "cpu")
+    assert caplog.text.count("gives no info['final_obs']") == (not final)
+
+
+@pytest.mark.gpu
+@on_gpu
+def test_time_limits_are_bootstrapped_on_a_gpu() -> None:
+    check_time_limits("final_obs", True, "cuda")
+    check_time_limits("", False, "cuda")
+
+
+@pytest.mark.gpu
+@on_gpu
+def test_a_scene_on_a_gpu_is_trained_there_and_evaluated_from_the_cpu() -> None:
+    spec = make_spec(ECHO | {"simulators": 64, "kwargs": {"device": "cuda"}})
+    spec = spec.model_copy(update={"hyperparameters": spec.hyperparameters.model_copy(update={"rollout_length": 4})})
+    assert train_and_score(spec, updates=4, device="cuda") == 10
+
+
+@pytest.mark.gpu
+@pytest.mark.parametrize(
+    "shapes", [{"joints": [[2, 3], "float64"]}, {"rgb": [[36, 40, 3], "uint8"], "depth": [[2, 36, 36], "float32"]}]
+)
+@on_fake_gpu
+def test_only_rewards_and_flags_leave_the_gpu(shapes) -> None:
+    recorded = {}
+    for device in ("cpu", "cuda"):
+        with closing(make_simulators(describe(CLOCKS, device=device, shapes=shapes), 2)) as simulators:
+            policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
+            collector = make_collector(simulators, policy, 3, observe=False)
+            before = fake_cuda.count_host_waits()
+            rollout = collector.collect()
+            assert fake_cuda.count_host_waits() - before == (3 if device == "cuda" else 0)
+            recorded[device] = rollout.recording.observations.cpu()
+            expected = policy.actions.to_environment(rollout.actions[-1])
+            assert simulators.get_attr("actions")[0].tolist() == expected.tolist()
+    assert torch.equal(*recorded.values())
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:EnvPool seeds are fixed")
+def test_envpool_learns_and_follows_the_seed() -> None:
+    def start(seed):
+        with closing(make_simulators(describe("batched_environments:make_envpool"), 2, seed=seed)) as simulators:
+            return simulators.reset(seed).tolist()
+
+    assert start(1) == start(1) != start(3)
+    settings = {"rolloutLength": 32, "learningRate": 3e-3, "clipRange": 0.2, "epochs": 4, "minibatches": 4}
+    spec = make_spec({"id": "batched_environments:make_envpool", "simulators": 32}, hyperparameters=settings)
+    assert train_and_score(spec, updates=20) > 100
+
+
+@pytest.mark.slow
+def test_jax_behind_gymnasiums_wrapper_for_torch_learns(monkeypatch) -> None:
+    """It has a process to itself, because JAX's threads make later forks unsafe."""
+    monkeypatch.setenv("JAX_PLATFORMS", "cpu")
+    program = (
+        f"import sys; sys.path[:] = {sys.path!r}; import torch, batched_environments as b; torch.set_num_threads(1); "
+        "print(b.train_and_score(b.make_spec({'id': 'batched_environments:make_jax'})))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "10.0\n"

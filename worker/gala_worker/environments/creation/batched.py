@@ -1,0 +1,161 @@
+"""The guard of a batched environment, which holds all of a learner's simulators in one instance."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Final
+
+import numpy as np
+from gymnasium.vector import AutoresetMode, VectorEnv
+from gymnasium.vector.utils import batch_space
+
+from gala.errors import SimulatorError
+from gala.spec import Environment
+from gala_worker.environments.base import Flags
+from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
+from gala_worker.environments.creation.native import (
+    FINAL_KEYS,
+    NativeEnv,
+    find_mask_method,
+    select_row,
+    stack_rows,
+    warn_of_missing_final_observation,
+)
+from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
+from gala_worker.environments.masks import MASK_KEY, MaskChecker
+from gala_worker.environments.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host, upload
+from gala_worker.system.seeding import seed_global_rngs
+
+FINAL_KEY: Final = "final_observations"
+"""In the infos of a same-step reset: the last observations [K, ...] of the K simulators that met a time limit."""
+
+
+class SafeVectorEnv(VectorEnv[Any, Any, Any]):
+    """A NEXT_STEP or SAME_STEP vector environment with the checks and infos that `SafeEnvWrapper` gives single ones.
+
+    Its results are arrays. Only if `step` gets a tensor does it return the observations as the environment gave them.
+    """
+
+    def __init__(self, env: NativeEnv, environment: Environment, mode: AutoresetMode, *, masks: bool = True) -> None:
+        self.vector, self._id = env, environment.id
+        self.num_envs, self.render_mode = env.num_envs, env.render_mode
+        self.metadata = {**env.metadata, "autoreset_mode": mode}
+        self.resets_at_once = mode is AutoresetMode.SAME_STEP
+        self._row_checker = ObservationChecker(self._id, env.single_observation_space)
+        report_text_entries(self._id, self._row_checker)
+        self.single_observation_space, self.single_action_space = self._row_checker.space, env.single_action_space
+        self.first_observations: Any = None
+        """Those of the last `reset`, as the environment gave them."""
+        self._tally = InfoTally(self.num_envs, environment)
+        self._masks = MaskChecker(self._id, env.single_action_space)
+        self._reads_masks = masks and self._masks.size > 0
+        self._get_masks = find_mask_method(env)
+        self._none = np.zeros(self.num_envs, np.bool_)
+        self._resetting = self._none
+        self._previous: Any = None
+        self._has_warned = False
+
+    @cached_property
+    def _batch_checker(self) -> ObservationChecker:
+        return ObservationChecker(self._id, batch_space(self.single_observation_space, self.num_envs))
+
+    def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> tuple[Any, dict[str, Any]]:
+        if seed is not None:
+            seed_global_rngs(seed)
+        self.first_observations, infos = self.vector.reset(seed=seed)
+        self._tally.restart()
+        self._resetting = self._none
+        return self._conform(self.first_observations, self._none, self._none), self._read_masks(infos, self._none)
+
+    def step(self, actions: Any) -> tuple[Any, Any, Any, Any, dict[str, Any]]:
+        observations, rewards, terminated, truncated, infos = self.vector.step(actions)
+        on_device, ended = is_tensor(actions), terminated | truncated
+        restarted, last = (ended, self._none) if self.resets_at_once else (None, ended)
+        if not on_device:
+            observations = self._conform(observations, terminated & last, last)
+        reduced = self._read_masks(infos, last)
+        if self._tally.accumulates:
+            self._tally.add(infos, valid=~self._resetting, restarted=restarted)
+        self._resetting = last
+        if rows := np.flatnonzero(ended).tolist():
+            reduced[NUMBERS_KEY] = dict(zip(rows, self._tally.finish(infos, rows, restarted=restarted), strict=True))
+            if self.resets_at_once and (cut := truncated & ~terminated).any():
+                reduced[FINAL_KEY] = self._read_final_observations(infos, cut, ended, on_device)
+        return observations, rewards, terminated, truncated, reduced
+
+    def render(self) -> Any:
+        return self.vector.render()
+
+    def close_extras(self, **options: Any) -> None:
+        self.vector.close()
+
+    def _conform(self, observations: Any, terminated: Flags, ended: Flags) -> Any:
+        observations = to_host(observations)
+        try:
+            self._previous = self._batch_checker.conform(observations)
+        except SimulatorError:  # a terminal row may be anything, and an error should name one simulator's space
+            space, rows = self.single_observation_space, []
+            for index in range(self.num_envs):
+                row = select_row(self.vector.single_observation_space, observations, index)
+                if ended[index]:
+                    previous = select_row(space, self._previous, index)
+                    rows.append(conform_last(self._row_checker, row, previous, terminated[index]))
+                else:
+                    rows.append(self._row_checker.conform(row))
+            self._previous = stack_rows(space, rows)
+        return self._previous
+
+    def _read_masks(self, infos: Any, ended: Flags) -> dict[str, Any]:
+        if not self._reads_masks:
+            return {}
+        is_present: Any = True
+        if self._get_masks is not None:
+            masks = self._get_masks()
+        elif isinstance(infos, Mapping):
+            masks, is_present = infos.get(MASK_KEY), to_host(infos.get(f"_{MASK_KEY}", True))
+        else:
+            masks = [info.get(MASK_KEY) if isinstance(info, Mapping) else None for info in _as_list(infos)]
+            is_present = np.array([mask is not None for mask in masks], np.bool_)
+            masks = (
+                [np.ones(self._masks.size) if each is None else each for each in masks] if is_present.any() else None
+            )
+        if masks is None:
+            return {}
+        masks = self._masks.convert(to_host(masks), self.num_envs)
+        return {MASK_KEY: masks | ended[:, None], f"_{MASK_KEY}": ended | is_present}
+
+    def _read_final_observations(self, infos: Any, cut: Flags, ended: Flags, on_device: bool) -> Any:
+        """Return the last observations of the simulators `cut` as a batch, or None if the environment gives none."""
+        indices = np.flatnonzero(cut)
+        if not isinstance(infos, Mapping):
+            rows = [to_host(_get_final(info)) for info, is_cut in zip(_as_list(infos), cut, strict=False) if is_cut]
+        elif (final := _get_final(infos)) is None:
+            rows = []
+        else:
+            if (size := len(first) if np.iterable(first := list_leaves(final)[0]) else 0) != self.num_envs:
+                if size != np.count_nonzero(ended):
+                    raise SimulatorError(
+                        f"{self._id} returned {size} final observations in its info for {self.num_envs} simulators; "
+                        "return one for each, of which only those of ended episodes are read"
+                    )
+                indices = np.flatnonzero(cut[ended])
+            if on_device and (device := find_device(final)) is not None:
+                chosen = upload(indices, device)
+                return map_leaves(lambda part: part[chosen] if is_tensor(part) else part, final)
+            space, final = self.vector.single_observation_space, to_host(final)
+            rows = [to_host(select_row(space, final, index)) for index in indices.tolist()]
+        if rows and not any(row is None for row in rows):
+            return stack_rows(self.single_observation_space, [self._row_checker.conform(row) for row in rows])
+        if not self._has_warned:
+            self._has_warned = True
+            warn_of_missing_final_observation(self._id)
+        return None
+
+
+def _as_list(infos: Any) -> Any:
+    return infos if isinstance(infos, list | tuple | np.ndarray) else ()
+
+
+def _get_final(info: Any) -> Any:
+    return next((info[key] for key in FINAL_KEYS if key in info), None) if isinstance(info, Mapping) else None

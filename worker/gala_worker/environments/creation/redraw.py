@@ -1,0 +1,65 @@
+"""A second chance for a simulator that fails to start with the numbers that it drew from the global RNGs.
+
+Those RNGs are seeded, so two runs with the same seed draw the same "random" port or file name, and the second fails.
+Leaving them unseeded would make every environment that draws its layout from them irreproducible. So the seeded draws
+come first, and others only after a failure.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, TypeVar
+
+import numpy as np
+
+from gala.errors import GalaError, describe_exception
+from gala_worker.system.seeding import seed_global_rngs
+
+log = logging.getLogger(__name__)
+
+RETRIES: Final = 2
+
+T = TypeVar("T")
+
+
+class Redraw:
+    """Watches the start of one simulator: its creation, and then its first reset."""
+
+    def __init__(self, environment_id: str) -> None:
+        self._id = environment_id
+        self._has_drawn = False
+
+    def attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception] = Exception) -> T:
+        """Return the result of `action` or, if that fails and the simulator has drawn numbers, that of `retry`.
+
+        Raises: the error of `action`, if the retries fail too.
+        """
+        before = _read_states()
+        try:
+            result = action()
+        except errors as error:
+            if isinstance(error, GalaError) or not (self._has_drawn or _read_states() != before):
+                raise
+            for _ in range(RETRIES):
+                seed_global_rngs(secrets.randbits(63))
+                with suppress(Exception):
+                    result = retry()
+                    break
+            else:
+                raise
+            log.warning(
+                "%s started only with other random numbers than its seed gives, so what it drew at its start is not "
+                "repeatable; if that was a port, derive it from a parameter simulator_index. The error was: %s",
+                *(self._id, describe_exception(error)),
+            )
+        self._has_drawn |= _read_states() != before
+        return result
+
+
+def _read_states() -> tuple[Any, ...]:
+    of_numpy: Any = np.random.get_state()
+    return random.getstate(), of_numpy[1].tobytes(), of_numpy[2]

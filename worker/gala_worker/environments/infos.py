@@ -1,0 +1,135 @@
+"""The numbers that an episode takes from `info`: those of its last step, and sums and means over its steps.
+
+A key is a path through nested dictionaries, joined with `/` or `.`. A key that names a dictionary stands for all the
+numbers in it. Missing values, and those that are not finite numbers, are left out.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+
+from gala.spec import Environment
+from gala_worker.environments.base import Flags
+from gala_worker.environments.tensors import to_host
+
+SUCCESS_KEY: Final = "is_success"
+NUMBERS_KEY: Final = "episode_numbers"
+"""The key under which GALA's wrappers pass the `Numbers` of an episode on, in the info of its last step."""
+MAX_NUMBERS: Final = 64
+"""The number of values that one episode keeps. They are part of every record in metrics.jsonl."""
+
+Numbers = tuple[tuple[str, float], ...]
+"""Names and values. Not a dictionary, which a vector environment would take apart."""
+Columns = dict[str, npt.NDArray[np.float64]]
+"""By name, the values [B] of all simulators; NaN where there is none."""
+
+
+class InfoTally:
+    """Collects the `Numbers` of the episodes of B simulators.
+
+    Its methods take one step's `infos`: a list with each simulator's dictionary, or one dictionary of batches.
+    """
+
+    def __init__(self, num: int, environment: Environment | None = None) -> None:
+        """Without an `environment`, only `is_success` is read."""
+        self._num = num
+        self._last_keys = (SUCCESS_KEY, *(environment.info_keys or () if environment else ()))
+        self._sum_keys = environment.info_sums or () if environment else ()
+        self._mean_keys = environment.info_means or () if environment else ()
+        self.accumulates = bool(self._sum_keys or self._mean_keys)
+        """Whether `add` must be called at every step."""
+        self._totals: dict[tuple[str, bool], npt.NDArray[np.float64]] = {}
+        """By name and whether the mean is wanted, the sums and counts [2, B]."""
+
+    def restart(self) -> None:
+        """Discard the episodes in progress."""
+        self._totals.clear()
+
+    def add(self, infos: Any, *, valid: Flags | None = None, restarted: Flags | None = None) -> None:
+        """Add a step of the simulators `valid`, or of all. Those that it `restarted` are read from `final_info`."""
+        for is_mean, keys in ((False, self._sum_keys), (True, self._mean_keys)):
+            for name, values in self._read(infos, keys, restarted).items():
+                if (totals := self._totals.get((name, is_mean))) is None:
+                    totals = self._totals[name, is_mean] = np.zeros((2, self._num))
+                counts = np.isfinite(values) if valid is None else np.isfinite(values) & valid
+                np.add(totals[0], values, out=totals[0], where=counts)
+                totals[1] += counts
+
+    def finish(self, infos: Any, rows: list[int], *, restarted: Flags | None = None) -> list[Numbers]:
+        """Return the numbers of the episodes that end in these simulators, after `add` has seen their last step."""
+        columns = {name: values[rows] for name, values in self._read(infos, self._last_keys, restarted).items()}
+        for (name, is_mean), totals in self._totals.items():
+            sums, counts = totals[:, rows]
+            values = np.where(counts > 0, sums / np.maximum(counts, 1) if is_mean else sums, np.nan)
+            columns[f"{name}/{'mean' if is_mean else 'sum'}"] = values
+            totals[:, rows] = 0.0
+        if not columns:
+            return [()] * len(rows)
+        return [
+            tuple(pair for pair in zip(columns, row, strict=True) if math.isfinite(pair[1]))[:MAX_NUMBERS]
+            for row in np.stack(list(columns.values()), 1).tolist()
+        ]
+
+    def _read(self, infos: Any, keys: Sequence[str], restarted: Flags | None) -> Columns:
+        columns = _read_columns(infos, keys, self._num)
+        if restarted is None or not isinstance(infos, Mapping) or infos.get("final_info") is None:
+            return columns
+        final = _read_columns(infos["final_info"], keys, self._num)
+        return {
+            name: np.where(restarted, final.get(name, np.nan), columns.get(name, np.nan)) for name in columns | final
+        }
+
+
+def _read_columns(infos: Any, keys: Sequence[str], num: int) -> Columns:
+    columns: Columns = {}
+    if isinstance(infos, Mapping):
+        for name, value, is_present in _select(infos, keys):
+            if (values := _to_floats(value)).size in (1, num):  # one number is common to all simulators
+                values = np.broadcast_to(values, num)
+                columns[name] = values if is_present is None else np.where(to_host(is_present), values, np.nan)
+    elif isinstance(infos, list | tuple | np.ndarray):
+        for index, info in enumerate(infos[:num]):
+            for name, value, _ in _select(info, keys) if isinstance(info, Mapping) else ():
+                if (values := _to_floats(value)).size == 1:
+                    columns.setdefault(name, np.full(num, np.nan))[index] = values[0]
+    return columns
+
+
+def _to_floats(value: Any) -> npt.NDArray[np.float64]:
+    """Return the value as a flat array, which is empty unless it consists of numbers."""
+    try:
+        return np.asarray(to_host(value), np.float64).reshape(-1)
+    except (TypeError, ValueError, OverflowError):
+        return np.empty(0)
+
+
+def _select(info: Mapping[Any, Any], keys: Sequence[str]) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the name and the value of what the keys name, and Gymnasium's mask of the simulators that gave it."""
+    for key in keys:
+        if (found := _find(info, key)) is not None:
+            yield from _expand(key, *found)
+
+
+def _find(info: Mapping[Any, Any], key: str) -> tuple[Mapping[Any, Any], str] | None:
+    """Return the dictionary that holds the end of a path, and the key in it. Keys may contain the separators."""
+    if key in info:
+        return info, key
+    for index, character in enumerate(key):
+        inner = info.get(key[:index]) if character in "/." else None
+        if isinstance(inner, Mapping) and (found := _find(inner, key[index + 1 :])):
+            return found
+    return None
+
+
+def _expand(name: str, parent: Mapping[Any, Any], key: Any) -> Iterator[tuple[str, Any, Any]]:
+    if not isinstance(value := parent[key], Mapping):
+        yield name, value, parent.get(f"_{key}")
+        return
+    for inner in value:
+        if not str(inner).startswith("_"):
+            yield from _expand(f"{name}/{inner}", value, inner)
