@@ -61,6 +61,8 @@ class Agent:
         except BaseException:
             self.close()
             raise
+        if policy.normalisation is not None:
+            policy.normalisation.survey.is_sole_input = policy.reader is None
         self.network = policy.describe()
         self.needs_float32 = policy.needs_float32
         """Whether messages must be float32. bfloat16 has 8 significant bits, so the mean of observations near 5,000
