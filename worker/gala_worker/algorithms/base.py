@@ -70,6 +70,8 @@ class PolicySetup:
     """The observation space of one simulator, as `policy` receives it."""
     compute_type: torch.dtype
     """The precision of the trunks: float32 or bfloat16."""
+    num_rows: int | None = None
+    """B, if it is not `spec.environment.simulators`: in a game of several agents, each agent has a row."""
 
 
 class UpdateResult(Protocol):

@@ -71,7 +71,12 @@ class Agent:
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
         self.precision = str(compute_type).removeprefix("torch.")
-        self._acting = PolicySetup(policy=policy, observation_space=spaces[0], compute_type=compute_type)
+        self._acting = PolicySetup(
+            policy=policy,
+            observation_space=spaces[0],
+            compute_type=compute_type,
+            num_rows=self._simulators.num_simulators,
+        )
 
     @property
     def simulators(self) -> Simulators:

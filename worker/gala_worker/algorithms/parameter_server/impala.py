@@ -31,7 +31,7 @@ def _make_layout(setup: Setup, acting: PolicySetup) -> RolloutLayout:
     spec, gru = setup.plan.spec, acting.policy.memory
     return RolloutLayout(
         spec.hyperparameters.rollout_length,
-        spec.environment.simulators,
+        acting.num_rows or spec.environment.simulators,
         acting.observation_space,
         acting.policy.actions,
         state_size=None if gru is None else gru.hidden_size,
@@ -43,6 +43,7 @@ class ImpalaLearner(ParameterServer):
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         self._layout = _make_layout(setup, acting)
+        self._num_rows = acting.num_rows or setup.plan.spec.environment.simulators
         super().__init__(setup, contribution_bytes=self._layout.num_bytes, inspect=self._layout.inspect)
         self._learner = Impala(acting.policy, setup.flat, setup.plan.spec.hyperparameters, acting.compute_type)
         self._gathered: list[tuple[Contribution, Arrays]] = []
@@ -76,7 +77,7 @@ class ImpalaLearner(ParameterServer):
         """Take contributions until they fill a batch. Return False on timeout."""
         spec = self.plan.spec
         deadline = time.monotonic() + WAIT_SECONDS
-        while len(self._gathered) * spec.environment.simulators < spec.hyperparameters.batch_rollouts:
+        while len(self._gathered) * self._num_rows < spec.hyperparameters.batch_rollouts:
             contribution = self.take_contribution(max(0.0, deadline - time.monotonic()))
             if contribution is None:
                 return False
