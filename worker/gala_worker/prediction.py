@@ -49,6 +49,7 @@ class Predictor:
             *spaces[:2],
             conventions=conventions,
             masked=True,
+            raw=bool(spec.policy.raw_observations),
             environment_id=self._id,
         )
         self.policy = make_policy(

@@ -88,10 +88,7 @@ class CustomTrunk(nn.Module):
                     "into all earlier calls; detach() it first"
                 )
         written = {name for name, _ in _read_versions(body).items() - versions.items()}
-        for name in find_frozen_tensors(body, written):
-            if (dtype := {**dict(body.named_parameters()), **dict(body.named_buffers())}[name].dtype) != torch.float32:
-                raise TypeError(f"{name} is {dtype}, but learners can only average float32")
-        self.frozen_tensors = frozenset[str]()
+        self.frozen_tensors = frozenset(f"body.{name}" for name in find_frozen_tensors(body, written))
         self.num_features = features.shape[1]
 
     @property

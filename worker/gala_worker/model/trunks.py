@@ -82,8 +82,6 @@ def plan_trunks(space: spaces.Box, policy: Policy, conventions: int) -> list[Tru
             raise SimulatorError("spec.policy.rawObservations: these simulators convert their observations; remove it")
         space = RawSpace(list_entries(space))  # Atari's frames are bytes already
     critic = policy.critic
-    if policy.critic is not None:
-        raise SimulatorError("spec.policy.critic: is not implemented in this version")
     seen = hide_entries(space, critic.privileged if critic else None, PRIVILEGED)
     plans = [TrunkPlan(space, seen, policy, conventions, "spec.policy.network")]
     if critic is not None:
