@@ -29,7 +29,7 @@ from gala_worker.checkpointing import model_file
 from gala_worker.environments.adapters import SpaceAdapter
 from gala_worker.environments.observations import is_text, remove_keys, walk_space
 from gala_worker.evaluation.evaluators import CPU, Evaluator
-from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, read_spaces
+from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.flat import FlatState, ModelDescription
 from gala_worker.model import actor, make_policy
 from gala_worker.model.inputs import list_dict_paths
@@ -285,11 +285,9 @@ def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> Env
 
 
 def _get_spaces(env: Any) -> EnvironmentSpaces:
-    prefix = "single_" if isinstance(env, gymnasium.vector.VectorEnv) else ""
-    observation, action = (getattr(env, f"{prefix}{kind}_space", None) for kind in ("observation", "action"))
-    if not (isinstance(observation, gymnasium.Space) and isinstance(action, gymnasium.Space)):
+    if (spaces := get_spaces(env)) is None:
         raise UsageError(f"gala.load: env must be an instance of a Gymnasium environment, got {env!r:.80}")
-    return EnvironmentSpaces(observation, action, hasattr(getattr(env, "unwrapped", env), "action_masks"))
+    return spaces
 
 
 def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
