@@ -1,4 +1,4 @@
-"""examples/sac.py: its replay buffer at episode boundaries, and the tensors that its learners share."""
+"""examples/sac.py: its replay buffer at episode boundaries, the tensors that its learners share, and `gala.load`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,13 @@ import pytest
 import torch
 import yaml
 
+import gala
+from gala.errors import UsageError
 from gala.spec import parse
+from gala_worker.checkpointing import model_file
 from gala_worker.flat import FlatState
-from gala_worker.trainer import Task, make_trainer
+from gala_worker.trainer import Task, make_trainer, seed_rngs
+from network_cases import Reach, play
 
 ROOT = Path(__file__).parents[3]
 TERMINATES_AFTER, LIMIT = 3, 2
@@ -98,3 +102,41 @@ def test_an_evaluation_runs_whole_episodes_and_leaves_the_training_simulators_al
     with torch.no_grad():
         assert list(trainer.evaluate()) == [3, 6] * 5
     assert np.array_equal(trainer.observation, seen)
+
+
+@pytest.mark.learning
+@pytest.mark.usefixtures("one_compute_thread")
+def test_it_learns_from_a_dict_and_gala_load_plays_its_policy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(ROOT)
+    document = yaml.safe_load((ROOT / "examples/sac.yaml").read_text())
+    document["spec"]["environment"] = {"id": "network_cases:Reach", "simulators": 8}
+    document["spec"]["trainer"]["kwargs"] |= {
+        "width": 32,
+        "rate": 1e-2,
+        "discount": 0.5,
+        "warmup": 400,
+        "memory": 10**4,
+    }
+    spec = parse(document).spec
+    trainer, flat = make_trainer(spec, Task(rank=0, device=torch.device("cpu"), environment=spec.environment))
+    seed_rngs(0)
+    for _ in range(500):
+        trainer.update(0.0)
+    path = model_file.save_model(tmp_path / "model.safetensors", flat.tensors(), flat.schema.hash, spec, {})
+
+    model = gala.load(path)
+    assert play(model, Reach()) > -2  # standing still scores -8
+    batch_space = gym.vector.utils.batch_space(model.observation_space, 3)
+    batch = batch_space.sample()
+    singles = list(gym.vector.utils.iterate(batch_space, batch))
+    expected = [model.predict(each)[0] for each in singles]
+    assert all(action in Reach.action_space for action in expected)
+    np.testing.assert_array_equal(model.predict(batch)[0], expected)
+    np.testing.assert_array_equal(model.predict(singles)[0], expected)
+    assert not np.array_equal(model.predict(batch, deterministic=False)[0], expected)
+    with pytest.raises(UsageError, match="expected an observation of Dict"):
+        model.predict(Reach().reset())
+
+    monkeypatch.delattr(type(trainer), "act")
+    with pytest.raises(UsageError, match=r"examples.sac:SAC cannot act.*act\(observation, deterministic\)"):
+        gala.load(path)

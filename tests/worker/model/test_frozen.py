@@ -1,0 +1,154 @@
+"""Frozen parts of a custom network: they are stored whole, and neither trained nor sent."""
+
+import sys
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+import safetensors.torch
+import torch
+from gymnasium import spaces
+from torch import nn
+
+import gala
+from gala.errors import SimulatorError
+from gala.plan import Address, plan
+from gala.spec import Policy, parse
+from gala_worker.checkpointing import checkpoint
+from gala_worker.checkpointing.state import Counters, capture, restore
+from gala_worker.flat import FlatState
+from gala_worker.model import make_policy
+from network_cases import BIT, Bit, events, model_of, play, train
+from ports import hold_port
+from ranks import Rank
+
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
+
+
+class Constants(nn.Module):
+    def __init__(self, space):
+        super().__init__()
+        self.half_precision = nn.Linear(1, 4).requires_grad_(False).to(torch.bfloat16)
+        self.tuned = nn.BatchNorm1d(4).eval()
+        self.projection = nn.Parameter(torch.tensor(np.random.rand(4), dtype=torch.float32), requires_grad=False)
+        self.average = nn.Parameter(torch.zeros(4), requires_grad=False)
+        self.register_buffer("order", torch.randperm(4).expand(2, 4))
+        self.register_buffer("hashes", torch.tensor([2**40 + 1]))
+        self.register_buffer("mask", torch.tensor([0, -torch.inf]))
+
+    def forward(self, inputs):
+        features = self.tuned(self.half_precision(inputs.bfloat16()).float() * self.projection)[:, self.order[0]]
+        self.average.lerp_(features.detach().mean(0), 0.1)
+        return features
+
+
+def partly_frozen(space):
+    """A network that earlier versions accepted, and kept wholly in the vector."""
+    return nn.Sequential(nn.Linear(1, 3), nn.Linear(3, 5).requires_grad_(False), nn.Linear(5, 2))
+
+
+@pytest.fixture(autouse=True)
+def nets(monkeypatch):
+    module = SimpleNamespace(__file__="mynets.py", Constants=Constants, partly_frozen=partly_frozen)
+    monkeypatch.setitem(sys.modules, "mynets", module)
+
+
+def build(network, seed=1):
+    policy = make_policy(BIT, spaces.Discrete(2), Policy(network=network), seed=seed)
+    return policy, FlatState(policy, policy.gossiped_buffers())
+
+
+def test_a_frozen_backbone_is_outside_the_vector_and_independent_of_the_batch():
+    policy, flat = build("network_cases:frozen")
+    assert len(flat.trainable) == 33 * (32 + 2 + 1)
+    assert len(flat.vector) == flat.schema.num_elements == len(flat.trainable) + 3  # observation statistics
+    assert flat.tensors().keys() == policy.state_dict().keys()
+    batch = torch.tensor([[0.0], [1.0], [5.0]])
+    torch.testing.assert_close(policy(batch).value[:1], policy(batch[:1]).value)
+    assert "128 are frozen and not sent" in policy.describe().text
+
+
+def test_constants_of_any_type_are_stored_if_float32_holds_them():
+    policy, flat = build("mynets:Constants")
+
+    def own(names):
+        return {name.removeprefix("trunk.body.") for name in names if name.startswith("trunk.")}
+
+    assert own(set(flat.schema.names) - flat.schema.frozen) == {"tuned.weight", "tuned.bias", "average"}
+    assert own(flat.schema.frozen - set(flat.schema.names)) == {"hashes", "mask"}
+    assert torch.equal(build("mynets:Constants")[1].gather(), flat.gather())  # also with NumPy's RNG
+    other, other_flat = build("mynets:Constants", seed=2)
+    assert not torch.equal(other.trunk.body.order, policy.trunk.body.order)
+    other_flat.load(flat.tensors())
+    torch.testing.assert_close(other.state_dict(), policy.state_dict(), rtol=0, atol=0)
+
+
+def test_a_checkpoint_from_when_frozen_parameters_were_in_the_vector_is_restored():
+    old, _ = build("mynets:partly_frozen")
+    old.frozen_tensors = frozenset()
+    old_flat = FlatState(old, old.gossiped_buffers())
+    saved = capture(old_flat, {"squares": old_flat.trainable.square()}, Counters())
+    policy, flat = build("mynets:partly_frozen", seed=2)
+    assert len(flat.vector) == len(old_flat.vector) - 20
+    assert flat.schema.hash == saved.schema_hash
+    state = {"squares": torch.zeros_like(flat.trainable)}
+    assert restore([saved], 0, flat, state)
+    torch.testing.assert_close(policy.state_dict(), old.state_dict(), rtol=0, atol=0)
+    assert torch.equal(state["squares"], flat.trainable.square())
+
+
+def test_gossip_sends_only_what_changes_and_a_joining_learner_gets_everything(loop_thread):
+    policy = {"network": "network_cases:frozen", "critic": {"privileged": ["critic"]}}
+    spec = {"environment": {"id": "network_cases:Hidden", "simulators": 2}, "learners": 2, "policy": policy}
+    run = parse({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "a"}, "spec": spec})
+    with ExitStack() as stack:
+        addresses = [Address(gossip=f"127.0.0.1:{hold_port(stack)}", http="no:1") for _ in range(2)]
+        ranks = [Rank(plan(run, address=addresses.__getitem__), rank, loop_thread, seed=rank) for rank in (0, 1)]
+        frozen = [{name: rank.flat.tensors()[name] for name in rank.flat.schema.frozen} for rank in ranks]
+        for rank in ranks:
+            stack.callback(rank.close)
+            rank.algorithm.open()
+        for rank in ranks:
+            rank.begin()
+
+        def received():
+            return [edge for edge in ranks[1].algorithm.stats().edges if edge.direction == "in" and edge.messages > 2]
+
+        ranks[1].until(received, ranks[0])
+        (edge,) = received()
+        assert edge.bytes == edge.messages * ranks[1].flat.vector.nbytes
+        after = ranks[1].flat.tensors()
+        torch.testing.assert_close({name: after[name] for name in frozen[1]}, frozen[1], rtol=0, atol=0)
+        assert restore([checkpoint.loads(ranks[0].state())], 1, ranks[1].flat, ranks[1].algorithm.optimizer_state)
+        after = ranks[1].flat.tensors()
+        torch.testing.assert_close({name: after[name] for name in frozen[0]}, frozen[0], rtol=0, atol=0)
+
+
+def test_unfreezing_later_is_an_error_instead_of_no_effect():
+    policy, flat = build("network_cases:frozen")
+    policy.requires_grad_(True)
+    with pytest.raises(SimulatorError, match=r"trunk\.body\.0\.0\.weight was frozen.*torch\.no_grad"):
+        flat.differentiate(policy(torch.ones(2, 1)).value.sum())
+
+
+@pytest.mark.learning
+@pytest.mark.parametrize("network", ["frozen", "Indexed"])
+def test_it_learns_resumes_and_is_loaded_whole(tmp_path, network):
+    policy = {"network": f"network_cases:{network}"}
+    train(tmp_path, "Bit", 1000, policy=policy, seed=1)
+    train(tmp_path, "Bit", 2000, policy=policy, seed=1)
+    assert len(events(tmp_path, "resumed")) == 1
+    assert [play(gala.load(path, Bit()), Bit()) for path in (tmp_path, model_of(tmp_path))] == [10, 10]
+    stored, (_, seeded) = safetensors.torch.load_file(model_of(tmp_path)), build(policy["network"])
+    assert stored.keys() == set(seeded.schema.names)
+    unchanged = {name for name, tensor in seeded.tensors().items() if torch.equal(tensor, stored[name])}
+    assert unchanged == seeded.schema.frozen & stored.keys()
+
+
+def test_synchronous_a2c_trains_a_frozen_network_with_a_privileged_critic(tmp_path):
+    policy = {"network": "network_cases:frozen", "critic": {"privileged": ["critic"]}}
+    train(tmp_path, "Hidden", 200, algorithm="A2C", hyperparameters={}, policy=policy, seed=1)
+    stored, seeded = safetensors.torch.load_file(model_of(tmp_path)), build(policy["network"])[1].tensors()
+    assert torch.equal(stored["trunk.body.0.0.weight"], seeded["trunk.body.0.0.weight"])
+    assert not torch.equal(stored["trunk.body.1.weight"], seeded["trunk.body.1.weight"])

@@ -1,0 +1,32 @@
+"""Raw observations, a privileged critic and frozen tensors on a CUDA device."""
+
+import pytest
+import torch
+
+from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.a2c import A2C
+from gala_worker.checkpointing.state import Counters, capture, restore
+from gala_worker.environments import make_simulators
+from gala_worker.flat import FlatState
+from gala_worker.model import make_policy
+from gala_worker.rollout import Collector
+from gpu_process import on_gpu
+
+pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes"), pytest.mark.timeout(200)]
+
+
+@pytest.mark.parametrize(("network", "raw"), [("Gated", True), ("frozen", False)])
+@on_gpu
+def test_an_update_is_made_and_a_checkpoint_restored(network: str, raw: bool) -> None:
+    device = torch.device("cuda")
+    simulators = make_simulators(Environment(id="network_cases:Hidden"), 4, raw=raw)
+    fields = {"network": f"network_cases:{network}", "rawObservations": raw, "critic": {"privileged": ["critic"]}}
+    spaces = simulators.observation_space, simulators.action_space
+    policies = [make_policy(*spaces, Policy.model_validate(fields), seed=seed).to(device) for seed in (1, 2)]
+    first, second = (FlatState(policy, policy.gossiped_buffers()) for policy in policies)
+    options = {"rollout_length": 12, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
+    collector = Collector(simulators, policies[0], device=device, **options)
+    assert not A2C(policies[0], first, Hyperparameters()).update(collector.collect(), 0.0).is_skipped
+    assert restore([capture(first, {}, Counters())], 0, second, {})
+    assert torch.equal(second.gather(), first.gather())
+    simulators.close()
