@@ -33,10 +33,11 @@ from pydantic_core import CoreSchema, PydanticCustomError
 
 from gala.names import GROUP
 
+_IMMUTABLE_MESSAGE: Final = (
+    "is immutable: make a new run with another name to change it; policy.pretrained starts it from this one's model"
+)
 IMMUTABLE: Final[dict[str, JsonValue]] = {
-    "x-kubernetes-validations": [
-        {"rule": "self == oldSelf", "message": "is immutable: make a new run with another name to change it"}
-    ]
+    "x-kubernetes-validations": [{"rule": "self == oldSelf", "message": _IMMUTABLE_MESSAGE}]
 }
 """`json_schema_extra` of a field that cannot change once the run exists: a CEL transition rule."""
 

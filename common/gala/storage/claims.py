@@ -16,11 +16,11 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final
 
-from gala import names
+from gala import early_end, names
 from gala.errors import SpecError
 from gala.formats import conventions
 from gala.spec import GalaRun, RunSpec, add_name_suffix, immutable_fields, parse
-from gala.spec.checks.changes import changed_immutable_fields
+from gala.spec.checks.changes import changed_immutable_fields, suggest_pretrained
 from gala.storage import layout
 from gala.storage.errors import StorageRefusedError
 from gala.storage.listing import RunFiles
@@ -115,7 +115,8 @@ def check_takeover(store: Store, claim: Claim | None, name: str, spec: RunSpec) 
         return False
     if differences := list_differences(claim, spec):
         raise StorageRefusedError(
-            f"{store.uri} holds a different run (it differs in {', '.join(differences)}); {suggest_other_name(name)}"
+            f"{store.uri} holds a different run (it differs in {', '.join(differences)}); {suggest_other_name(name)}; "
+            f"{suggest_pretrained(store.uri)}"
         )
     _refuse_finished(store, name, spec)
     return True
@@ -131,13 +132,13 @@ def _refuse_finished(store: Store, name: str, spec: RunSpec) -> None:
         return
     plan = _read_json(store, names.PLAN_FILE)
     steps = safe_json.count(plan, "spec", "totalSteps") or 0
-    target, reached = spec.evaluation.stop_at_return, safe_json.number(plan, "spec", "evaluation", "stopAtReturn")
-    ended_early = plan.get("endsAtSteps") is not None and reached is not None
-    if spec.total_steps > steps or (ended_early and (target is None or target > (reached or 0))):
+    before, after = safe_json.mapping(plan, "spec"), spec.model_dump(mode="json", by_alias=True)
+    limits = early_end.list_limits(before) if plan.get("endsAtSteps") is not None else []
+    if spec.total_steps > steps or (limits and early_end.lifts_a_limit(before, after)):
         return
     raise StorageRefusedError(
         f"{store.uri} holds a finished run; to continue its training, raise "
-        f"{'spec.evaluation.stopAtReturn' if ended_early else f'spec.totalSteps above {steps}'}; "
+        f"{'or remove ' + ' or '.join(limits) if limits else f'spec.totalSteps above {steps}'}; "
         f"for a new run, {suggest_other_name(name)}"
     )
 
