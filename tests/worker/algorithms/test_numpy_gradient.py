@@ -181,6 +181,13 @@ def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, act
             fast.rule.optimizer.state[name].copy_(tensor)
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("actions", ["masked", "continuous"])
+def test_the_form_for_large_batches_equals_torch_too(actions: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gala_worker.model.numpy_mlp._MIN_LARGE_LAYER", 0)
+    test_rollouts_gradients_and_updates_equal_those_of_torch("PPO", actions, seed)
+
+
 @pytest.mark.parametrize("algorithm", ["A2C", "PPO"])
 def test_the_fast_path_makes_no_use_of_autograd(algorithm: str, monkeypatch: pytest.MonkeyPatch) -> None:
     fast, plain = make_twins(algorithm, "discrete", 0)

@@ -28,6 +28,9 @@ from gala_worker.model.policy import ActorCritic
 # with a vector.
 _MAX_MATRIX_PRODUCT: Final = 1 << 18
 _MAX_VECTOR_PRODUCT: Final = 1 << 13
+_MIN_LARGE_LAYER: Final = 1 << 16
+"""The number of activations in a layer from which passes over memory cost more than calls do. Such batches are computed
+with torch's fused operations and with samples as rows, in which its matrix products are faster."""
 
 
 def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
@@ -67,9 +70,13 @@ class Layers:
         """The weight and the bias of each layer, from the input to the head."""
         self._layers = [(layer.weight.detach().numpy(), layer.bias.detach().numpy()[:, None]) for layer in layers]
         self._is_tanh = trunk.activation is torch.tanh
+        self._tensors = [(layer.weight.detach(), layer.bias.detach()) for layer in layers]
+        self._min_large_batch = _MIN_LARGE_LAYER // max(len(weight) for weight, _ in self._layers)
 
     def forward(self, inputs: Array) -> list[Array]:
         """Return the activations for inputs [D, N]: the inputs, each hidden layer [H, N], and the head's outputs."""
+        if inputs.shape[1] > self._min_large_batch:
+            return self._forward_large(inputs)
         activations, hidden = [inputs], inputs
         for weight, bias in self._layers:
             hidden = multiply(weight, hidden)
@@ -88,6 +95,9 @@ class Layers:
 
         The hidden `activations`, which come from `forward`, are overwritten.
         """
+        if gradient.shape[1] > self._min_large_batch:
+            self._backward_large(activations, gradient, out)
+            return
         for index in range(len(self._layers) - 1, -1, -1):
             inputs = activations[index]
             multiply(gradient, inputs.T, out[2 * index])
@@ -99,6 +109,32 @@ class Layers:
                 gradient *= np.subtract(1.0, np.square(inputs, out=inputs), out=inputs)
             else:
                 gradient *= inputs > 0.0
+
+    def _forward_large(self, inputs: Array) -> list[Array]:
+        activations, hidden = [inputs], torch.from_numpy(inputs.T)
+        for weight, bias in self._tensors[:-1]:
+            hidden = torch.addmm(bias, hidden, weight.T)
+            activations.append(hidden.numpy().T)
+            if self._is_tanh:
+                np.tanh(activations[-1], out=activations[-1])
+            else:
+                hidden.relu_()
+        weight, bias = self._tensors[-1]
+        return [*activations, torch.addmm(bias[:, None], weight, hidden.T).numpy()]
+
+    def _backward_large(self, activations: Sequence[Array], gradient: Array, out: Sequence[Array]) -> None:
+        rows, aten = torch.from_numpy(gradient.T), torch.ops.aten
+        for index in range(len(self._tensors) - 1, -1, -1):
+            inputs = torch.from_numpy(activations[index].T)
+            torch.mm(rows.T, inputs, out=torch.from_numpy(out[2 * index]))
+            torch.sum(rows, 0, out=torch.from_numpy(out[2 * index + 1]))
+            if index == 0:
+                break
+            rows = rows @ self._tensors[index][0]
+            if self._is_tanh:
+                aten.tanh_backward.grad_input(rows, inputs, grad_input=rows)
+            else:
+                aten.threshold_backward.grad_input(rows, inputs, 0.0, grad_input=rows)
 
 
 class NumpyMlp:
