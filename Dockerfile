@@ -23,7 +23,7 @@ project = tomllib.load(open('/src/pyproject.toml', 'rb'))['project']; \
 extras = project['optional-dependencies']; \
 write = lambda name, *parts: pathlib.Path('/src', name).write_text(chr(10).join(sum(parts, [])) + chr(10)); \
 write('operator.txt', project['dependencies'], extras['operator']); \
-write('worker.txt', project['dependencies'], extras['worker'], extras['report'])"
+write('worker.txt', project['dependencies'], extras['worker'], extras['report'], extras['mlflow'], extras['wandb'])"
 
 # GALA's packages and commands, without the virtual environment that is used to install them.
 FROM ${BASE_IMAGE} AS code

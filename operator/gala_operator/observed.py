@@ -14,7 +14,7 @@ from typing import Any, Final, Literal
 from gala import names
 from gala.crd.status_schema import RunStatus
 from gala.formats.pod_status import LearnerState
-from gala.formats.worker_status import RecentReturns, Score, StorageStatus, TimeShares
+from gala.formats.worker_status import FinishRequest, RecentReturns, Score, StorageStatus, TimeShares
 from gala.spec import GalaRun, parse
 
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
@@ -214,6 +214,9 @@ class LearnerProgress:
     """From 0 to 1."""
     is_isolated: bool = False
     """It has received from nobody for longer than `gossip.peerTimeoutSeconds`."""
+    evaluations: tuple[Score, ...] = ()
+    """Its latest greedy evaluations."""
+    finish_request: FinishRequest | None = None
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

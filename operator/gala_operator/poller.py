@@ -309,6 +309,7 @@ def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str
     if answer.get(worker_status.RANK) != rank or not isinstance(state, str):
         return None
     peers = answer.get(worker_status.IN_PEERS)
+    signals = worker_status.end_signals(answer)
     return LearnerProgress(
         rank=rank,
         pod_uid=pod_uid,
@@ -329,7 +330,9 @@ def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str
             for peer in (peers if isinstance(peers, list) else [])[: names.MAX_LEARNERS]
             if isinstance(peer, int) and not isinstance(peer, bool)
         ),
-        best=worker_status.best_score(answer),
+        best=signals.best,
+        evaluations=signals.recent,
+        finish_request=signals.request,
         device=text(answer, worker_status.DEVICE)[:MAX_DEVICE] or None,
         gpu_problem=text(answer, worker_status.GPU_PROBLEM)[:MAX_CAUSE] or None,
         results=parse_results_progress(mapping(answer, worker_status.RESULTS), pod_uid=pod_uid),

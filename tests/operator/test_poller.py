@@ -40,6 +40,8 @@ def status(rank: int, **changes: Any) -> dict[str, Any]:
         "relativeDisagreement": 0.01,
         "inPeers": [1],
         "bestEvaluation": {"meanReturn": 21.5, "globalSteps": 150},
+        "recentEvaluations": [[150, 21.5], [180, "bad"], [190, 3]],
+        "finishRequest": {"callback": "my:Stop", "globalSteps": 170},
         **changes,
     }
 
@@ -108,6 +110,7 @@ def test_an_answer_goes_into_the_cache_with_the_pod_that_gave_it() -> None:
         assert (progress.steps_per_second, progress.mean_return) == (10.5, 21.0)
         assert (progress.staleness, progress.disagreement, progress.in_peers) == (1, 0.01, (1,))
         assert progress.best == Score(21.5, 150)
+        assert (progress.evaluations, progress.finish_request) == ((Score(21.5, 150), Score(3, 190)), ("my:Stop", 170))
 
     run(scenario)
 

@@ -25,6 +25,7 @@ from gala.errors import CheckpointError
 from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala_worker.algorithms.base import Setup
+from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
 from gala_worker.config import WorkerConfig
@@ -39,6 +40,7 @@ from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import exit_superseded
 from gala_worker.training.agent import Agent
+from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.endless_episodes import EndlessEpisodes
@@ -116,6 +118,7 @@ class Learner:
             storage_status=storage.status if storage else None,
         )
         monitor.telemetry.network = describe_network(agent.flat.schema)
+        self._callbacks = Callbacks(plan.spec, monitor.notices.add)
         if storage:
             storage.keep_trying(monitor.metrics.paused)
         self._checkpoints: CheckpointManager | None = None
@@ -132,6 +135,7 @@ class Learner:
                 notices=monitor.notices,
                 directory=start_directory,
                 on_saved=storage.on_saved if storage else lambda: None,
+                further_tensors=self._callbacks.checkpoint_tensors,
             )
 
     def run(self) -> bool:
@@ -174,6 +178,7 @@ class Learner:
         if start := restore((local, of_peer, stored), self._me.rank, flat, algorithm.optimizer_state):
             found, self._counters = start
             algorithm.resume(found.tensors)
+            self._callbacks.resume(found.tensors)
             self._counters.epoch = self._plan.epoch
             self.monitor.wall_before = self._counters.wall_seconds
             event = "joined" if found is of_peer else "resumed"
@@ -194,11 +199,14 @@ class Learner:
         """Start the simulators and join the other ranks."""
         # A rank without checkpoints cannot tell a restart from a first start by its counters.
         seed_offset = self._counters.updates if self._checkpoints else self._algorithm.setup.incarnation
+        self._start_callbacks()  # before the first reset, so that they can prepare the simulators
         self._collector = self._agent.begin(
             self._algorithm, self._counters, seed_offset=seed_offset, between_steps=self._between_steps
         )
         if self._collector is not None:
             self._generator = self._collector.generator
+            if self._plan.spec.callbacks:
+                self._collector.after_rollout = self._after_rollout
             if self._collector.max_episode_steps is None:
                 self._endless = EndlessEpisodes(self._plan.spec.environment, self._counters, self.monitor.notices)
             if generator_state is not None:
@@ -214,6 +222,19 @@ class Learner:
         self.monitor.metrics.event(
             "started", epoch=self._plan.epoch, role=self._me.role, precision=self._agent.precision
         )
+
+    def _start_callbacks(self) -> None:
+        agent, algorithm, telemetry = self._agent, self._algorithm, self.monitor.telemetry
+        simulators = agent.simulators if isinstance(agent, Agent) and algorithm.acts else None
+        self._callbacks.start(
+            LearnerParts(algorithm=algorithm, counters=self._counters, telemetry=telemetry, simulators=simulators)
+        )
+
+    def _after_rollout(self) -> None:
+        assert self._collector is not None
+        episodes = self._collector.pop_episodes()
+        self.monitor.telemetry.on_update(None, episodes, self._counters)
+        self._callbacks.after_rollout(episodes)
 
     def _announce_setup(self) -> None:
         """Log the network, and publish the notices on the treatment of the environment."""
@@ -235,7 +256,7 @@ class Learner:
         skipped = SkippedUpdates(
             self._plan.spec.environment.id, self._me, self.monitor.metrics, must_learn=algorithm.must_learn
         )
-        next_tick = 0.0
+        next_tick, has_callbacks = 0.0, bool(self._plan.spec.callbacks)
         if self._checkpoints:
             self._checkpoints.set_plan(self._plan, counters)
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
@@ -243,6 +264,8 @@ class Learner:
             skipped.check_update(update, self._collector, counters)
             episodes = self._collector.pop_episodes() if self._collector else algorithm.pop_episodes()
             self.monitor.telemetry.on_update(update, episodes, counters)
+            if has_callbacks and update is not None:
+                self._callbacks.after_update(episodes)
             algorithm.answer_state_requests()
             counters.wall_seconds = self.monitor.wall_seconds()
             if self._checkpoints:
@@ -268,6 +291,7 @@ class Learner:
                 self._checkpoints.save(self._counters, self._generator)
             if self._endless and is_complete:
                 self._endless.check(self._counters, is_last=True)
+            self._callbacks.end()
             self._tick(math.inf)
             self.monitor.metrics.event(
                 "finished" if is_complete else "stopped", globalSteps=self._counters.global_steps
@@ -312,7 +336,8 @@ class Learner:
         return plan.with_gossip_precision("float32") if self._agent.needs_float32 else plan
 
     def _serialize_state(self) -> bytes:
-        return checkpoint.dumps(capture(self._agent.flat, self._algorithm.checkpoint_tensors(), self._counters))
+        tensors = {**self._algorithm.checkpoint_tensors(), **self._callbacks.checkpoint_tensors()}
+        return checkpoint.dumps(capture(self._agent.flat, tensors, self._counters))
 
     def _take_state(self, content: bytes) -> None:
         """Restore a neighbour's state around the parameters that it has already sent."""
@@ -324,4 +349,6 @@ class Learner:
             log.warning("ignoring a peer's state: %s", error)
             return
         self._algorithm.resume(state.tensors)
+        if self._callbacks.resume(state.tensors):
+            self._start_callbacks()  # the simulators must follow the new state
         self.monitor.wall_before += max(0.0, counters.wall_seconds - self.monitor.wall_seconds())

@@ -1,11 +1,13 @@
 """A worker from start to exit: it sets up a `Learner`, runs it, and hands over its files.
 
 In a cluster each learner has its own disk. A worker there also keeps its folder in `spec.storage` (`storage.session`),
-and serves its result over HTTP until it is released (`results.hold`). Under `gala run`, the launcher does both jobs.
+serves its result over HTTP until it is released (`results.hold`), and reports to `spec.tracking`. Under `gala run`,
+the launcher does these jobs.
 """
 
 from __future__ import annotations
 
+import logging
 from contextlib import AbstractContextManager, ExitStack, closing
 from pathlib import Path
 
@@ -13,6 +15,7 @@ import torch
 
 from gala import names
 from gala.placement import pods
+from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
@@ -30,6 +33,8 @@ from gala_worker.system.succession import FolderClaim, exit_on_replacement
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.transport.grpc.tls import MutualTls
+
+log = logging.getLogger(__name__)
 
 GRACE_FRACTION = 0.9
 """The share of the pod's grace period after which a stopped worker stops waiting for the storage."""
@@ -95,9 +100,11 @@ class Worker:
                     start_directory=start_directory,
                 )
                 services.enter_context(learner.monitor.running(loop))
+                tracking = self._start_trackers(learner)
+                services.callback(tracking.close, trackers.STOP_SECONDS)
                 if not learner.run():
                     return False
-            self._hand_over(learner, storage)
+            self._hand_over(learner, storage, tracking)
             return learner.is_complete or learner.is_removed
 
     def _watch_for_replacement(self) -> AbstractContextManager[None]:
@@ -113,7 +120,24 @@ class Worker:
         torch.set_num_threads(agent.threads)
         return agent
 
-    def _hand_over(self, learner: Learner, storage: LearnerStorage | None) -> None:
+    def _start_trackers(self, learner: Learner) -> trackers.Trackers:
+        """Start to report this learner's records, unless a launcher reports those of the whole run."""
+        config, spec = self._config, self._plan_file.plan.spec
+        options = f"--plan={config.plan_file}", f"--rank={config.rank}", f"--incarnation={config.incarnation}"
+
+        def on_message(line: str, is_problem: bool) -> None:
+            if is_problem:
+                learner.monitor.notices.add(line, topic=line.partition(":")[0])
+            else:
+                log.info("%s", line)
+
+        return trackers.Trackers(
+            spec.tracking if config.is_in_cluster else None,
+            [config.output_dir, "--in-cluster", *options],
+            on_message=on_message,
+        )
+
+    def _hand_over(self, learner: Learner, storage: LearnerStorage | None, tracking: trackers.Trackers) -> None:
         """Store the learner's files and, in a cluster, hold a finished learner's result."""
         monitor, stop = learner.monitor, self._stop
 
@@ -122,6 +146,7 @@ class Worker:
                 flush_storage(storage, monitor.heartbeat, stop, is_last=learner.is_complete)
 
         monitor.metrics.close()  # so that the served and stored files are complete, unless the disk is slow
+        tracking.end()
         if self._config.is_in_cluster and learner.is_complete and not (learner.is_removed or stop.is_set()):
             hold = Hold(self._config, self._plan_file.plan, monitor)
             flush()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
 from pathlib import Path
 from typing import Any
 
-from gala import names
+from gala import names, spec
 from gala.api.loading import Model, load
+from gala.errors import RunError, UsageError
 from gala.report import facts, read
+from gala.run_folder.rundir import RunDirectory
 
 
 class TrainingRun:
@@ -67,6 +70,31 @@ class TrainingRun:
     def model(self) -> Model:
         """The result of `gala.load` for this run, loaded on first use."""
         return load(self.path)
+
+    def finish(self) -> None:
+        """End the run within seconds, with its final model and score. Returns at once; does nothing after training.
+
+        This sets `spec.runPolicy.finishAtSteps` in the run's galarun.yaml.
+
+        Raises: GalaError if the run is stopped, or that file is unusable.
+        """
+        directory = RunDirectory(self.path)
+        record = directory.read_record()
+        if record is not None and (record.is_ending or record.state == "finished"):
+            return
+        if not directory.is_live():
+            raise UsageError(
+                f"run {self.name} is not running here; to make its final model, resume it with "
+                f"spec.runPolicy.finishAtSteps={max(1, directory.saved_steps())}"
+            )
+        document, steps = directory.read_run().document(), max(1, self.steps)
+        policy = document["spec"]["runPolicy"]
+        if steps < policy.get("finishAtSteps", math.inf):
+            policy["finishAtSteps"] = steps
+            try:
+                directory.write_run(spec.parse(document))
+            except OSError as error:
+                raise RunError(f"{directory.spec_file} cannot be written: {error.strerror}") from error
 
     def _read(self) -> read.Run:
         return read.read_run(self.path)

@@ -17,14 +17,17 @@ from rich.console import Console
 
 from gala import names, spec
 from gala.api.documents import build_document
+from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
+from gala.api.script_settings import list_lost_settings
 from gala.display.console import print_line
-from gala.errors import NotFoundError, RunError, UsageError
+from gala.errors import NotFoundError, RunError, UsageError, require_extra
 from gala.remote import code, fetch, logs, watch
 from gala.remote.client import RemoteCluster
 from gala.remote.submit import get_namespace, prepare_document, submit_run
 from gala.remote.summary import RunSummary, summarise_run
 from gala.remote.view import RunView
+from gala.support.safe_json import count
 
 PathLike = str | os.PathLike[str]
 
@@ -91,6 +94,16 @@ class ClusterRun:
             raise KeyboardInterrupt(f"{self.name} continues in the cluster")
         signal.raise_signal(received)  # the watch has only delayed it; by default it ends the program
         raise RunError(f"the wait for {self.name} was stopped by {received.name}; the run continues")
+
+    def finish(self) -> None:
+        """End the run soon, with its final model and score. Returns at once; does nothing once the run has ended.
+
+        This sets `spec.runPolicy.finishAtSteps`.
+        """
+        run = self._read()
+        steps = max(1, count(run.status, "steps") or 0)
+        if not run.ended and steps < (count(run.spec, "runPolicy", "finishAtSteps") or math.inf):
+            self._cluster.patch_spec(self.name, self.uid, {"runPolicy": {"finishAtSteps": steps}})
 
     def logs(self, rank: int | str | None = None, *, tail: int | None = None) -> str:
         """Return the logs so far: of one learner, of the `"results"` pod, or of all pods with labelled lines.
@@ -171,8 +184,8 @@ def submit(
         output: the parent folder for `ClusterRun.fetch`.
         force: delete an earlier run of this name first.
         progress: say what is shipped, and show the progress in `ClusterRun.wait`. Warnings are always printed.
-        callback: called with the handle about once a second during `ClusterRun.wait`. If it raises, the exception
-            propagates and the run continues.
+        callback: called with the handle about once a second during `ClusterRun.wait`. It may end the run with
+            `run.finish()`. If it raises, the exception propagates and the run continues.
         namespace, context, kubeconfig: as for kubectl. The namespace defaults to the document's or the context's.
 
     Raises:
@@ -183,19 +196,21 @@ def submit(
             f"gala.submit was called inside a run ({names.ENV_OUTPUT_DIR} is set), probably by a module that the "
             'learners import; put the call under `if __name__ == "__main__":`'
         )
-    if callback is not None and not callable(callback):
-        raise UsageError(f"gala.submit: callback must be a function that takes the run, got {callback!r:.80}")
+    on_poll = prepare_callback("gala.submit", callback)
     _check_output("gala.submit", output)
+    require_extra("cluster", "gala.submit")
     built = build_document(source, fields, name=name, overrides=overrides, caller="gala.submit")
     document = prepare_document(built.data)
+    for warning in list_lost_settings(spec.parse(document).spec, built.files, in_cluster=True):
+        warn(warning)
     bundle = code.pack_document(document, _find_origin(source, document), built.files)
     cluster = _connect(kubeconfig, context, namespace or get_namespace(document))
     echo = partial(print_line, Console(quiet=not progress))
     run, message = submit_run(cluster, document, force=force, bundle=bundle, echo=echo)
     echo(message)
     for warning in watch.wait_for_warnings(cluster, run):
-        _note(f"warning: {warning}")
-    return ClusterRun.__new__(ClusterRun)._attach(cluster, run, output, progress, callback)
+        warn(warning)
+    return ClusterRun.__new__(ClusterRun)._attach(cluster, run, output, progress, on_poll)
 
 
 def _find_origin(source: object, document: Mapping[str, Any]) -> Path | None:

@@ -13,7 +13,9 @@ from rich.console import Console
 from gala import local, names, spec
 from gala.api.documents import build_document
 from gala.api.loading import build_import_environment
+from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
+from gala.api.script_settings import list_lost_settings
 from gala.errors import RunError, UsageError, require_extra
 from gala.run_folder.rundir import RunDirectory
 
@@ -42,10 +44,10 @@ def train(
         force: remove an earlier run of this name and start over.
         overrides: assignments as for `gala run --set`, such as `spec.learners=8`. They are applied last.
         progress: show the progress and the scores, in a terminal or a notebook.
-        callback: called with the run about once a second. If it raises, the run is stopped after a checkpoint and the
-            exception propagates.
+        callback: called with the run about once a second. It may end the run with `run.finish()`. If it raises, the
+            run is stopped after a checkpoint and the exception propagates.
         fields: fields of the spec, in snake_case or camelCase, merged into `source`. The environment, a wrapper, the
-            network and the trainer may be given as a class or a function.
+            network, the trainer and `callbacks` may be given as a class or a function.
 
     Raises:
         GalaError: the arguments are invalid, or the run has failed.
@@ -56,8 +58,7 @@ def train(
             f"gala.train was called inside a run ({names.ENV_OUTPUT_DIR} is set), probably by a module that the "
             'learners import; put the call under `if __name__ == "__main__":`'
         )
-    if callback is not None and not callable(callback):
-        raise UsageError(f"gala.train: callback must be a function that takes the run, got {callback!r:.80}")
+    watch = prepare_callback("gala.train", callback)
     if not isinstance(output, str | os.PathLike):
         raise UsageError(f"gala.train: output must be a folder's path, got {output!r:.80}")
     require_extra("worker", "gala.train")
@@ -70,6 +71,8 @@ def train(
         raise UsageError(
             f"run {run.metadata.name} is already running in {directory.path}; stop it, or use another name"
         )
+    for warning in list_lost_settings(run.spec, document.files):
+        warn(warning)
     code = local.start(
         run,
         output=Path(output),
@@ -79,7 +82,7 @@ def train(
         generated_name=spec.with_generated_name(document.data) is not document.data,
         environment=build_import_environment(),
         files=document.files,
-        on_progress=None if callback is None else lambda _: _call(callback, directory.path),
+        on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
         next_steps=False,
         relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
     )
@@ -90,7 +93,3 @@ def train(
         raise KeyboardInterrupt(f"gala.train with name={run.metadata.name!r} and without force resumes the run")
     signal.raise_signal(received)  # the launcher has only delayed it; by default it ends the program
     raise RunError(f"run {run.metadata.name} was stopped by {received.name}")
-
-
-def _call(callback: Callable[[TrainingRun], object], path: Path) -> None:
-    callback(TrainingRun(path))

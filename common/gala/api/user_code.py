@@ -15,12 +15,15 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Final
 
 from gala.errors import Problem, SpecError, describe_exception
 from gala.pickled import code_file
 from gala.spec.parsing import loader
 from gala.spec.parsing.spellings import PythonSpelling
+
+_INSTANCE_MEMBERS: Final = ("observation_space", "state_dict", "on_start", "on_rollout", "on_update", "on_end")
+"""Attributes that show an object to be an environment, a network, a trainer or a callback."""
 
 
 class UserCode:
@@ -52,6 +55,11 @@ class UserCode:
                     for index, wrapper in enumerate(wrappers)
                 ]
             spec["environment"] = environment
+        if isinstance(callbacks := spec.get("callbacks"), list):
+            spec["callbacks"] = [
+                self._replace(f"callbacks[{index}]", callback, "id") if isinstance(callback, Mapping) else callback
+                for index, callback in enumerate(callbacks)
+            ]
         for section, key in (("policy", "network"), ("trainer", "id")):
             if isinstance(spec.get(section), Mapping):
                 spec[section] = self._replace(section, spec[section], key)
@@ -82,9 +90,11 @@ class UserCode:
         result, target = dict(section), section.get(key)
         if isinstance(target, str) and target.startswith("__main__:"):
             target = getattr(sys.modules["__main__"], target.partition(":")[2], target)
-        if not isinstance(target, type) and (hasattr(target, "observation_space") or hasattr(target, "state_dict")):
+        if not isinstance(target, type) and any(hasattr(target, name) for name in _INSTANCE_MEMBERS):
             message = f"must be a class or a function, got an instance of {type(target).__name__}"
             remedy = "every learner creates its own; pass the class, or a function such as lambda: gymnasium.make(...)"
+            if path.startswith("callbacks"):
+                remedy = 'every learner creates its own; pass the class, or {"id": the class, "kwargs": {...}}'
             raise SpecError([Problem(path=f"spec.{path}.{key}", message=message, remedy=remedy)])
         if not callable(target):
             return result
@@ -93,7 +103,7 @@ class UserCode:
         if isinstance(kwargs, Mapping) and (bound := {k: v for k, v in kwargs.items() if not _is_json(v)}):
             target = functools.partial(target, **bound)
             result["kwargs"] = {k: v for k, v in kwargs.items() if k not in bound}
-        result[key] = _find_import_path(target) or self._add(path.partition(".")[0], name, target)
+        result[key] = _find_import_path(target) or self._add(re.split(r"[.\[]", path)[0], name, target)
         return result
 
     def _add(self, group: str, name: str, target: object) -> str:

@@ -20,9 +20,10 @@ PACKAGE_FILE: Final = "__init__.py"
 
 
 def list_named_modules(spec: RunSpec) -> list[str]:
-    """Return the modules of the spec's environment, wrappers, network and trainer."""
+    """Return the modules of the spec's environment, wrappers, network, trainer and callbacks."""
     ids = [spec.environment.id, spec.policy.network, spec.trainer.id if spec.trainer else ""]
     ids.append((spec.policy.critic and spec.policy.critic.network) or "")
+    ids += (callback.id for callback in spec.callbacks or ())
     found = [each.partition(":")[0] for each in ids if ":" in each]
     found += [each.id.rpartition(":" if ":" in each.id else ".")[0] for each in spec.environment.wrappers or ()]
     return [module for module in dict.fromkeys(found) if module and module.partition(".")[0] not in _NEVER_LOCAL]
@@ -48,11 +49,11 @@ def find_imported_files(root: Path, modules: Iterable[str]) -> set[Path]:
         pending.append(module.rpartition(".")[0])
         if (file := find_file(root, module)) is not None:
             found.add(file)
-            pending += _list_imports(file, module if file.name == PACKAGE_FILE else module.rpartition(".")[0])
+            pending += list_imports(file, module if file.name == PACKAGE_FILE else module.rpartition(".")[0])
     return found
 
 
-def _list_imports(file: Path, package: str) -> Iterator[str]:
+def list_imports(file: Path, package: str) -> Iterator[str]:
     """Yield the names that a file may import, also in functions and as entry points such as "maze:Maze"."""
     try:
         with warnings.catch_warnings(action="ignore"):  # such as an invalid escape sequence

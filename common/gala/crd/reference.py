@@ -29,8 +29,8 @@ spec:
 
 is a complete run: every other field has a default. Unknown fields are errors. `null` is the same as leaving a field
 out, unless the field says otherwise. A field marked *fixed* cannot change once the run exists. Of the others,
-`learners`, `totalSteps`, `topology.peers`, `evaluation.stopAtReturn` and `runPolicy` apply to running learners,
-`worker` to new pods, and the rest to learners that start later.
+`learners`, `totalSteps`, `topology.peers`, `evaluation.stopAtReturn`, `evaluation.patience` and `runPolicy` apply to
+running learners, `worker` to new pods, and the rest to learners that start later.
 
 `gala validate FILE...` lists the problems of a file. An API server with the CRD checks the same types, bounds and
 rules. In addition, `gala validate` and `gala submit` refuse settings with which a run could never start in a cluster:

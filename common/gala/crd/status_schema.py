@@ -252,9 +252,12 @@ class RunStatus(Record):
         "Notices of the learners, oldest first, such as that episodes never end.", maxItems=worker_status.MAX_NOTICES
     )
     ends_at_steps: Count64 | None = field(
-        "Step count of the policy that reached evaluation.stopAtReturn; the run ends there."
+        "Step count at which the run ends early. The cause is one of the next three fields, or else"
+        " runPolicy.finishAtSteps."
     )
     ends_at_return: Number | None = field("Value of evaluation.stopAtReturn when it was reached.")
+    ends_at_patience: Count32 | None = field("Value of evaluation.patience when it was used up.")
+    ends_at_callback: str | None = field("The callback that asked to end the run.", maxLength=MAX_CAUSE)
     progress_time: Time | None = field("Time at which the training figures were collected.")
     progress_seconds: Count32 | None = field(
         "Interval at which the operator refreshes those figures while they change."

@@ -63,6 +63,11 @@ lasted longer than `gossip.peerTimeoutSeconds`."""
 BEST: Final = "bestEvaluation"
 """The greedy evaluation with the highest mean return so far: an object with `MEAN_RETURN` and the `GLOBAL_STEPS` of the
 evaluated parameters. Null before the first."""
+RECENT_EVALUATIONS: Final = "recentEvaluations"
+"""The last `MAX_EVALUATIONS` greedy evaluations of this process, oldest first, each as [global steps, mean return]."""
+MAX_EVALUATIONS: Final = 100
+FINISH_REQUEST: Final = "finishRequest"
+"""An object with the id of the `callback` that has asked to end the run, and the `GLOBAL_STEPS` then; else null."""
 COMPLAINT: Final = "complaint"
 """The latest error in saving or evaluating, as a sentence; empty if there is none."""
 DEVICE: Final = "device"
@@ -114,6 +119,34 @@ def best_score(answer: Mapping[str, Any]) -> Score | None:
     best = mapping(answer, BEST)
     mean_return, steps = number(best, MEAN_RETURN), count(best, GLOBAL_STEPS)
     return None if mean_return is None or steps is None else Score(mean_return, steps)
+
+
+class FinishRequest(NamedTuple):
+    """A callback's request to end the run."""
+
+    callback: str
+    global_steps: int
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of `FINISH_REQUEST`."""
+        return {"callback": self.callback, GLOBAL_STEPS: self.global_steps}
+
+
+class EndSignals(NamedTuple):
+    """All in a learner's /status response that can end the run early."""
+
+    best: Score | None = None
+    recent: tuple[Score, ...] = ()
+    request: FinishRequest | None = None
+
+
+def end_signals(answer: Mapping[str, Any]) -> EndSignals:
+    """Return the `BEST`, `RECENT_EVALUATIONS` and `FINISH_REQUEST` of a response, without what is malformed."""
+    found = at(answer, RECENT_EVALUATIONS)
+    pairs = _parse_pairs(found[-MAX_EVALUATIONS:] if isinstance(found, list) else [])
+    callback, steps = text(answer, FINISH_REQUEST, "callback"), count(answer, FINISH_REQUEST, GLOBAL_STEPS)
+    request = FinishRequest(callback[:MAX_NOTICE_LENGTH], steps) if callback and steps else None
+    return EndSignals(best_score(answer), tuple(Score(value, steps) for steps, value in pairs), request)
 
 
 class TimeShares(NamedTuple):
@@ -200,11 +233,12 @@ def recent_returns(answer: Mapping[str, Any]) -> RecentReturns:
     found = at(answer, RECENT_RETURNS)
     if not isinstance(found, list):
         found = [[count(answer, GLOBAL_STEPS) or 0, at(answer, MEAN_RETURN)]]
-    pairs = (
-        (count(pair[0]), number(pair[1]))
-        for pair in found[-RECENT_EPISODES:]
-        if isinstance(pair, list) and len(pair) == 2
-    )
+    return _parse_pairs(found[-RECENT_EPISODES:])
+
+
+def _parse_pairs(found: list[Any]) -> tuple[tuple[int, float], ...]:
+    """Return the entries that are [steps, number]."""
+    pairs = ((count(pair[0]), number(pair[1])) for pair in found if isinstance(pair, list) and len(pair) == 2)
     return tuple((steps, value) for steps, value in pairs if steps is not None and value is not None)
 
 

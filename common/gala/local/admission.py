@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gala import names
+from gala.early_end import list_limits
 from gala.errors import RunError, SpecError, UsageError
 from gala.local.process import kill_orphans
 from gala.run_folder.changes import (
@@ -22,6 +23,7 @@ from gala.run_folder.changes import (
 )
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import GalaRun, RunSpec, add_name_suffix
+from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.claims import DEPLOYMENT_FIELDS
 
@@ -75,11 +77,15 @@ def admit(
         if not directory.is_empty():
             raise foreign_directory_error(directory)
         return _admit_new_run(uid)
+    if record.state == "finished" and directory.has_results() and directory.read_plan() is not None:
+        _refuse_immutable_changes(directory, run)  # first, since more steps would not help
     if record.state == "finished" and directory.early_end(run.spec) is not None:
+        limits = list_limits(directory.read_planned_spec().model_dump(mode="json", by_alias=True))
+        lifted = ", ".join(f"--set {path}=null" for path in limits)
         raise UsageError(
-            f"run {name} is finished, since a score has reached {STOP_AT_RETURN}; its results are in {directory.path}; "
-            f"continue training with --set {STOP_AT_RETURN}=null or a higher value, start over with --force (deletes "
-            f"them) or keep both with --name {add_name_suffix(name, '2')}"
+            f"run {name} is finished, since {' or '.join(limits)} has ended it early; its results are in "
+            f"{directory.path}; continue training with {lifted} or a higher value, start over with --force "
+            f"(deletes them) or keep both with --name {add_name_suffix(name, '2')}"
         )
     if record.state == "finished" and run.spec.total_steps <= (steps := _planned_steps(directory)):
         raise UsageError(
@@ -102,16 +108,9 @@ def admit(
             f"run {name} has used up its spec.runPolicy.activeDeadlineSeconds: {deadline}; raise it to resume the run"
         )
     changes = changed_fields(_with_spec(run, directory.read_planned_spec()), run)
-    movable = DEPLOYMENT_FIELDS if run.spec.storage else ()
-    frozen = {
-        path: change for path, change in changes.items() if is_within(path, IMMUTABLE) and not is_within(path, movable)
-    }
-    if frozen and directory.has_results():
-        raise UsageError(
-            f"run {name} cannot be resumed with changed immutable fields: {describe_changes(frozen)}; "
-            f"undo that, use --name {add_name_suffix(name, '2')} for a separate run, or --force to start over"
-        )
-    if frozen:
+    if directory.has_results():
+        _refuse_immutable_changes(directory, run)
+    elif _find_immutable_changes(directory, run):
         # The run never saved anything, probably because of the field being corrected, such as an environment id.
         directory.clear()
         return _admit_new_run(uid)
@@ -167,6 +166,7 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
         raise UsageError(
             f"run {name} is running and cannot change this on the fly: {describe_changes(non_live)}; repeat the "
             f"original options, {resume}or use --name {add_name_suffix(name, '2')}"
+            + (f"; {suggest_pretrained()}" if is_immutable else "")
         )
     _refuse_fewer_steps(name, changes, asked)
     _check_accepts_changes(name, directory.read_record())  # again, since the run may have begun to end meanwhile
@@ -211,6 +211,24 @@ def _planned_steps(directory: RunDirectory) -> int:
     """Return the total steps of the last plan, or of the stored document if there is no plan."""
     last = directory.read_plan()
     return directory.read_planned_spec().total_steps if last is None else last.total_steps
+
+
+def _find_immutable_changes(directory: RunDirectory, run: GalaRun) -> Changes:
+    changes = changed_fields(_with_spec(run, directory.read_planned_spec()), run)
+    movable = DEPLOYMENT_FIELDS if run.spec.storage else ()
+    return {
+        path: change for path, change in changes.items() if is_within(path, IMMUTABLE) and not is_within(path, movable)
+    }
+
+
+def _refuse_immutable_changes(directory: RunDirectory, run: GalaRun) -> None:
+    if frozen := _find_immutable_changes(directory, run):
+        name, model = run.metadata.name, directory.card_file.with_name(names.MODEL_FILE)
+        raise UsageError(
+            f"run {name} cannot be resumed with changed immutable fields: {describe_changes(frozen)}; "
+            f"undo that, use --name {add_name_suffix(name, '2')} for a separate run, or --force to start over; "
+            f"{suggest_pretrained(model if model.exists() else '')}"
+        )
 
 
 def _refuse_fewer_steps(name: str, changes: Changes, asked: tuple[str, ...]) -> None:

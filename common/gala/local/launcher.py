@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import queue
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -18,13 +19,13 @@ from pathlib import Path
 
 from rich.console import Console
 
-from gala import code, names
+from gala import code, early_end, names
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error, require_extra, translate_read_errors
 from gala.formats import conventions
-from gala.formats.worker_status import best_score
+from gala.formats.worker_status import end_signals
 from gala.local import completion, status
 from gala.local.admission import Admission, admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.check import check_environment
@@ -34,7 +35,8 @@ from gala.local.reload import LiveDocument
 from gala.local.status import StatusPoller
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Outcome, Supervisor
-from gala.plan import LearnerPlan, RunPlan, early_end, plan
+from gala.plan import LearnerPlan, RunPlan, plan
+from gala.processes import trackers
 from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import SupervisorTimeouts
@@ -113,6 +115,7 @@ def start(
     """
     if commands is None:
         require_extra("worker", "training")
+    trackers.check_trackers(run.spec)
     console, timeouts = console or create_console(), timeouts or SupervisorTimeouts()
     directory = RunDirectory(output / run.metadata.name)
     with translate_read_errors(directory.path):
@@ -204,6 +207,8 @@ class Launcher:
     _ports: PortReservation = field(default_factory=PortReservation)
     _poller: StatusPoller = field(default_factory=StatusPoller)
     _interrupts: Interrupts = field(default_factory=Interrupts)
+    _trackers: trackers.Trackers | None = None
+    _tracker_lines: queue.SimpleQueue[str] = field(default_factory=queue.SimpleQueue)
     _note: str = ""
     _failure: str = ""
     _incarnation: int = 0
@@ -259,6 +264,7 @@ class Launcher:
                     if self.stored is not None:
                         self.stored.start_mirroring()
                     self._apply_plan(first_plan)
+                    self._start_trackers()
                     return self._conclude(self._watch())
                 except OSError as error:
                     self._shut_down()
@@ -267,6 +273,7 @@ class Launcher:
                     self._shut_down()
                     raise
                 finally:
+                    self._close_trackers(trackers.STOP_SECONDS, lambda: self._interrupts.is_repeated)
                     if self.stored is not None:
                         self.stored.store_rest(lambda: self._interrupts.is_repeated)
         finally:
@@ -333,6 +340,29 @@ class Launcher:
         for line in remarks.take_new(lines, self._remarks):
             self._display.log(line)
 
+    def _start_trackers(self) -> None:
+        self._trackers = trackers.Trackers(
+            self.run.spec.tracking,
+            [self.directory.path],
+            on_message=lambda line, is_problem: self._tracker_lines.put(line),
+            environment=self.environment,
+            log=self.directory.path / trackers.LOG_FILE,
+        )
+
+    def _close_trackers(self, seconds: float, give_up: Callable[[], bool]) -> None:
+        """Let the trackers receive the rest of the run, and its state in run.json."""
+        unsent = self._trackers.close(0 if self._directory_released else seconds, give_up) if self._trackers else []
+        self._show_tracker_lines()
+        for name in () if self._directory_released else unsent:
+            self._display.log(
+                f"{trackers.TITLES[name]} lacks a part of the run; send it later with: "
+                f"python -m gala_worker.tracking {name} {summaries.format_path(self.directory.path)}"
+            )
+
+    def _show_tracker_lines(self) -> None:
+        while not self._tracker_lines.empty():
+            self._display.log(self._tracker_lines.get())
+
     def _shut_down(self) -> None:
         """Stop all workers after an error, giving each time to write a checkpoint. None may outlive the launcher."""
         try:
@@ -355,7 +385,7 @@ class Launcher:
             if not self._is_stopping:
                 self._reload_document(now)
                 self._check_deadline(now)
-                self._check_stop_at_return()
+                self._check_early_end()
                 self._check_lease(now)
             self._supervisor.poll(now)
             outcome = self._supervisor.outcome
@@ -452,21 +482,25 @@ class Launcher:
             self._note = "stopping: another writer has the run's storage"
             self._supervisor.stop(now)
 
-    def _check_stop_at_return(self) -> None:
-        """End the run early once an evaluation reaches spec.evaluation.stopAtReturn."""
-        if self._ends_at is not None or self._suspended:
+    def _check_early_end(self) -> None:
+        """End the run once the learners' scores or a callback call for that."""
+        spec = self.run.spec
+        if self._suspended or self._ends_at not in (None, spec.run_policy.finish_at_steps):
             return
-        ends_at = early_end(self.run.spec, (best_score(each.status) for each in self._poller.statuses.values()))
-        if ends_at is None:
+        end = early_end.find_signalled_end(spec, [end_signals(each.status) for each in self._poller.statuses.values()])
+        if end is None or (self._ends_at is not None and self._ends_at <= end.steps):
             return
         try:
-            new_plan = self._write_plan(ends_at)
+            new_plan = self._write_plan(end.steps)
         except OSError:  # a full disk is reported elsewhere; the next tick retries
             return
-        self._display.log(
-            f"the model at {ends_at:,} steps has a mean return of at least "
-            f"{self.run.spec.evaluation.stop_at_return:g} (spec.evaluation.stopAtReturn): ending the run"
-        )
+        cause = end.describe()
+        if end.stop_at_return is not None:
+            cause = (
+                f"the model at {end.steps:,} steps has a mean return of at least {end.stop_at_return:g} "
+                "(spec.evaluation.stopAtReturn)"
+            )
+        self._display.log(f"{cause[0].lower()}{cause[1:]}: ending the run")
         self._apply_plan(new_plan)
 
     def _write_plan(self, ends_at: int | None = None) -> RunPlan:
@@ -474,7 +508,9 @@ class Launcher:
 
         Call this before `_apply_plan`, because a worker reads the file when it starts.
         """
-        ends_at = ends_at or self.directory.early_end(self.run.spec)
+        planned = early_end.find_planned_end(self.run.spec)
+        ends = (ends_at, self.directory.early_end(self.run.spec), None if planned is None else planned.steps)
+        ends_at = min(filter(None, ends), default=None)
         new_plan = plan(self.run, epoch=self._epoch, uid=self._record.uid, address=self._ports.address, ends_at=ends_at)
         self.directory.write_plan(new_plan)
         self._ends_at = ends_at
@@ -520,6 +556,7 @@ class Launcher:
         )
         for polled in self._poller.statuses.values():
             self._show_remarks(remarks.list_remarks(polled.status))
+        self._show_tracker_lines()
         self._global_steps = snapshot.global_steps
         warnings = status.collect_warnings(self._poller.statuses)
         for warning in warnings - self._warnings:
@@ -640,6 +677,7 @@ class Launcher:
         report = summaries.write_report(self.directory.path)
         if self.stored is not None and not self._store_results(self.stored):
             return self._interrupts.exit_code
+        self._close_trackers(trackers.RESULT_SECONDS, lambda: bool(self._interrupts.received))
         self._display.close()
         for line in summaries.format_summary(
             self.directory, self.run, self.source, trained_seconds, report, next_steps=self.next_steps

@@ -93,7 +93,7 @@ def build_snapshot(
 
     Args:
         global_steps: the previous value, which is kept while no learner is training.
-        ends_at: the plan's early end. If it is set, the learners are past it and the run is shown as complete.
+        ends_at: the plan's early end. It replaces the total steps, and learners that are past it complete the run.
         saved_steps: returns the steps of the newest checkpoint, which are shown while all learners are down.
     """
     rows = [

@@ -51,6 +51,11 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
     return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
 
 
+def list_groups(content: bytes) -> list[bytes]:
+    """Return the pickled groups in the result of `pack`, without unpickling the user's objects."""
+    return [group for _, group in pickle.loads(content.partition(b"\n")[2])]
+
+
 def is_needed(document: Mapping[str, Any]) -> bool:
     """Return whether a document or spec, as JSON-like data, names a pickled object."""
     return f'"{MODULE}:' in json.dumps(document, default=str)
@@ -71,7 +76,7 @@ def select(run_dir: Path, spec: Mapping[str, Any]) -> None:
 
     Raises: SimulatorError if the spec needs the file and it is missing.
     """
-    if is_needed(spec):
+    if is_needed({**spec, "callbacks": None}):  # they run only in the learners
         file = (run_dir / FILE).absolute()
         if not os.path.isfile(file):  # noqa: PTH113 - pathlib raises for some unreadable paths
             if (run_dir / names.CODE_DIRECTORY).is_dir():  # a submitted run has it in its bundle

@@ -168,6 +168,17 @@ class RemoteCluster:
             _content_type="application/apply-patch+yaml",
         )
 
+    def patch_spec(self, name: str, uid: str, fields: Mapping[str, Any]) -> None:
+        """Merge fields into the spec of the GalaRun with this uid. The server refuses that for another run."""
+        self._request_json(
+            self._objects.patch_namespaced_custom_object,
+            **self._resource_arguments(),
+            name=name,
+            body={"metadata": {"uid": uid}, "spec": dict(fields)},
+            field_validation="Strict",
+            _content_type="application/merge-patch+json",
+        )
+
     def apply_config_map(self, document: Mapping[str, Any], *, dry_run: bool = False) -> dict[str, Any]:
         """Create or update a ConfigMap by server-side apply, as `apply` does for a GalaRun."""
         return self._request_json(

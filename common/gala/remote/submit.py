@@ -19,6 +19,7 @@ from gala.remote import code
 from gala.remote.availability import check_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.view import RunView
+from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.code import identify
 from gala.spec.parsing import loader
 from gala.support.safe_json import at, count
@@ -315,6 +316,7 @@ def _check_update(cluster: RemoteCluster, run: RunView, body: Mapping[str, Any])
         return
     other_name = spec.add_name_suffix(run.name, "2")
     remedy = f"change it back, start over with --force, or submit another run with --name {other_name}"
+    remedy += f"; {suggest_pretrained()}"
     problems = [
         Problem(path=path, message=f"is immutable, and differs from that of run {run.name}", remedy=remedy)
         for path in spec.changed_immutable_fields(old, new)

@@ -20,6 +20,7 @@ LIVE: Final = (
     "spec.totalSteps",
     "spec.topology.peers",
     "spec.evaluation.stopAtReturn",
+    "spec.evaluation.patience",
     "spec.runPolicy",
 )
 """Fields that can change while a launcher is running."""

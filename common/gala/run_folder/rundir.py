@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO, Any, Final, Literal
 
 from gala import names, spec
+from gala.early_end import lifts_a_limit
 from gala.errors import MAX_SHOWN_VALUE, RunError, SpecError, UsageError
 from gala.plan import RunPlan
 from gala.spec.parsing import loader
@@ -323,12 +324,12 @@ class RunDirectory:
             return None
 
     def early_end(self, wanted: spec.RunSpec) -> int | None:
-        """Return the steps at which a score ended the last plan; None if `wanted` has a higher target or more steps."""
+        """Return the steps at which the last plan ends early; None if `wanted` has more steps or lifts a limit."""
         last = self.read_plan()
         if last is None or wanted.total_steps > last.spec.total_steps:
             return None
-        target, before = wanted.evaluation.stop_at_return, last.spec.evaluation.stop_at_return
-        return None if target is None or before is None or target > before else last.ends_at
+        before, after = (each.model_dump(mode="json", by_alias=True) for each in (last.spec, wanted))
+        return None if lifts_a_limit(before, after) else last.ends_at
 
     def read_plan_epoch(self) -> int:
         """Return the last plan's epoch, even if another version of GALA wrote it; -1 if there is none."""

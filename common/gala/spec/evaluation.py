@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
+from gala.formats.worker_status import MAX_EVALUATIONS
 from gala.spec.base import (
     EMPTY_MEANS_UNSET,
     ZERO_MEANS_NEVER,
@@ -17,7 +18,6 @@ from gala.spec.base import (
 )
 
 DEFAULT_EVALUATION_SHARE: Final = 0.1
-MAX_PATIENCE: Final = 100
 
 
 class Evaluation(Section):
@@ -45,7 +45,7 @@ class Evaluation(Section):
         description="The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score) is at"
         " least this; everySteps sets the evaluation interval. Unset = no score ends the run.",
     )
-    patience: Annotated[Integer, Field(ge=1, le=MAX_PATIENCE)] | None = Field(
+    patience: Annotated[Integer, Field(ge=1, le=MAX_EVALUATIONS)] | None = Field(
         default=None,
         description="The run ends before totalSteps once this many evaluations in a row have not beaten the best mean"
         " greedy return so far. Unset = a run that has stopped improving trains on.",

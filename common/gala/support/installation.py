@@ -32,6 +32,8 @@ EXTRA_MODULES: Final = {
     "report": ("matplotlib", "PIL", "imageio"),
     "cluster": ("kubernetes",),
     "export": ("onnxscript", "onnx"),
+    "mlflow": ("mlflow",),
+    "wandb": ("wandb",),
 }
 """The modules that show an extra to be installed."""
 

@@ -40,6 +40,7 @@ _POD_FIELDS: Final[dict[str, Any]] = {
     "gossip": {"tls"},
     "code": True,
     "storage": True,
+    "tracking": {"secret_name"},
 }
 """The spec fields from which pods are built."""
 

@@ -1,7 +1,8 @@
 """Manifests of a run's learner pods and its results pod.
 
 Every pod meets the restricted Pod Security Standard, and has a read-only root file system and no API token. Apart from
-the image, its pull policy, the storage's Secret and the queue labels, all user-controlled fields come from `overlay`.
+the image, its pull policy, the Secrets of the storage and the trackers, and the queue labels, all user-controlled
+fields come from `overlay`.
 """
 
 from __future__ import annotations
@@ -249,7 +250,7 @@ def _build_container(
     worker, is_shared = variant.worker, variant.capacity > 1
     bootstrap = ("gala_worker.bootstrap",) if spec.code and variant.needs_code else ()
     start_seconds = START_SECONDS + (code.SETUP_SECONDS if spec.code else 0)
-    secret = spec.storage.secret_name if spec.storage else None
+    secrets = dict.fromkeys(each.secret_name for each in (spec.storage, spec.tracking) if each and each.secret_name)
     probed = "supervisor" if is_shared else "http"
     return {
         "name": variant.container,
@@ -257,7 +258,7 @@ def _build_container(
         "imagePullPolicy": worker.image_pull_policy,
         "command": ["python", "-m", *bootstrap, variant.module, *variant.arguments],
         "env": overlay.build_environment(worker, environment, gpus=variant.gpus, is_shared=is_shared),
-        **({"envFrom": [{"secretRef": {"name": secret}}]} if secret else {}),
+        **({"envFrom": [{"secretRef": {"name": secret}} for secret in secrets]} if secrets else {}),
         "ports": _build_ports(spec, variant.capacity),
         "resources": variant.resources,
         "securityContext": {

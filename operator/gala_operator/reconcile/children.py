@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from gala import names
+from gala import early_end, names
+from gala.early_end import EarlyEnd
 from gala.formats import conventions
-from gala.formats.worker_status import Score
-from gala.plan import RunPlan, early_end, plan
+from gala.formats.worker_status import EndSignals
+from gala.plan import RunPlan, plan
 from gala.spec import GalaRun
 from gala.spec.checks.former_defaults import with_former_defaults
 from gala_operator import manifests
@@ -35,7 +36,7 @@ def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPl
     """
     document = document.model_copy(update={"spec": document.spec.with_conventions(find_conventions(run, observed))})
     child = find_plan_child(run, observed)
-    ends_at = _find_early_end(run, document, observed)
+    ends_at = end.steps if (end := find_early_end(run, document, observed)) else None
     if child is not None:
         if names.ANNOTATION_DEFAULTS not in child.annotations:
             document = with_former_defaults(document)
@@ -68,20 +69,24 @@ def has_started(run: RunObject, observed: Observed) -> bool:
     return has_children or run.recorded.epoch is not None
 
 
-def _find_early_end(run: RunObject, document: GalaRun, observed: Observed) -> int | None:
-    """Return the step count at which the run ends because `stopAtReturn` was reached, or None.
+def find_early_end(run: RunObject, document: GalaRun, observed: Observed) -> EarlyEnd | None:
+    """Return the end before `totalSteps` that the spec sets or the learners' signals call for, or None.
 
-    The status keeps it, since the learner that reported it may go away. It is stored with the threshold that was
-    reached: only the learners know whether a higher one has been. It is ignored while the learners are behind it,
+    The status keeps a signalled end, since the learner that reported it may go away. It is stored with the limit that
+    was reached: only the learners know whether a higher one has been. It is ignored while the learners are behind it,
     because they lost their checkpoints and started over.
     """
-    score, steps = run.recorded.ends_at_return, run.recorded.ends_at_steps
-    known = None if score is None or steps is None else Score(score, steps)
+    spec, status = document.spec, run.recorded
     # The last progress of a rank that left the plan is never overwritten, so ignore it.
-    answers = [learner for learner in observed.progress.values() if learner.rank < document.spec.learners]
-    ends_at = early_end(document.spec, [known]) or early_end(document.spec, (learner.best for learner in answers))
+    answers = [learner for learner in observed.progress.values() if learner.rank < spec.learners]
+    end: EarlyEnd | None
+    end = EarlyEnd(status.ends_at_steps or 0, status.ends_at_return, status.ends_at_patience, status.ends_at_callback)
+    if not (end.steps and end.holds(spec)):
+        signals = [EndSignals(learner.best, learner.evaluations, learner.finish_request) for learner in answers]
+        end = early_end.find_signalled_end(spec, signals)
     made = max((learner.global_steps for learner in answers), default=0)
-    return None if ends_at is not None and 0 < made < ends_at else ends_at
+    is_ahead = end is not None and 0 < made < end.steps
+    return early_end.choose_first(early_end.find_planned_end(spec), None if is_ahead else end)
 
 
 def find_plan_child(run: RunObject, observed: Observed) -> ObservedChild | None:

@@ -8,6 +8,7 @@ from datetime import datetime
 
 from gala import names
 from gala.crd.status_schema import LearnerStatus, RunStatus
+from gala.early_end import EarlyEnd
 from gala.formats import pod_status
 from gala.placement import pods
 from gala.plan import RunPlan
@@ -37,6 +38,8 @@ class ReconcileContext:
     has_trained: bool = False
     """Whether a learner has made steps, which shows that the run's configuration can work."""
     losses: Losses = field(default_factory=Losses)
+    early_end: EarlyEnd | None = None
+    """The cause of `plan.ends_at`."""
 
     @property
     def spec(self) -> RunSpec:

@@ -83,6 +83,7 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
             pods={pod.name: pod for pod in context.select_run_pods(run, observed)},
             entries=run.recorded.learners_by_rank(),
             has_trained=context.has_trained(run, observed),
+            early_end=children.find_early_end(run, document, observed),
         )
         if document.spec.run_policy.suspend:
             return _decide_suspended(replace(ctx, losses=lost_nodes.assess_losses(run, observed, now)))

@@ -35,6 +35,7 @@ def reject_immutable_change(run: RunObject, document: GalaRun, observed: Observe
     if annotations.get(names.ANNOTATION_IMMUTABLE_HASH) not in (None, manifests.hash_immutable_fields(document)):
         *first, last = cluster_immutable_fields()
         message = f"{', '.join(first)} and {last} are immutable; change them back, or create a new run."
+        message += " It can start from this one's model with policy.pretrained."
     elif (
         annotations.get(names.ANNOTATION_COMMON_HASH) not in (None, manifests.hash_common_fields(document))
         and context.select_learner_pods(run, observed)

@@ -450,9 +450,8 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         message = f"The final model's mean return is {_format_score(greedy)}, below evaluation.minReturn {least:g}."
     if least is not None and (greedy is None or greedy < least):
         return RunOutcome(succeeded=False, reason="ScoreTooLow", message=message, final_model=model)
-    if ctx.plan.ends_at is not None:
-        reached = f"The model of {ctx.plan.ends_at:,} steps"
-        message = f"{reached} has reached evaluation.stopAtReturn. {message}"
+    if ctx.early_end is not None:
+        message = f"{ctx.early_end.describe()}. {message}"
     return RunOutcome(succeeded=True, reason="Completed", message=message, final_model=model)
 
 

@@ -34,8 +34,8 @@ from gala_operator.reconcile.results import FINISHING, FinishState, RunOutcome
 from gala_operator.reconcile.ring import RingCondition
 
 MAX_MESSAGE: Final = 1024
-EARLY_END: Final = ("endsAtSteps", "endsAtReturn")
-"""Status fields of a run that ends because it reached `stopAtReturn`."""
+EARLY_END: Final = ("endsAtSteps", "endsAtReturn", "endsAtPatience", "endsAtCallback")
+"""Status fields of a run that ends before `totalSteps`."""
 DISRUPTED: Final = "Disrupted"
 """Reason of PodsReady while a disrupted learner is being replaced."""
 FIRST_POLL_TIMEOUT: Final = timedelta(seconds=60)
@@ -112,7 +112,9 @@ def build_active_status(
         ],
         epoch=ctx.plan.epoch,
         ends_at_steps=ctx.plan.ends_at,
-        ends_at_return=None if ctx.plan.ends_at is None else ctx.spec.evaluation.stop_at_return,
+        ends_at_return=ctx.early_end.stop_at_return if ctx.early_end else None,
+        ends_at_patience=ctx.early_end.patience if ctx.early_end else None,
+        ends_at_callback=ctx.early_end.callback if ctx.early_end else None,
         finishing_time=None if finish is None else finish.since,
         results=ResultsStatus() if finish is None else finish.to_status(),
         completion_time=None if outcome is None else now,

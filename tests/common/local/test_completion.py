@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from gala import local
-from gala.errors import RunError
+from gala import TrainingRun, local
+from gala.errors import RunError, UsageError
 from gala.plan import RunPlan
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
@@ -183,6 +183,37 @@ def test_a_run_that_ended_early_resumes_only_with_a_higher_target_or_more_steps(
     assert ends_at() == 300
     machine.wait_for_exit(machine.gala(*command(19, 19), "--set", "spec.totalSteps=2000000"), 0)
     assert ends_at() is None
+
+
+def test_a_callback_ends_the_run_and_a_change_of_kwargs_is_offered_its_model(machine: Machine) -> None:
+    command = ("--set", "spec.callbacks=[{id: 'my:Stop'}]")
+    machine.script(1, 'status {"finishRequest": {"callback": "my:Stop", "globalSteps": 7}}')
+    assert "the callback my:Stop has asked for the end at 7 steps" in machine.wait_for_exit(machine.gala(*command), 0)
+    code, _, error = machine.call(*command)
+    assert (code, "continue training with --set spec.callbacks=null" in error) == (2, True)
+    for file in ("final/model.safetensors", "learner-0/final/model.safetensors"):
+        (machine.run / file).parent.mkdir(exist_ok=True)
+        (machine.run / file).touch()
+    for more in ((), ("--set", "spec.totalSteps=2000000")):
+        code, _, error = machine.call(*command, "--set", "spec.environment.kwargs.level=2", *more)
+        assert (code, f"--set spec.policy.pretrained={machine.run}/final/model.safetensors" in error) == (2, True)
+
+
+def test_finish_ends_an_active_run_from_another_process_and_refuses_a_stopped_one(machine: Machine) -> None:
+    launcher = machine.gala()
+    machine.wait_for_start(0, 1)
+    launcher.send_signal(signal.SIGINT)
+    machine.wait_for_exit(launcher, 130)
+    run = TrainingRun(machine.run)
+    with pytest.raises(UsageError, match=r"is not running.*spec.runPolicy.finishAtSteps="):
+        run.finish()
+    launcher = machine.gala()
+    eventually(lambda: len(machine.events(0, "started")) == 2)
+    run.finish()
+    assert "spec.runPolicy.finishAtSteps unset -> " in machine.wait_for_exit(launcher, 0)
+    last = RunPlan.from_json((machine.run / "plan.json").read_text())
+    assert (run.state, last.ends_at, last.spec.total_steps) == ("finished", last.spec.run_policy.finish_at_steps, 10**6)
+    run.finish()  # as from a callback that is called once more
 
 
 def test_a_learner_that_does_not_notice_the_end_is_stopped(machine: Machine) -> None:

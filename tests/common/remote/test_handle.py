@@ -55,6 +55,25 @@ def test_a_run_is_submitted_awaited_read_and_deleted(cluster: Any, capsys: pytes
         run.fetch()
 
 
+def test_a_callback_that_returns_false_is_told_once_how_to_end_the_run(
+    cluster: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = gala.submit(environment="CartPole-v1", progress=False, callback=lambda run: False)
+    cluster.scripts[run.name] = [cluster.status("Running"), cluster.status("Succeeded", finalModel={"meanReturn": 9.5})]
+    assert run.wait().score == 9.5
+    assert capsys.readouterr().err.count("returned False, which has no effect; call run.finish()") == 1
+
+
+def test_the_callbacks_of_a_module_and_of_a_notebook_are_shipped(cluster: Any, tmp_path: Path) -> None:
+    class Local:
+        def on_update(self, learner: Any) -> None: ...
+
+    (tmp_path / "lessons.py").write_text("")
+    run = gala.submit(environment="CartPole-v1", callbacks=["lessons:Lessons", {"id": Local}], progress=False)
+    ids = [callback["id"] for callback in cluster.runs["default", run.name]["spec"]["callbacks"]]
+    assert (ids, list_shipped(cluster)) == (["lessons:Lessons", "gala.pickled:Local"], ["code.pkl", "lessons.py"])
+
+
 def test_a_file_takes_fields_and_progress_can_be_silent(
     cluster: Any, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -108,6 +127,14 @@ def test_a_module_beside_the_script_is_shipped(cluster: Any, tmp_path: Path, mon
         ({"learners": 0}, "spec.learners"),
         ({"overrides": "spec.seed=1"}, "gala.submit: overrides"),
         ({"callback": 3}, "gala.submit: callback"),
+        ({"callback": types.SimpleNamespace(on_update=print)}, "go into callbacks="),
+        ({"callbacks": [types.SimpleNamespace(on_update=print)]}, r"spec.callbacks\[0\].id: must be a class"),
+        ({"tracking": {"mlflow": {"uri": "http://me:secret@host"}}}, "without a user name"),
+        ({"tracking": {}}, "name a tracker"),
+        (
+            {"tracking": {"wandb": {}}, "worker": {"env": [{"name": "WANDB_API_KEY", "value": "key"}]}},
+            "spec.tracking.secretName",
+        ),
         ({"output": None}, "gala.submit: output"),
     ],
 )

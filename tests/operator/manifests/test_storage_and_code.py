@@ -14,6 +14,13 @@ from worker_specs import SHARED
 STORAGE, CODE = SHARED["storage"], SHARED["code"]
 
 
+def test_learners_and_the_results_pod_get_the_trackers_secret_too() -> None:
+    for build in (learner_of, results_of):
+        for name, expected in (("keys", ["storage", "keys"]), ("storage", ["storage"])):
+            container = container_of(build(run_with(storage=STORAGE, tracking={"wandb": {}, "secretName": name})))
+            assert [source["secretRef"]["name"] for source in container["envFrom"]] == expected
+
+
 def test_learners_and_the_results_pod_get_the_storages_secret_as_variables() -> None:
     for build in (learner_of, results_of):
         assert container_of(build(run_with(storage=STORAGE)))["envFrom"] == [{"secretRef": {"name": "storage"}}]

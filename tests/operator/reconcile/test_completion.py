@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
-from gala.formats.worker_status import Score
+from gala.formats.worker_status import FinishRequest, Score
 from gala_operator.actions import Actions
 
 
@@ -158,6 +158,53 @@ def test_reaching_stop_at_return_ends_the_run(scene: Any) -> None:
     assert run.status["state"] == "Succeeded"
     reached = "The model of 200 steps has reached evaluation.stopAtReturn."
     assert run.status["message"] == f"{reached} The final model's mean return is 9.5."
+
+
+@pytest.mark.parametrize(
+    ("fields", "signals", "cause", "words", "lifted"),
+    [
+        pytest.param(
+            {"evaluation": {"patience": 2}},
+            {"evaluations": (Score(5, 100), Score(5, 150), Score(4, 200))},
+            {"endsAtPatience": 2},
+            "has not improved within evaluation.patience (2)",
+            {"evaluation": {"patience": 3}},
+            id="patience",
+        ),
+        pytest.param(
+            {"callbacks": [{"id": "my:Stop"}]},
+            {"finish_request": FinishRequest("my:Stop", 200)},
+            {"endsAtCallback": "my:Stop"},
+            "callback my:Stop has asked for the end at 200 steps",
+            {"callbacks": [{"id": "my:Other"}]},
+            id="callback",
+        ),
+        pytest.param(
+            {"runPolicy": {"finishAtSteps": 200}},
+            {},
+            {},
+            "runPolicy.finishAtSteps (200)",
+            {"runPolicy": {"finishAtSteps": None}},
+            id="finishAtSteps",
+        ),
+    ],
+)
+@pytest.mark.parametrize("is_lifted", [False, True])
+def test_the_other_early_ends_are_kept_in_the_status_until_their_limit_is_lifted(
+    scene: Any, fields: Any, signals: Any, cause: Any, words: str, lifted: Any, is_lifted: bool
+) -> None:
+    run = scene(**fields).start()
+    run.answer(1, global_steps=240, **signals)
+    run.step()
+    run.progress.clear()
+    if is_lifted:
+        run.edit(**lifted)
+    run.step()
+    ends = {key: value for key, value in run.status.items() if key.startswith("endsAt")}
+    assert ends == ({} if is_lifted else {"endsAtSteps": 200, **cause})
+    run.finish().answer_results()
+    run.step()
+    assert (run.status["state"], words in run.status["message"]) == ("Succeeded", not is_lifted)
 
 
 @pytest.mark.parametrize("learners", [3, 2])

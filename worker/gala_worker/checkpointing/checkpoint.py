@@ -61,6 +61,11 @@ _FORMATS_BY_TENSOR: Final = {
     MOMENTUM: MOMENTUM_FORMAT,
 }
 """The oldest format that can hold each optional tensor, newest first."""
+CALLBACK_FORMAT: Final = "gala-checkpoint/5"
+"""The format of a checkpoint with the state of a callback. It may also have the tensors of the earlier formats."""
+CALLBACK_PREFIX: Final = "callback."
+"""The beginning of those tensors' names; see `training.callbacks`."""
+_FORMATS: Final = (FORMAT, *_FORMATS_BY_TENSOR.values(), CALLBACK_FORMAT)
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -233,6 +238,8 @@ def _open(path: Path) -> io.BufferedReader:
 
 
 def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
+    if any(name.startswith(CALLBACK_PREFIX) for name in tensors):
+        return CALLBACK_FORMAT
     return next((version for name, version in _FORMATS_BY_TENSOR.items() if name in tensors), FORMAT)
 
 
@@ -259,8 +266,8 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         record = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise CheckpointError(f"its record is not JSON: {error}") from error
-    if not isinstance(record, dict) or record.get("format") not in (FORMAT, *_FORMATS_BY_TENSOR.values()):
-        raise CheckpointError(f"its format is not {FORMAT} to {next(iter(_FORMATS_BY_TENSOR.values()))}")
+    if not isinstance(record, dict) or record.get("format") not in _FORMATS:
+        raise CheckpointError(f"its format is not {FORMAT} to {_FORMATS[-1]}")
     tensors = record.get("tensors")
     if not (
         isinstance(record.get("schema"), str)

@@ -154,7 +154,8 @@ class BackgroundEvaluator:
             self._on_failure(reason)
             return
         self._stop.set()
-        unused = "" if self._spec.evaluation.stop_at_return is None else ", so stopAtReturn has no effect"
+        limits = {"stopAtReturn": self._spec.evaluation.stop_at_return, "patience": self._spec.evaluation.patience}
+        unused = "".join(f", so {name} has no effect" for name, limit in limits.items() if limit is not None)
         self._on_notice(
             f"periodic evaluations are skipped{unused}: a second simulator cannot be started during training; the "
             f"final model is evaluated after the learner has closed its simulator; the error was: {reason}"

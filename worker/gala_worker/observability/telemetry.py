@@ -15,7 +15,7 @@ from typing import Any, Final
 from torch import Tensor
 
 from gala.formats import worker_status
-from gala.formats.worker_status import Score, TimeShares
+from gala.formats.worker_status import FinishRequest, Score, TimeShares
 from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
@@ -60,10 +60,10 @@ class Telemetry:
         """The number of ranks with simulators in the latest plan."""
         self._clock = clock
         self._lengths: deque[float] = deque(maxlen=EPISODES_IN_MEAN)
-        self._episodes: deque[Episode] = deque(maxlen=EPISODES_IN_MEAN)
+        self.episodes: deque[Episode] = deque(maxlen=EPISODES_IN_MEAN)
         self._ended_at: deque[int] = deque(maxlen=EPISODES_IN_MEAN)
         """The global steps at the end of the last of `Counters.returns`."""
-        self._update: UpdateResult | None = None
+        self.update: UpdateResult | None = None
         self._update_norm: float | None = None
         self._last: tuple[float, int] | None = None
         self._rate: float | None = None
@@ -80,6 +80,11 @@ class Telemetry:
         """The latest evaluation: globalSteps, mode, meanReturn. Set by the evaluation thread."""
         self.best: Score | None = None
         """The best greedy evaluation. Set by the evaluation thread."""
+        self.scores: tuple[Score, ...] = ()
+        """The latest greedy evaluations, oldest first. Set by the evaluation thread."""
+        self.finish_request: FinishRequest | None = None
+        self.measures: dict[str, float] = {}
+        """The latest numbers that the callbacks have logged."""
         self.network: dict[str, Any] | None = None
         """See `describe_network`."""
         self.notices: tuple[str, ...] = ()
@@ -88,16 +93,21 @@ class Telemetry:
     def on_update(self, update: UpdateResult | None, episodes: Sequence[Episode], counters: Counters) -> None:
         """Record one iteration of the algorithm: its update, if any, and the full episodes that ended during it."""
         if update is not None:
-            self._update = update
+            self.update = update
             if update.update_norm is not None:
                 self._update_norm = update.update_norm
         counters.episodes += len(episodes)
-        self._episodes.extend(episodes)
+        self.episodes.extend(episodes)
         self._ended_at.extend([counters.global_steps] * len(episodes))
         for episode in episodes:
             counters.returns.append(episode.return_)
             if episode.steps > 0:  # a custom trainer reports only returns
                 self._lengths.append(episode.steps)
+
+    def on_score(self, score: Score) -> None:
+        """Record a greedy evaluation. Runs on the evaluation thread."""
+        self.best = score if self.best is None else max(self.best, score, key=lambda each: each.mean_return)
+        self.scores = (*self.scores, score)[-worker_status.MAX_EVALUATIONS :]
 
     def publish(self, counters: Counters, stats: GossipStats) -> None:
         """Refresh the counters in /status. Call it about once a second."""
@@ -121,7 +131,7 @@ class Telemetry:
             worker_status.STEPS_PER_SECOND: self._rate or 0.0,
             worker_status.MEAN_RETURN: _mean(counters.returns),
             worker_status.RECENT_RETURNS: [[steps, number(value)] for steps, value in recent],
-            **summarise_info(self._episodes),
+            **summarise_info(self.episodes),
             "episodes": counters.episodes,
             worker_status.STALENESS_UPDATES: stats.staleness_updates,
             "stalenessMaxUpdates": stats.staleness_max_updates,
@@ -146,6 +156,8 @@ class Telemetry:
             "evaluation": self.evaluation,
             worker_status.BEST: best
             and {worker_status.MEAN_RETURN: best.mean_return, worker_status.GLOBAL_STEPS: best.global_steps},
+            worker_status.RECENT_EVALUATIONS: [[score.global_steps, score.mean_return] for score in self.scores],
+            worker_status.FINISH_REQUEST: self.finish_request and self.finish_request.to_json(),
         }
 
     def record(self, counters: Counters, stats: GossipStats, parameters: Tensor) -> dict[str, Any]:
@@ -163,7 +175,7 @@ class Telemetry:
             "recentReturn": _mean(list(counters.returns)[-max(1, round(EPISODES_IN_MEAN / self.num_acting)) :]),
             "episodes": counters.episodes,
             "meanEpisodeSteps": _mean(self._lengths),
-            **summarise_info(self._episodes),
+            **summarise_info(self.episodes),
             "updateNorm": self._update_norm,
             "parameterNorm": float(parameters.norm()),
             "cpuSeconds": time.process_time(),
@@ -183,8 +195,10 @@ class Telemetry:
                 "edges": [asdict(edge) for edge in stats.edges],
             },
         }
-        if self._update is not None:
-            record |= self._update.record()
+        if self.update is not None:
+            record |= self.update.record()
+        if self.measures:
+            record["measures"] = record.get("measures", {}) | self.measures
         return record
 
     def _measure_rate(self, steps: int) -> None:

@@ -16,6 +16,7 @@ from gala import names
 from gala.errors import GalaError, RunError
 from gala.formats import conventions, model_card, worker_status
 from gala.plan import RunPlan
+from gala.processes import trackers
 from gala.report.read import read_lines
 from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala.support.safe_json import count, json_file, json_object, number
@@ -93,13 +94,26 @@ def make_result(
             stored.fetch_result()
         card = finished_card(run_dir, plan, is_complete=is_complete)
         if card is None and (card := _make_model(run_dir, plan, results, timeouts, stored)) is None:
+            _report_to_trackers(run_dir, plan)
             return False
         if stored is not None:
             stored.store(timeouts.lost_ranks)
+    if not is_complete:  # before the result is ready, after which the operator may delete this pod
+        _report_to_trackers(run_dir, plan)
     model = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
     results.mark_ready(card, checksum(model), Archive(run_dir), None if stored is None else stored.model_uri)
     log.info("the result is %s: %s", "stored" if stored else "served", results.status()[worker_status.MESSAGE])
     return True
+
+
+def _report_to_trackers(run_dir: Path, plan: RunPlan) -> None:
+    """Send the run's result and state. A tracker that is down is left out after one attempt."""
+    tracking = trackers.Trackers(
+        plan.spec.tracking, [run_dir, "--in-cluster"], on_message=lambda line, is_problem: log.info("%s", line)
+    )
+    for name in tracking.close(trackers.RESULT_SECONDS):
+        command = f"python -m gala_worker.tracking {name} RUN_DIR"
+        log.warning("%s lacks a part of the run; after `gala fetch`, `%s` sends it", trackers.TITLES[name], command)
 
 
 def _make_model(

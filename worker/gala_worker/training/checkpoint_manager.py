@@ -10,7 +10,7 @@ import errno
 import logging
 import math
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +18,7 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala.errors import CheckpointError, RunError, SupersededError, UsageError
+from gala.errors import CheckpointError, GalaError, RunError, SupersededError, UsageError
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
@@ -58,17 +58,20 @@ class CheckpointManager:
         notices: Notices | None = None,
         directory: Path | None = None,
         on_saved: Callable[[], None] = lambda: None,
+        further_tensors: Callable[[], Mapping[str, Tensor]] = dict,
     ) -> None:
         """Create the manager. Call `set_plan` to schedule checkpoints and evaluations by steps.
 
         Args:
             directory: the working directory of evaluations; by default the current one.
             on_saved: called after a checkpoint or a greedy evaluation, on the learner's or the evaluation's thread.
+            further_tensors: returns the tensors that a checkpoint holds besides the algorithm's.
         """
         self._plan = plan
         self._rank = rank
         self._learner_dir = learner_dir
         self._on_saved = on_saved
+        self._further_tensors = further_tensors
         self._flat = flat
         self._algorithm = algorithm
         self._metrics = metrics
@@ -186,7 +189,8 @@ class CheckpointManager:
             log.error("skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept")
             return True
         weight = self._algorithm.stats().weight
-        content = capture(self._flat, self._algorithm.checkpoint_tensors(), counters, generator, weight=weight)
+        tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
+        content = capture(self._flat, tensors, counters, generator, weight=weight)
         try:
             path = checkpoint.save(self._checkpoints, content, self._plan.spec.checkpoint.keep)
         except CheckpointError as error:
@@ -212,7 +216,7 @@ class CheckpointManager:
             raise
         except (Exception, SystemExit):
             if counters.updates > initial_updates:
-                with contextlib.suppress(CheckpointError):
+                with contextlib.suppress(GalaError):  # it must not hide the first error
                     self.save(counters, generator)
             raise
 
@@ -308,8 +312,7 @@ class CheckpointManager:
             **result.info_summary,
         }
         if result.mode == "greedy" and math.isfinite(result.mean_return):
-            best, score = self._telemetry.best, Score(result.mean_return, global_steps)
-            self._telemetry.best = score if best is None else max(best, score, key=lambda each: each.mean_return)
+            self._telemetry.on_score(Score(result.mean_return, global_steps))
 
     @property
     def _checkpoints(self) -> Path:

@@ -20,6 +20,7 @@ from gala import names
 from gala.errors import MISSING, Problem, SpecError
 from gala.spec import code
 from gala.spec.base import LABEL_KEY, LABEL_VALUE, PATTERN_MESSAGES, QUANTITY, is_dns_subdomain, is_qualified_name
+from gala.spec.hooks import TRACKER_CREDENTIALS
 from gala.spec.parsing import problems
 from gala.spec.parsing.spellings import find_python_spellings
 from gala.spec.pod.affinity import PodSpecAffinity
@@ -83,6 +84,8 @@ def find_cluster_problems(run: GalaRun) -> list[Problem]:
     ]
     if run.spec.storage is not None:
         found += _check_object_names("spec.storage", secretName=run.spec.storage.secret_name)
+    if run.spec.tracking is not None:
+        found += _check_object_names("spec.tracking", secretName=run.spec.tracking.secret_name)
     if run.spec.code is not None and run.spec.code.bundle is not None:
         found += _check_object_names("spec.code.bundle", configMapName=run.spec.code.bundle.config_map_name)
     if (volume := run.spec.checkpoint.volume) is not None:
@@ -108,9 +111,15 @@ def find_local_references(run: GalaRun) -> list[Problem]:
 
 
 def _check_credentials(spec: RunSpec) -> list[Problem]:
-    """A run that uses no object storage may have such variables, as runs did before there was any."""
+    """A run that uses no object storage or no tracker may have such variables, as runs did before there was any."""
     uses_storage = spec.storage is not None or "://" in (spec.policy.pretrained or "")
-    return find_credential_problems(spec.worker.env) if uses_storage else []
+    found = find_credential_problems(spec.worker.env) if uses_storage else []
+    for index, variable in enumerate(spec.worker.env if spec.tracking else ()):
+        if variable.name in TRACKER_CREDENTIALS and variable.value:
+            message = f"must not hold {variable.name}, because the spec is copied into plans and run folders"
+            remedy = "put it into a Secret, and name that in spec.tracking.secretName"
+            found.append(_problem(f"spec.worker.env[{index}].value", MISSING, message, remedy))
+    return found
 
 
 def _check_storage_folder(spec: RunSpec) -> Iterator[Problem]:

@@ -38,6 +38,12 @@ def changed_immutable_fields(old: GalaRun, new: GalaRun) -> list[str]:
     return _changed_fields(old, new, immutable_fields()) + moved
 
 
+def suggest_pretrained(model: object = "") -> str:
+    """Return the remedy for a refused change that keeps what the run has learnt. `model` is its path, if known."""
+    how = f"--set spec.policy.pretrained={model}" if model else "spec.policy.pretrained"
+    return f"a new run with the same spaces and network can start from this one's model with {how}"
+
+
 def changed_common_fields(old: GalaRun, new: GalaRun) -> list[str]:
     """Return the paths of the differing fields that all workers must share.
 

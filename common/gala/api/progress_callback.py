@@ -1,0 +1,43 @@
+"""The argument `callback` of `gala.train` and `gala.submit`, and the warnings that both print."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import TypeVar
+
+from gala.errors import UsageError
+
+_Run = TypeVar("_Run")
+
+
+def prepare_callback(caller: str, callback: Callable[[_Run], object] | None) -> Callable[[_Run], None] | None:
+    """Return a function that calls `callback`, and warns once if it returns False, as Stable-Baselines3's do to stop.
+
+    Raises: UsageError if it is no function.
+    """
+    if callback is None:
+        return None
+    if not callable(callback) or any(name.startswith("on_") for name in dir(callback)):
+        raise UsageError(
+            f"{caller}: callback must be a function that takes the run, got {callback!r:.80}; classes that run inside "
+            "the learners go into callbacks=[...]"
+        )
+    has_warned = False
+
+    def call(run: _Run) -> None:
+        nonlocal has_warned
+        result = callback(run)
+        if type(result).__name__ == "bool" and not result and not has_warned:  # NumPy's bool has this name too
+            has_warned = True
+            warn(
+                f"{caller}: the callback returned False, which has no effect; call run.finish() in it to end the run "
+                "with its final model and score"
+            )
+
+    return call
+
+
+def warn(message: str) -> None:
+    """Print a warning, also with `progress=False`."""
+    sys.stderr.write(f"warning: {message}\n")

@@ -1,0 +1,146 @@
+"""The search for settings that a script has made in imported modules, such as `Game.target = 1`.
+
+The learners are separate programs that import these modules anew, so they would silently train on something else. A
+subprocess therefore imports the modules as they do, and its `module_state` is compared with this process's.
+
+The differences are reported, not carried over: they also include state that must stay in its process, such as a flag
+that says that a simulator is connected.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pickletools
+import re
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from types import ModuleType
+from typing import Final
+
+from gala import names
+from gala.api import module_state
+from gala.api.loading import build_import_environment
+from gala.code import modules
+from gala.pickled import code_file
+from gala.spec import RunSpec
+from gala.support.safe_json import json_file, mapping
+
+IMPORT_SECONDS: Final = 120.0
+MAX_SHOWN: Final = 8
+_SCALAR: Final = re.compile(r"None|True|False|-?[\d.]{1,12}(e[-+]\d+)?")
+"""The values that a warning shows. Text is left out, since it may be a key or a password."""
+_VARIABLE: Final = re.compile(r"""(?:\benviron(?:\.get)?[\[(]|\bgetenv\()\s*["'](\w+)["']""")
+
+
+def list_lost_settings(spec: RunSpec, files: Mapping[str, bytes], *, in_cluster: bool = False) -> list[str]:
+    """Return warnings about this process's settings that the run's learners will not have.
+
+    Args:
+        files: the files for the run's folder, among them the pickled classes.
+        in_cluster: the learners do not inherit this process's environment variables either.
+    """
+    found = _find_modules(spec, files)
+    warnings = []
+    if changes := _list_changes(found):
+        more = f" and {len(changes) - MAX_SHOWN} more" if len(changes) > MAX_SHOWN else ""
+        warnings.append(
+            f"the learners import your modules anew, and will not see what this program has changed in them: "
+            f"{', '.join(changes[:MAX_SHOWN])}{more}; pass settings in the kwargs of the environment, wrapper, policy "
+            "or callback, or make them inside the function that creates it"
+        )
+    if in_cluster and (variables := _list_variables(found.values()) - {each.name for each in spec.worker.env}):
+        warnings.append(
+            f"your modules read {', '.join(sorted(variables))} from this program's environment, which pods do not "
+            "inherit; set what they need in spec.worker.env"
+        )
+    return warnings
+
+
+def _find_modules(spec: RunSpec, files: Mapping[str, bytes]) -> dict[str, ModuleType]:
+    """Return the modules that this process has imported and the learners will import, without general libraries."""
+    named = modules.list_named_modules(spec)
+    packages = {name.partition(".")[0] for name in named}
+    pending = [*named, *_list_pickled_strings(files), *_list_entry_points(spec)]
+    found: dict[str, ModuleType] = {}
+    seen = {"", "__main__"}
+    while pending:
+        if (name := pending.pop()) in seen:
+            continue
+        seen.add(name)
+        pending.append(name.rpartition(".")[0])
+        module = sys.modules.get(name)
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if module is None or not isinstance(file, str) or module_state.is_framework(name):
+            continue
+        classes = [value for value in list(vars(module).values()) if issubclass(type(value), type)]
+        has_environment = any(each.__module__ == name and {"step", "reset"} <= vars(each).keys() for each in classes)
+        if has_environment or name.partition(".")[0] in packages or not _is_installed(file):
+            found[name] = module
+            pending += (str(base.__module__) for each in classes for base in each.__mro__)
+            with suppress(OSError):
+                pending += modules.list_imports(Path(file), module.__package__ or "")
+    return found
+
+
+def _list_pickled_strings(files: Mapping[str, bytes]) -> Iterator[str]:
+    """Yield the strings in the pickled classes, which include the names of the modules that they refer to."""
+    for group in code_file.list_groups(files[code_file.FILE]) if code_file.FILE in files else ():
+        yield from (text for _, text, _ in pickletools.genops(group) if isinstance(text, str) and text in sys.modules)
+
+
+def _list_entry_points(spec: RunSpec) -> list[str]:
+    """Return the module of an environment that the spec names by its id in Gymnasium's registry."""
+    entry = getattr(sys.modules.get("gymnasium"), "registry", {}).get(spec.environment.id)
+    return [entry.entry_point.partition(":")[0]] if entry and isinstance(entry.entry_point, str) else []
+
+
+def _is_installed(file: str) -> bool:
+    path = Path(file)
+    return bool({"site-packages", "dist-packages"} & {*path.parts}) or path.is_relative_to(sysconfig.get_path("stdlib"))
+
+
+def _list_changes(found: Mapping[str, ModuleType]) -> list[str]:
+    """Return the names of the settings that differ after a new import, with their values if they are numbers."""
+    fresh = _read_fresh_state(sorted(found)) if found else {}
+    changes = []
+    for name in sorted(found.keys() & fresh.keys()):
+        here, there = module_state.describe_module(found[name]), mapping(fresh, name)
+        for path in sorted(path for path in {*here, *there} if here.get(path) != there.get(path)):
+            values = here.get(path, ""), there.get(path, "")
+            is_shown = all(_SCALAR.fullmatch(value) for value in values)
+            changes.append(f"{path} ({values[0]} here, {values[1]} for them)" if is_shown else path)
+    return changes
+
+
+def _read_fresh_state(module_names: list[str]) -> Mapping[str, object]:
+    """Return the state of each module that a new process can import. The learners report the others."""
+    with tempfile.TemporaryDirectory(prefix="gala-settings-") as folder:
+        output = Path(folder, "state.json")
+        # With this variable, a module that calls `gala.train` when it is imported starts no run.
+        environment = {**os.environ, **build_import_environment(), names.ENV_OUTPUT_DIR: folder}
+        with suppress(subprocess.TimeoutExpired, OSError):
+            subprocess.run(
+                [sys.executable, "-P", "-m", module_state.__name__],
+                input=json.dumps({"modules": module_names, "output": os.fspath(output)}).encode(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                env=environment,
+                timeout=IMPORT_SECONDS,
+                check=False,
+            )
+        return json_file(output)
+
+
+def _list_variables(found: Iterable[ModuleType]) -> set[str]:
+    """Return the environment variables of this process that the user's own modules read by name."""
+    read: set[str] = set()
+    for file in (str(module.__file__) for module in found):
+        with suppress(OSError):
+            read.update(() if _is_installed(file) else _VARIABLE.findall(Path(file).read_text(errors="replace")))
+    return read & os.environ.keys()

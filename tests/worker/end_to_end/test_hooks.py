@@ -1,0 +1,163 @@
+"""Callbacks, patience and trackers in `gala run`: with a real MLflow server, and with Weights & Biases offline."""
+
+import json
+import os
+import signal
+import struct
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+
+from gala.plan import plan
+from local_run import a_run
+from ports import free_ports
+from tracker_servers import NOWHERE, MlflowApi, build_mlflow_command
+from waiting import eventually
+
+ROOT = Path(__file__).parents[3]
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def mlflow(tmp_path_factory):
+    folder, (port,) = tmp_path_factory.mktemp("mlflow"), free_ports(1)
+    with (folder / "log.txt").open("wb") as log:
+        command = build_mlflow_command(folder, "127.0.0.1", port)
+        server = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log, start_new_session=True)
+    try:
+        api = MlflowApi(f"http://127.0.0.1:{port}")
+        eventually(lambda: server.poll() is not None or api.is_ready(), 300)
+        assert server.poll() is None, (folder / "log.txt").read_text()
+        yield api
+    finally:
+        os.killpg(server.pid, signal.SIGKILL)
+        server.wait()
+
+
+def read_wandb_records(file):
+    """Return the records of an offline run. The file is a LevelDB log of protobuf messages."""
+    from wandb.proto.wandb_internal_pb2 import Record
+
+    data, position, message, records = file.read_bytes(), 7, b"", []
+    while position + 7 <= len(data):
+        if (left := -position % 32768) and left < 7:
+            position += left
+            continue
+        length, kind = struct.unpack_from("<HB", data, position + 4)
+        message += data[position + 7 : position + 7 + length]
+        position += 7 + length
+        if kind in (1, 4):  # a whole message, or its last part
+            records.append(Record.FromString(message))
+            message = b""
+    return records
+
+
+def to_dict(items):
+    return {item.key or ".".join(item.nested_key): json.loads(item.value_json) for item in items}
+
+
+@pytest.mark.learning
+def test_the_curriculum_opens_the_lock_and_its_tracker_is_sent_the_run_after_an_outage(live_run, mlflow):
+    document = yaml.safe_load((ROOT / "examples/curriculum.yaml").read_text())
+    document["spec"] |= {"tracking": {"mlflow": {"experiment": "late"}}, "totalSteps": 10**7}
+    run = live_run(document, env={"PYTHONPATH": str(ROOT), "MLFLOW_TRACKING_URI": NOWHERE})
+    assert run.process.wait(500) == 0, run.log.read_text()
+    assert run.card()["evaluation"]["greedy"]["meanReturn"] == 1
+    assert max(run.records(rank, "train")[-1]["measures"]["level"] for rank in (0, 1)) == 12
+    log = run.log.read_text()
+    assert "the callback examples.curriculum:Curriculum has asked for the end" in log
+    assert "MLflow cannot be updated" in log
+    assert f"python -m gala_worker.tracking mlflow {run.directory}" in log
+
+    command = [sys.executable, "-m", "gala_worker.tracking", "mlflow", run.directory]
+    subprocess.run(command, env=os.environ | {"MLFLOW_TRACKING_URI": mlflow.uri}, check=True, capture_output=True)
+    (tracked,) = mlflow.list_runs("late")
+    assert (tracked["status"], tracked["metrics"]["final/return_greedy"]) == ("FINISHED", 1)
+    assert max(value for _, value in mlflow.read_curve(tracked, "measures/level")) == 12
+
+
+def test_one_tracked_run_outlives_a_killed_learner_and_a_resume_until_it_stops_improving(live_run, mlflow, tmp_path):
+    spec = {
+        "environment": {"id": "slow_pole:SlowPole-v0", "simulators": 2, "kwargs": {"max_episode_steps": 3}},
+        "learners": 2,
+        "totalSteps": 10**9,
+        "evaluation": {"everySteps": 10**8, "episodes": 1},
+        "tracking": {"mlflow": {"uri": mlflow.uri}, "wandb": {"project": "poles"}},
+    }
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "kept"}, "spec": spec}
+    env = {f"WANDB_{name}_DIR": str(tmp_path) for name in ("DATA", "CACHE", "CONFIG")} | {"STEP_SECONDS": "0.02"}
+    run = live_run(document, env=env)
+
+    def read_steps(key):
+        return [steps for tracked in mlflow.list_runs("gala") for steps, _ in mlflow.read_curve(tracked, key)]
+
+    def wait_for_point(rank, after):
+        key = f"learners/{rank}/return"
+        run.until(lambda: time.sleep(1) or max(read_steps(key), default=0) > after, f"a live point of {key}")
+
+    wait_for_point(0, 0)
+    os.kill(run.pid(0), signal.SIGKILL)
+    run.until(lambda: len(run.events(0, "started")) == 2, "learner 0 is back")
+    wait_for_point(0, run.records(0, "train")[0]["globalSteps"])
+    assert [tracked["status"] for tracked in mlflow.list_runs("gala")] == ["RUNNING"]
+    assert run.stop() == 130
+    assert [tracked["status"] for tracked in mlflow.list_runs("gala")] == ["KILLED"]
+
+    # No policy can drop the pole within three steps, so no evaluation improves on the first.
+    changes = ("--set=spec.evaluation.everySteps=100", "--set=spec.evaluation.patience=2")
+    resumed = live_run(document, *changes, f"--output={run.directory.parent}", env=env)
+    assert resumed.process.wait(300) == 0, resumed.log.read_text()
+    assert "has not improved within evaluation.patience (2)" in resumed.log.read_text()
+
+    records = [record for rank in (0, 1) for record in run.records(rank, "train")]
+    expected = sorted(record["globalSteps"] for record in records if record["meanReturn"] is not None)
+    (tracked,) = mlflow.list_runs("gala")
+    assert (tracked["run_name"], tracked["status"], read_steps("return/training")) == ("kept", "FINISHED", expected)
+    assert tracked["metrics"]["return/evaluation_greedy"] == tracked["metrics"]["final/return_greedy"] == 3
+    assert (tracked["params"]["evaluation.everySteps"], tracked["params"]["evaluation.patience"]) == ("100000000", "2")
+    assert tracked["tags"]["gala.changed.evaluation.everySteps"] == "100"
+    model = (run.directory / "final/model.safetensors").read_bytes()
+    assert mlflow.read_artifact(tracked, "final/model.safetensors") == model
+
+    sessions = [read_wandb_records(file) for file in sorted(run.directory.glob(".tracking/wandb/offline-*/*.wandb"))]
+    starts = [next(record.run for record in session if record.HasField("run")) for session in sessions]
+    assert [(each.run_id, each.project, each.display_name) for each in starts] == [
+        (run.card()["uid"], "poles", "kept")
+    ] * 2
+    logged = [record for session in sessions for record in session]
+    rows = [to_dict(record.history.item) for record in logged if record.HasField("history")]
+    assert sorted(row["global_steps"] for row in rows if "return/training" in row) == expected
+    assert rows[-1]["final/return_greedy"] == 3
+    assert to_dict(item for record in logged for item in record.config.update)["evaluation.patience"] == 2
+    (artifact,) = (record.artifact for record in logged if record.HasField("artifact"))
+    assert {entry.path for entry in artifact.manifest.contents} == {"model.safetensors", "card.json"}
+
+
+def test_learners_that_both_create_the_run_keep_one_and_any_name_is_accepted(mlflow):
+    program = """
+import sys
+from pathlib import Path
+import mlflow
+from gala.plan import RunPlan
+from gala_worker.tracking.base import Row, Source
+from gala_worker.tracking.mlflow_run import MlflowRun
+
+source = Source(plan=RunPlan.from_json(sys.stdin.read()), run_dir=Path())
+first, search, misses = MlflowRun(source), mlflow.MlflowClient.search_runs, [[]]
+mlflow.MlflowClient.search_runs = lambda *arguments: misses.pop() if misses else search(*arguments)
+second = MlflowRun(source)  # its first search comes before the other's creation
+assert not misses and first.url == second.url
+second.configure({f"kwargs.a[{index}]": "x" * 9000 for index in range(150)})
+second.send([Row(1, 1.0, {f"measures//../a+{index}": 1.0 for index in range(1200)})], {0: {"7": 3}})
+assert MlflowRun(source).sent == {0: {"7": 3}}
+"""
+    made = plan(a_run(tracking={"mlflow": {"uri": mlflow.uri, "experiment": "race"}}), uid="uid-1")
+    done = subprocess.run([sys.executable, "-c", program], input=made.to_json(), capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    (tracked,) = mlflow.list_runs("race")
+    assert (len(tracked["params"]), len(tracked["metrics"])) == (150, 1200)

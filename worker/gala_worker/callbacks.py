@@ -1,0 +1,146 @@
+"""The interface of callbacks: the classes that `spec.callbacks` names, which run inside each learner.
+
+    class Curriculum:
+        def __init__(self, threshold: float = 0.9) -> None:
+            self.threshold, self.level = threshold, 1
+
+        def on_update(self, learner: Context) -> None:
+            if learner.episodes and min(episode.return_ for episode in learner.episodes) > self.threshold:
+                self.level += 1
+                learner.set_attr("level", self.level)
+            learner.log("level", self.level)
+
+`training.callbacks` creates and calls them. docs/callbacks.md describes the contract for users.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from gala.errors import SimulatorError
+from gala.formats.worker_status import FinishRequest
+from gala_worker.algorithms.base import Algorithm
+from gala_worker.checkpointing.state import Counters
+from gala_worker.environments import Episode, Simulators
+from gala_worker.observability.telemetry import Telemetry
+
+MAX_MEASURES: Final = 256
+"""The number of names that a learner's callbacks may log. Every record repeats them all."""
+MAX_NAME_LENGTH: Final = 128
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class LearnerParts:
+    """The parts of a learner that a `Context` reads and changes."""
+
+    algorithm: Algorithm
+    counters: Counters
+    telemetry: Telemetry
+    simulators: Simulators | None
+    """None on a rank that does not act."""
+
+
+class Context:
+    """The argument of a callback's methods: its view of the learner. Use it only on the thread that calls them."""
+
+    def __init__(self, callback: str, parts: LearnerParts) -> None:
+        self._callback, self._parts = callback, parts
+        self.episodes: Sequence[Episode] = ()
+        """The episodes that ended during the last rollout, or during the last update of a custom trainer."""
+
+    @property
+    def rank(self) -> int:
+        """The learner's rank, from 0."""
+        return self._parts.algorithm.setup.me.rank
+
+    @property
+    def directory(self) -> Path:
+        """The learner's folder in the run's."""
+        return self._parts.algorithm.setup.learner_dir
+
+    @property
+    def steps(self) -> int:
+        """The steps of all learners, as far as this one knows. A rollout counts once its update is made."""
+        return self._parts.counters.global_steps
+
+    @property
+    def total_steps(self) -> int:
+        """`spec.totalSteps`."""
+        return self._parts.algorithm.plan.spec.total_steps
+
+    @property
+    def progress(self) -> float:
+        """`steps` as a fraction of `total_steps`, in [0, 1]."""
+        return self._parts.algorithm.fraction_done(self._parts.counters)
+
+    @property
+    def updates(self) -> int:
+        """The number of updates in this learner's parameters."""
+        return self._parts.counters.updates
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the run has reached its end. In `on_end`, False means that this learner is only being stopped."""
+        return self._parts.algorithm.is_run_complete(self._parts.counters)
+
+    @property
+    def recent_episodes(self) -> Sequence[Episode]:
+        """Up to 100 of the episodes since this learner's process started, oldest first."""
+        return tuple(self._parts.telemetry.episodes)
+
+    @property
+    def mean_return(self) -> float | None:
+        """The mean return of this learner's last 100 episodes; None until one has ended."""
+        returns = self._parts.counters.returns
+        return sum(returns) / len(returns) if returns else None
+
+    @property
+    def metrics(self) -> Mapping[str, Any]:
+        """The last update's fields of a `train` record, such as `valueLoss`. Reading them waits for a GPU."""
+        update = self._parts.telemetry.update
+        return {} if update is None else update.record()
+
+    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """Call a method of each of this learner's simulators, through their wrappers, and return the results."""
+        simulators = self._get_simulators()
+        return () if simulators is None else simulators.call(name, *args, **kwargs)
+
+    def get_attr(self, name: str) -> tuple[Any, ...]:
+        """Return an attribute of each of this learner's simulators."""
+        simulators = self._get_simulators()
+        return () if simulators is None else simulators.get_attr(name)
+
+    def set_attr(self, name: str, value: Any) -> None:
+        """Set an attribute of each of this learner's simulators. A list or tuple holds one value for each."""
+        if (simulators := self._get_simulators()) is not None:
+            simulators.set_attr(name, value)
+
+    def log(self, name: str, value: Any) -> None:
+        """Put a number into `measures` of this learner's `train` records, until it is logged again.
+
+        Raises:
+            ValueError: the name or the value is invalid, or there are too many names.
+        """
+        measures = self._parts.telemetry.measures
+        if name not in measures:
+            if not (isinstance(name, str) and 0 < len(name) <= MAX_NAME_LENGTH and name.isprintable()):
+                raise ValueError(f"log: the name must be 1 to {MAX_NAME_LENGTH} characters of text, got {name!r:.80}")
+            if len(measures) >= MAX_MEASURES:
+                raise ValueError(f"log: {name} is one more than the {MAX_MEASURES} names that a learner can log")
+        try:
+            measures[name] = float(value.item() if hasattr(value, "item") else value)
+        except (TypeError, ValueError, RuntimeError) as error:
+            raise ValueError(f"log: {name} must be one number, got {value!r:.80}") from error
+
+    def finish(self) -> None:
+        """End the whole run, with its final model and score. Training goes on until the launcher has seen this."""
+        telemetry = self._parts.telemetry
+        telemetry.finish_request = telemetry.finish_request or FinishRequest(self._callback, max(1, self.steps))
+
+    def _get_simulators(self) -> Simulators | None:
+        if self._parts.algorithm.plan.spec.trainer is not None:
+            raise SimulatorError("a custom trainer creates its own environments, which a callback cannot reach")
+        return self._parts.simulators

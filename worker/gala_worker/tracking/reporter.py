@@ -1,0 +1,129 @@
+"""The transfer of a run's files to a tracker: its settings, the new records of its learners, and its result."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from gala import names
+from gala.plan import RunPlan
+from gala.support.safe_json import count, json_file, json_object, mapping, number, text
+from gala_worker.observability.tensorboard import scalars
+from gala_worker.tracking.base import Row, Sent, Source, TrackerRun
+
+BATCH_RECORDS: Final = 64
+PER_LEARNER: Final = {"meanReturn": "return", "stepsPerSecond": "steps_per_second"}
+"""The keys of a `train` record that also get a curve for each learner. All other curves are shared by the learners."""
+
+
+@dataclass(slots=True)
+class _Position:
+    """How far one metrics.jsonl has been read."""
+
+    inode: int = 0
+    offset: int = 0
+    uid: str = ""
+    """The run that wrote the last record. A volume may also hold those of an earlier run of the same name."""
+    counts: dict[str, int] = field(default_factory=dict)
+    """The records so far, by incarnation. Unlike an offset, they stay valid if the file is merged with a stored one."""
+
+
+class Reporter:
+    """Sends one `Source` to an open tracker run. After an error, open the run again and use a new reporter."""
+
+    def __init__(self, source: Source, run: TrackerRun) -> None:
+        self._source, self._run = source, run
+        self._positions: dict[int, _Position] = {}
+
+    def send_settings(self, plan: RunPlan) -> None:
+        """Send the spec, without the variables of `spec.worker.env`, which may hold tokens."""
+        spec = plan.spec.model_dump(mode="json", by_alias=True, exclude={"worker": {"env", "pod_template"}})
+        self._run.configure(dict(_flatten(spec, "")))
+
+    def send_curves(self) -> None:
+        """Send the records that the tracker lacks."""
+        if (sent := self._run.sent) is None:
+            return
+        rows: list[Row] = []
+        changed: Sent = {}
+        for rank in self._list_ranks():
+            for incarnation, serial, record in self._read_records(rank):
+                if serial <= sent.setdefault(rank, {}).get(incarnation, 0) or (row := _to_row(record, rank)) is None:
+                    continue
+                sent[rank][incarnation], changed[rank] = serial, sent[rank]
+                rows.append(row)
+                if len(rows) == BATCH_RECORDS:
+                    self._run.send(sorted(rows, key=lambda row: row.steps), changed)
+                    rows, changed = [], {}
+        if rows:
+            self._run.send(sorted(rows, key=lambda row: row.steps), changed)
+
+    def send_result(self) -> None:
+        """Send the final model and its scores if the run has ended with them, and close the tracker's run."""
+        source, uid = self._source, self._source.plan.run_uid
+        record = json_file(source.run_dir / names.RUN_FILE) if source.rank is None else {}
+        state = text(record, "state") if record.get("uid") == uid else ""
+        final = source.run_dir / names.FINAL_DIRECTORY
+        if state in ("finished", "failed") and (card := json_file(final / names.CARD_FILE)).get("uid") == uid:
+            scores = {
+                f"final/{tag.replace('/evaluation_', '_')}": value
+                for result in mapping(card, "evaluation").values()
+                for tag, value in scalars({"kind": "evaluation", **result})
+            }
+            self._run.send([Row(card["globalSteps"], (final / names.CARD_FILE).stat().st_mtime, scores)], {})
+            self._run.upload([final / names.MODEL_FILE, final / names.CARD_FILE])
+        self._run.close(state if state in ("finished", "failed", "stopped") else None)
+
+    def _list_ranks(self) -> list[int]:
+        if self._source.rank is not None:
+            return [self._source.rank]
+        suffixes = (folder.name.removeprefix("learner-") for folder in self._source.run_dir.glob("learner-*"))
+        return sorted(int(suffix) for suffix in suffixes if suffix.isdecimal())
+
+    def _read_records(self, rank: int) -> Iterator[tuple[str, int, dict[str, Any]]]:
+        """Yield a learner's new records that belong to the source, each with its incarnation and its number in that."""
+        source = self._source
+        for line in self._read_lines(rank, source.run_dir / names.learner_directory(rank) / names.METRICS_FILE):
+            record, position = json_object(line) or {}, self._positions[rank]
+            incarnation = count(record, "incarnation")
+            position.uid = text(record, "uid") or position.uid
+            serial = position.counts[str(incarnation)] = position.counts.get(str(incarnation), 0) + 1
+            if position.uid == source.plan.run_uid and source.incarnation in (None, incarnation):
+                yield str(incarnation), serial, record
+
+    def _read_lines(self, rank: int, path: Path) -> Iterator[bytes]:
+        """Yield the complete lines after the rank's position, or from the start if the file has been replaced."""
+        with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+            status, position = path.stat(), self._positions.get(rank)
+            if position is None or position.inode != status.st_ino or position.offset > status.st_size:
+                position = self._positions[rank] = _Position(inode=status.st_ino)
+            file.seek(position.offset)
+            while (line := file.readline()).endswith(b"\n"):
+                position.offset += len(line)
+                yield line
+
+
+def _to_row(record: Mapping[str, Any], rank: int) -> Row | None:
+    """Return the values of a `train` or `evaluation` record under TensorBoard's tags; None for any other."""
+    steps, time = count(record, "globalSteps"), number(record, "time")
+    if record.get("kind") not in ("train", "evaluation") or steps is None or time is None:
+        return None
+    try:
+        values = dict(scalars(record))
+    except (KeyError, TypeError, ValueError, AttributeError):  # a damaged record must not hold up the later ones
+        return None
+    for key, name in PER_LEARNER.items() if record["kind"] == "train" else ():
+        if (value := number(record, key)) is not None:
+            values[f"learners/{rank}/{name}"] = value
+    return Row(steps, time, values)
+
+
+def _flatten(value: Any, path: str) -> Iterator[tuple[str, Any]]:
+    if isinstance(value, dict) and value:
+        for key, item in value.items():
+            yield from _flatten(item, f"{path}.{key}" if path else key)
+    elif value != {}:
+        yield path, value

@@ -1,0 +1,162 @@
+"""The creation, the calls and the state of a learner's callbacks. `gala_worker.callbacks` defines their interface."""
+
+from __future__ import annotations
+
+import copy
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+import numpy as np
+from torch import Tensor
+
+from gala.algorithms import ALGORITHMS
+from gala.errors import CheckpointError, GalaError, RunError, SimulatorError, describe_exception
+from gala.spec import RunSpec
+from gala_worker.callbacks import Context, LearnerParts
+from gala_worker.checkpointing import trainer_state
+from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
+from gala_worker.checkpointing.state import ACTION_GENERATOR
+from gala_worker.environments import Episode
+from gala_worker.system.user_modules import import_object
+
+log = logging.getLogger(__name__)
+
+HOOKS: Final = ("on_start", "on_rollout", "on_update", "on_end")
+STATE_METHODS: Final = ("state_dict", "load_state_dict")
+
+
+class Callbacks:
+    """A learner's callbacks, in the order of the spec. Owned by the learner thread."""
+
+    def __init__(self, spec: RunSpec, notify: Callable[[str], None]) -> None:
+        """Create the callbacks. `notify` receives notices for the user.
+
+        Raises:
+            SimulatorError: a class is not found, its constructor fails, or it is no callback.
+        """
+        self._notify = notify
+        self._callbacks = [_Callback(spec, index, notify) for index in range(len(spec.callbacks or ()))]
+        self._contexts: list[Context] = []
+        self._episodes: Sequence[Episode] = ()
+        """Those of the last rollout, until its update is made."""
+
+    def start(self, parts: LearnerParts) -> None:
+        """Call `on_start`, and check that the state can be saved. Raises as `_Callback.call`."""
+        self._contexts = [Context(callback.id, parts) for callback in self._callbacks]
+        self._run("on_start", ())
+        self.checkpoint_tensors()
+
+    def after_rollout(self, episodes: Sequence[Episode]) -> None:
+        """Call `on_rollout`. Raises as `_Callback.call`."""
+        self._episodes = episodes
+        self._run("on_rollout", episodes)
+
+    def after_update(self, episodes: Sequence[Episode]) -> None:
+        """Call `on_update`, with the last rollout's episodes and these. Raises as `_Callback.call`."""
+        earlier, self._episodes = self._episodes, ()
+        self._run("on_update", (*earlier, *episodes))
+
+    def end(self) -> None:
+        """Call `on_end`. An error is only a notice, since the training is saved."""
+        for callback, context in zip(self._callbacks, self._contexts, strict=True):
+            try:
+                callback.run("on_end", context, ())
+            except GalaError as error:
+                self._notify(str(error))
+
+    def checkpoint_tensors(self) -> dict[str, Tensor]:
+        """Return the callbacks' states by checkpoint name. Raises as `_Callback.call`."""
+        tensors: dict[str, Tensor] = {}
+        for callback in self._callbacks:
+            if callback.has("state_dict"):
+                tensors |= trainer_state.pack(callback.call("state_dict"), callback.prefix, callback.label)
+        return tensors
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> bool:
+        """Restore the states in a checkpoint or a neighbour's state, and return whether it has any.
+
+        A callback that is new keeps its initial state.
+
+        Raises:
+            GalaError: a callback rejects its state in a checkpoint. A neighbour's state never ends the run.
+        """
+        stateful = (callback for callback in self._callbacks if callback.has("load_state_dict"))
+        saved = [callback for callback in stateful if trainer_state.has_state(tensors, callback.prefix)]
+        for callback in saved:
+            try:
+                callback.call("load_state_dict", trainer_state.unpack(tensors, callback.prefix))
+            except GalaError as error:
+                if ACTION_GENERATOR in tensors and not isinstance(error, CheckpointError):
+                    raise
+                self._notify(f"{callback.label} continues without the saved state: {error}")
+        return bool(saved)
+
+    def _run(self, hook: str, episodes: Sequence[Episode]) -> None:
+        for callback, context in zip(self._callbacks, self._contexts, strict=True):
+            callback.run(hook, context, episodes)
+
+
+class _Callback:
+    """One entry of `spec.callbacks`, with its instance."""
+
+    def __init__(self, spec: RunSpec, index: int, notify: Callable[[str], None]) -> None:
+        entries, field = spec.callbacks or (), f"spec.callbacks[{index}]"
+        self.id, kwargs = entries[index].id, entries[index].kwargs
+        self.label = f"{field} ({self.id})"
+        # By the class's name, so that its state survives a move to another module or another place in the list.
+        *before, name = (entry.id.partition(":")[2] for entry in entries[: index + 1])
+        self.prefix = f"{CALLBACK_PREFIX}{name}-{before.count(name)}."
+        """The beginning of its tensors' names in a checkpoint."""
+        self._notify = notify
+        self._has_worked: set[str] = set()
+        make = import_object(f"{field}.id", self.id)
+        try:
+            self._instance = make(**copy.deepcopy(kwargs))
+        except (Exception, SystemExit) as error:  # user code
+            raise SimulatorError(
+                f"{self.label} cannot be made with kwargs {kwargs}: {describe_exception(error)}"
+            ) from error
+        self._check_methods(spec)
+
+    def has(self, method: str) -> bool:
+        return callable(getattr(self._instance, method, None))
+
+    def run(self, hook: str, context: Context, episodes: Sequence[Episode]) -> None:
+        """Call a hook, if the callback has it. Raises as `call`."""
+        if self.has(hook):
+            context.episodes = episodes
+            if (result := self.call(hook, context)) is False or result is np.False_:
+                self._notify(f"{self.label}: returning False has no effect; call learner.finish() to end the run")
+
+    def call(self, method: str, *arguments: Any) -> Any:
+        """Call a method of the instance, and return its result.
+
+        Raises:
+            SimulatorError: its first call fails, which is taken for a mistake that a restart would repeat.
+            RunError: a later call fails.
+        """
+        try:
+            result = getattr(self._instance, method)(*arguments)
+        except (Exception, SystemExit) as error:  # user code
+            log.exception("%s: %s has failed", self.label, method)
+            kind = RunError if method in self._has_worked else SimulatorError
+            raise kind(f"{self.label}: {method} has failed: {describe_exception(error)}") from error
+        self._has_worked.add(method)
+        return result
+
+    def _check_methods(self, spec: RunSpec) -> None:
+        hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
+        known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
+        if not any(map(self.has, hooks)):
+            raise SimulatorError(f"{self.label} has none of a callback's methods; {known}")
+        named = (name for name in dir(self._instance) if name.lstrip("_").startswith("on_") and name not in hooks)
+        if unused := [name for name in named if self.has(name)]:
+            self._notify(f"{self.label}: GALA does not call {', '.join(unused)}; {known}")
+        if len(missing := [method for method in STATE_METHODS if not self.has(method)]) == 1:
+            raise SimulatorError(f"{self.label} has no method {missing[0]}; define both {' and '.join(STATE_METHODS)}")
+        if not missing and not ALGORITHMS[spec.algorithm].gossips:
+            self._notify(
+                f"{self.label}: with {spec.algorithm}, a callback's state is kept only in checkpoints; a rank that "
+                "starts without one starts the callback anew"
+            )
