@@ -11,6 +11,7 @@ import hashlib
 import importlib
 import itertools
 import json
+import math
 import os
 import sys
 from collections import deque
@@ -23,6 +24,8 @@ from typing import Any, Final
 MAX_DEPTH: Final = 5
 MAX_VALUES: Final = 10_000
 """The number of values inside one setting that are compared. It bounds the time for large data."""
+MAX_ARRAY_SIZE: Final = 10**7
+"""A larger array is compared only by its shape, since converting it may read a data set from the disk."""
 _FRAMEWORKS: Final = ("gala.", "gala_worker.", "gymnasium.core.", "gymnasium.vector.", "gymnasium.wrappers.", "torch.")
 """Code that keeps state of its own, which changes whenever a script uses it."""
 _IGNORED: Final = frozenset({"metadata", "_abc_impl"})
@@ -42,7 +45,8 @@ def describe_module(module: ModuleType) -> dict[str, str]:
 def _describe_members(owner: object, path: str, module: str, depth: int) -> Iterator[tuple[str, str]]:
     for name, value in list(vars(owner).items()):
         is_special = name.startswith("__") and not isinstance(value, FunctionType)
-        if is_special or name in _IGNORED or isinstance(value, ModuleType):
+        is_of_process = any(value is each for each in (os.environ, sys.path, sys.modules))
+        if is_special or is_of_process or name in _IGNORED or isinstance(value, ModuleType):
             continue
         if isinstance(value, type) and value.__module__ == module and value.__name__ == name and depth < MAX_DEPTH:
             yield from _describe_members(value, f"{path}.{name}", module, depth + 1)
@@ -91,6 +95,8 @@ def _describe(value: Any, counter: Iterator[int], depth: int) -> str:
         text = str(sorted(_describe(item, itertools.count(), MAX_DEPTH) for item in value))
     elif isinstance(value, list | tuple | deque):
         text = str([len(value), *map(inner, itertools.islice(value, MAX_VALUES))])
+    elif hasattr(type(value), "__array__") and math.prod(shape := getattr(value, "shape", ())) > MAX_ARRAY_SIZE:
+        text = f"{type(value).__qualname__} {shape}"
     elif hasattr(type(value), "__array__"):
         array = value.__array__()
         text = f"{array.shape} {inner(array.ravel()[:MAX_VALUES].tolist())}" if array.shape else inner(array.item())

@@ -13,6 +13,7 @@ from user_project import write_files
 FILES = {
     "game.py": """
 import logging, threading
+from os import environ
 import tuning
 
 LOG, LOCK, NAMES, _mode, KEY = logging.getLogger("game"), threading.Lock(), {"a", "b", "c"}, 0, ""
