@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -46,12 +47,19 @@ Prepare = Callable[[Path], LaunchPlan]
 """Builds a contender's `LaunchPlan`, given an empty working folder."""
 
 
-def prepare_run(spec: str, *, learners: int) -> Prepare:
-    """Return a contender that runs `spec` with `gala run`. The run's name must be `throughput`."""
+def prepare_run(spec: str, *, learners: int, example: str | None = None) -> Prepare:
+    """Return a contender that runs `spec` with `gala run`. The run's name must be `throughput`.
+
+    Args:
+        example: a file in examples/ that becomes the run's `spec.code`.
+    """
 
     def prepare(folder: Path) -> LaunchPlan:
         file = folder / "run.yaml"
-        file.write_text(spec)
+        file.write_text(spec if example is None else f"{spec}  code: {{path: code}}\n")
+        if example is not None:
+            (folder / "code").mkdir()
+            shutil.copy(BENCHMARKS.parent / "examples" / example, folder / "code")
         records = [folder / "throughput" / f"learner-{rank}" / "metrics.jsonl" for rank in range(learners)]
         return LaunchPlan([[sys.executable, "-P", "-m", "gala", "run", str(file), "--output", str(folder)]], records)
 
@@ -83,6 +91,8 @@ def check_dependencies(names: list[str]) -> str | None:
     """Return an error message if one of these contenders needs a package that is not installed, else None."""
     if any(name.startswith("Sample Factory") for name in names) and not SAMPLE_FACTORY_PYTHON.exists():
         return "Sample Factory is not installed: make sample-factory, or exclude it with --only"
+    if any(name.startswith("rsl_rl") for name in names) and importlib.util.find_spec("rsl_rl") is None:
+        return "rsl_rl is not installed: pip install tensordict GitPython, then pip install --no-deps rsl-rl-lib"
     asked = any(name.startswith("Stable-Baselines3") for name in names)
     if not asked or importlib.util.find_spec("stable_baselines3") is not None:
         return None
@@ -136,12 +146,25 @@ class Contender:
         for process in self._processes:
             process.wait()
 
+    def count_cpu_seconds(self) -> float:
+        """Return the CPU time that the processes which are still alive have used, in all their threads."""
+        ticks = 0
+        for pid in self._list_processes():
+            with contextlib.suppress(OSError):
+                ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
+        return ticks / os.sysconf("SC_CLK_TCK")
+
     def _signal(self, number: signal.Signals) -> None:
+        for pid in self._list_processes():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def _list_processes(self) -> Iterator[int]:
         sessions = {process.pid for process in self._processes}
         for folder in Path("/proc").iterdir():
             with contextlib.suppress(ValueError, ProcessLookupError):
                 if os.getsid(int(folder.name)) in sessions:
-                    os.kill(int(folder.name), number)
+                    yield int(folder.name)
 
 
 @contextlib.contextmanager

@@ -1,20 +1,23 @@
-"""Compare GALA's steps per second with those of Sample Factory and Stable-Baselines3, and with the roofline.
+"""Compare GALA's steps per second with those of Sample Factory, Stable-Baselines3 and rsl_rl, and with the roofline.
 
-    python benchmarks/throughput.py [--workload {pong,cartpole}] [--rounds 20] [--seconds 4] [--only NAME ...]
-                                    [--storage URI]
+    python benchmarks/throughput.py [--workload {pong,cartpole,batched}] [--rounds 20] [--seconds 4]
+                                    [--only NAME ...] [--storage URI]
 
-All contenders use 32 simulators and all cores. They are all started and frozen first. Each then runs alone for a few
+All contenders use all cores. They are all started and frozen first. Each then runs alone for a few
 seconds, in a different order each round, so that other load on the machine slows all alike. Quote the ratios. Requires
 `pip install -e '.[benchmark]'`, `make sample-factory` and about 1 GB of memory per contender.
 
-pong: the nature-32 network, with one gradient pass over each step. GALA-A2C and Stable-Baselines3's A2C use rollouts of
-5 steps, and Sample Factory's APPO of 32. The roofline is the rate if only the emulator and the network's arithmetic
-took time: 1 / (emulator time + network time). Both times come from bare loops (`bare_loops`), one process per learner.
-"In turn" is a bare loop that alternates between the two. With `--storage`, GALA-A2C in float32 also runs with a new
-folder below that URI as its `spec.storage`; the folder stays there.
+pong: 32 simulators and the nature-32 network, with one gradient pass over each step. GALA-A2C and Stable-Baselines3's
+A2C use rollouts of 5 steps, and Sample Factory's APPO of 32. The roofline is the rate if only the emulator and the
+network's arithmetic took time: 1 / (emulator time + network time). Both times come from bare loops (`bare_loops`), one
+process per learner. "In turn" is a bare loop that alternates between the two. With `--storage`, GALA-A2C in float32
+also runs with a new folder below that URI as its `spec.storage`; the folder stays there.
 
-cartpole: PPO with two networks of 64 x 64 units, and 4 epochs of 4 minibatches over rollouts of 128 steps.
-Stable-Baselines3 runs as one independent process in place of each learner, so that it too uses all cores.
+cartpole: 32 simulators, and PPO with two networks of 64 x 64 units and 4 epochs of 4 minibatches over rollouts of 128
+steps. Stable-Baselines3 runs as one independent process in place of each learner, so that it too uses all cores.
+
+batched: one scene of examples/drones.py in each learner, with the sizes of `BATCHED_SETTINGS`, which are usual for a
+legged robot. rsl_rl's PPO runs as one independent process in place of each learner.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ import random
 import secrets
 import statistics
 import time
-from typing import Final
+from typing import Any, Final
 
 from contenders import (
     Contender,
@@ -73,6 +76,30 @@ spec:
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}
 """
+BATCHED_SETTINGS: Final[dict[str, Any]] = {
+    "simulators": 1024,
+    "dimensions": 12,
+    "hidden": [128, 128, 128],
+    "rollout": 24,
+    "epochs": 5,
+    "minibatches": 4,
+}
+BATCHED_RUN: Final = """
+apiVersion: gala.dev/v1alpha1
+kind: GalaRun
+metadata: {{name: throughput}}
+spec:
+  algorithm: GALA-PPO
+  environment: {{id: "drones:Drones", simulators: {simulators}, kwargs: {{dimensions: {dimensions}}}}}
+  learners: {learners}
+  totalSteps: 1000000000
+  hyperparameters:
+    {{rolloutLength: {rollout}, epochs: {epochs}, minibatches: {minibatches}, learningRate: 1.0e-3, clipRange: 0.2,
+     learningRateSchedule: constant, recomputeAdvantages: false}}
+  policy: {{hiddenSizes: {hidden}, activation: relu}}
+  worker: {{gpus: 0}}
+  evaluation: {{everySteps: null}}
+"""
 NO_GOSSIP: Final = 10_000
 STORED: Final = "GALA-A2C float32, storage"
 
@@ -115,9 +142,15 @@ CARTPOLE: Final[dict[str, Prepare]] = {
     "GALA-PPO": prepare_run(CARTPOLE_RUN.format(learners=LEARNERS), learners=LEARNERS),
     "Stable-Baselines3 PPO": prepare_script("stable_baselines3_ppo.py", copies=LEARNERS),
 }
-WORKLOADS: Final = {"pong": PONG, "cartpole": CARTPOLE}
-CONTENDERS: Final = PONG | CARTPOLE
-PEERS: Final = ("Sample Factory", "Stable-Baselines3")
+BATCHED: Final[dict[str, Prepare]] = {
+    "GALA-PPO, batched": prepare_run(
+        BATCHED_RUN.format(learners=LEARNERS, **BATCHED_SETTINGS), learners=LEARNERS, example="drones.py"
+    ),
+    "rsl_rl PPO": prepare_script("rsl_rl_ppo.py", copies=LEARNERS),
+}
+WORKLOADS: Final = {"pong": PONG, "cartpole": CARTPOLE, "batched": BATCHED}
+CONTENDERS: Final = PONG | CARTPOLE | BATCHED
+PEERS: Final = ("Sample Factory", "Stable-Baselines3", "rsl_rl")
 
 
 class Turns:
@@ -127,6 +160,7 @@ class Turns:
         self._contender = contender
         self._intervals: list[tuple[float, float]] = []
         self._readings: list[list[Reading]] = []
+        self._cpu_seconds: list[float] = []
 
     def take(self, seconds: float) -> None:
         """Run the contender for `seconds`, then freeze it."""
@@ -136,6 +170,7 @@ class Turns:
         self._contender.freeze()
         self._intervals.append((began, time.time()))
         self._readings.append(self._contender.wait_for_readings())
+        self._cpu_seconds.append(self._contender.count_cpu_seconds())
 
     def rates(self) -> list[float]:
         """Return the steps per second of running time between consecutive turns, summed over the learners."""
@@ -146,6 +181,11 @@ class Turns:
     def rate(self) -> float:
         """Return the steps per second of running time from the first turn to the last."""
         return self._rate(self._readings[0], self._readings[-1])
+
+    def cpu_seconds_per_step(self) -> float:
+        """Return the CPU time of all processes per step, which other load on the machine changes less than `rate`."""
+        running = self._running_time(self._intervals[-1][1]) - self._running_time(self._intervals[0][1])
+        return (self._cpu_seconds[-1] - self._cpu_seconds[0]) / (running * self.rate())
 
     def _rate(self, before: list[Reading], after: list[Reading]) -> float:
         return sum(
@@ -177,17 +217,19 @@ def compare(contenders: dict[str, Prepare], rounds: int, seconds: float) -> dict
 def print_results(turns: dict[str, Turns]) -> None:
     """Print one row per contender, then GALA's ratios to the others."""
     rates = {name: each.rate() for name, each in turns.items()}
-    print(f"\n{'steps/s':<40}{'all':>9}{'lowest':>9}{'median':>9}{'highest':>9}")
+    print(f"\n{'steps/s':<40}{'all':>9}{'lowest':>9}{'median':>9}{'highest':>9}{'CPU us/step':>13}")
     for name, each in turns.items():
         round_rates = each.rates()
         spread = min(round_rates), statistics.median(round_rates), max(round_rates)
-        print(f"{name:<40}{rates[name]:>9,.0f}" + "".join(f"{rate:>9,.0f}" for rate in spread))
+        columns = "".join(f"{rate:>9,.0f}" for rate in (rates[name], *spread))
+        print(f"{name:<40}{columns}{1e6 * each.cpu_seconds_per_step():>13,.1f}")
     peers = {
         f"{peer} (its fastest)": max((rate for name, rate in rates.items() if name.startswith(peer)), default=None)
         for peer in PEERS
     }
     print()
     _print_ratios("GALA-PPO", rates, peers)
+    _print_ratios("GALA-PPO, batched", rates, peers)
     _print_ratios(STORED, rates, {"itself without storage": rates.get("GALA-A2C float32")})
     for precision in ("bfloat16", "float32"):
         emulator, network = rates.get("emulator"), rates.get(f"network {precision}")

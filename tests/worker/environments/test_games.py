@@ -10,6 +10,7 @@ from typing import Any
 import gymnasium
 import numpy as np
 import pytest
+import torch
 from pettingzoo import AECEnv
 from pettingzoo.utils import BaseParallelWrapper, parallel_to_aec
 
@@ -20,7 +21,9 @@ from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_environment
 from gala_worker.environments.rendering import make_rendered_simulator
 from gala_worker.evaluation.evaluators import Player
+from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.snapshots import take_snapshot
 from game_environments import Echo, Unequal
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread", "registered_environments")
@@ -153,3 +156,14 @@ def test_a_game_that_cannot_be_trained_is_refused_with_a_remedy(mine, creator, e
     mine.Game = creator
     with pytest.raises(SimulatorError, match=expected):
         check_environment(describe("mine:Game"))
+
+
+def test_a_snapshot_plays_like_the_policy_and_no_longer_follows_it() -> None:
+    spec = make_spec({"id": ECHO})
+    with closing(make_simulators(spec.environment, 1)) as simulators:
+        policy = make_policy(simulators.observation_space, simulators.action_space, spec.policy, seed=7)
+        flat, models = FlatState(policy, policy.gossiped_buffers()), []
+        for action in (1, 0):
+            policy.policy_head.bias.data.copy_(10 * torch.eye(2)[action])
+            models.append(take_snapshot(spec, simulators, flat))
+    assert [model.predict([0.0])[0] for model in models] == [1, 0]

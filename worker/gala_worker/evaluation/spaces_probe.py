@@ -21,6 +21,7 @@ from gala import code, names
 from gala.errors import GalaError, SimulatorError, describe_exception
 from gala.spec import Environment
 from gala_worker.environments.attributes import read_attribute
+from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
 
@@ -50,6 +51,13 @@ def get_spaces(env: Any) -> EnvironmentSpaces | None:
     if not (isinstance(observation, gymnasium.Space) and isinstance(action, gymnasium.Space)):
         return None
     return EnvironmentSpaces(observation, action, hasattr(getattr(env, "unwrapped", env), "action_masks"))
+
+
+def get_simulator_spaces(simulators: Simulators) -> EnvironmentSpaces:
+    """Return the spaces of the environment behind the simulators."""
+    if (adapter := getattr(simulators, "adapter", None)) is None:  # Atari
+        return EnvironmentSpaces(simulators.observation_space, simulators.action_space, False)
+    return EnvironmentSpaces(adapter.environment_observation_space, adapter.environment_action_space, adapter.masked)
 
 
 def read_spaces(environment: Environment, variables: Mapping[str, str]) -> EnvironmentSpaces:
@@ -92,11 +100,7 @@ def answer(file: str) -> None:
         Path(file).write_bytes(pickle.dumps(str(error)))
         return
     try:
-        spaces = EnvironmentSpaces(simulators.observation_space, simulators.action_space, False)  # Atari
-        if (adapter := getattr(simulators, "adapter", None)) is not None:
-            raw = adapter.environment_observation_space, adapter.environment_action_space
-            spaces = EnvironmentSpaces(*raw, adapter.masked)
-        Path(file).write_bytes(cloudpickle.dumps(spaces))
+        Path(file).write_bytes(cloudpickle.dumps(get_simulator_spaces(simulators)))
     finally:
         simulators.close()
     os._exit(0)  # a simulator's library may leave threads behind

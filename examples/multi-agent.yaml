@@ -1,0 +1,28 @@
+# Several agents with one policy: two agents of PettingZoo's MPE learn to cover two landmarks.
+# It needs:  pip install 'pettingzoo>=1.25' 'mpe2>=1.2'
+apiVersion: gala.dev/v1alpha1
+kind: GalaRun
+metadata:
+  name: spread
+spec:
+  algorithm: GALA-PPO
+  environment:
+    id: "mpe2.simple_spread_v4:parallel_env"   # a ParallelEnv class, or a function that returns one
+    kwargs: {N: 2, max_cycles: 25}
+    simulators: 8             # games in each learner: 16 agents
+  learners: 2
+  totalSteps: 150000          # a step is one action of one agent
+  seed: 1
+  hyperparameters:
+    learningRate: 3.0e-3      # decays linearly to 0
+    learningRateSchedule: linear
+    rolloutLength: 26
+    epochs: 4
+    minibatches: 4
+    clipRange: 0.2
+    discount: 0.85
+    gaeLambda: 0.8
+    entropyCoefficient: 0.01
+  worker:
+    gpus: 0
+  evaluation: {everySteps: 0, episodes: 100}   # an episode is a game, and its return the mean of its agents'

@@ -1,0 +1,29 @@
+# Self-play, from examples/self_play.py: PettingZoo's tic-tac-toe against the run's earlier models.
+# It needs:  pip install 'pettingzoo>=1.25' pygame-ce
+apiVersion: gala.dev/v1alpha1
+kind: GalaRun
+metadata:
+  name: self-play
+spec:
+  algorithm: GALA-PPO
+  environment:
+    id: "examples.self_play:TicTacToe"
+    simulators: 16
+  callbacks:
+    - {id: "examples.self_play:League", kwargs: {every_updates: 5, size: 8}}
+  learners: 1
+  totalSteps: 30000           # moves of the learning side
+  seed: 1
+  hyperparameters:
+    learningRate: 3.0e-3      # decays linearly to 0
+    learningRateSchedule: linear
+    rolloutLength: 32
+    epochs: 6
+    minibatches: 4
+    clipRange: 0.2
+    discount: 0.95
+    gaeLambda: 0.9
+    entropyCoefficient: 0.02
+  worker:
+    gpus: 0
+  evaluation: {everySteps: 0, episodes: 200}   # against random moves: 1 for a win, -1 for a loss
