@@ -141,7 +141,7 @@ def test_a_model_keeps_its_conventions(save):
 )
 def test_a_bad_observation_is_a_gala_error_and_a_value_error(save, observation, words):
     with pytest.raises(gala.GalaError, match=words) as raised:
-        gala.load(*save(VECTOR, spaces.Discrete(2))).predict(observation)
+        gala.load(*save(VECTOR, spaces.Discrete(2), normalizeObservations=False)).predict(observation)
     assert isinstance(raised.value, ValueError)
 
 

@@ -108,8 +108,8 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(algorithm="GALA-PPO2"),
-            "spec.algorithm: must be one of GALA-A2C, GALA-PPO, GALA, A2C, A3C, IMPALA, got 'GALA-PPO2'; did you mean"
-            " GALA-PPO?",
+            "spec.algorithm: must be one of GALA-A2C, GALA-PPO, GALA, A2C, PPO, A3C, IMPALA, got 'GALA-PPO2';"
+            " did you mean GALA-PPO?",
             id="enum",
         ),
         pytest.param(
@@ -157,7 +157,8 @@ from run_documents import MINIMAL, problems, with_spec
             "spec.environment.id: is required; add it: A Gymnasium id, such as"
             " ALE/Pong-v5, PongNoFrameskip-v4 or CartPole-v1; without its version, the latest."
             " package.module:Name-v0 imports the module first. package.module:name is an environment class, or a"
-            " function that returns an environment, and needs no registration",
+            " function that returns an environment, and needs no registration. It may also be a batched environment or"
+            " PettingZoo's ParallelEnv",
             id="no id",
         ),
         pytest.param(

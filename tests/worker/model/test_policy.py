@@ -219,7 +219,7 @@ def test_a_non_finite_state_is_reset_too() -> None:
 
 
 def test_a_non_finite_observation_reaches_the_gradient_but_not_the_recurrent_state() -> None:
-    policy = build(VECTOR, recurrent=True)
+    policy = build(VECTOR, recurrent=True, normalize_observations=False)  # normalisation replaces NaN
     output = policy(torch.full_like(batch_of(VECTOR), math.nan))
     assert output.state is not None
     assert output.state.isfinite().all()
