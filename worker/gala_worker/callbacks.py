@@ -26,6 +26,8 @@ from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, Simulators
 from gala_worker.observability.telemetry import Telemetry
+from gala_worker.prediction import Predictor
+from gala_worker.snapshots import take_snapshot
 
 MAX_MEASURES: Final = 256
 """The number of names that a learner's callbacks may log. Every record repeats them all."""
@@ -117,6 +119,17 @@ class Context:
         """Set an attribute of each of this learner's simulators. A list or tuple holds one value for each."""
         if (simulators := self._get_simulators()) is not None:
             simulators.set_attr(name, value)
+
+    def snapshot(self) -> Predictor:
+        """Return a frozen copy of the policy on the CPU, with the `predict` of `gala.load`: an opponent for self-play.
+
+        Raises:
+            SimulatorError: this rank has no simulators, whose spaces the copy needs.
+        """
+        if (simulators := self._get_simulators()) is None:
+            raise SimulatorError(f"snapshot: rank {self.rank} does not act; take it on the ranks that have simulators")
+        algorithm = self._parts.algorithm
+        return take_snapshot(algorithm.plan.spec, simulators, algorithm.setup.flat)
 
     def log(self, name: str, value: Any) -> None:
         """Put a number into `measures` of this learner's `train` records, until it is logged again.
