@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from contextlib import closing
 from typing import Any, ClassVar
 
@@ -178,3 +180,15 @@ def make_jax(num_envs: int) -> Any:
     env = JaxEcho()
     env.num_envs = num_envs
     return JaxToTorch(env)
+
+
+def try_libraries() -> None:
+    """Print as JSON EnvPool's first observations for three seeds, and the scores with EnvPool and with JAX."""
+    torch.set_num_threads(1)
+    pool, starts = f"{__name__}:make_envpool", []
+    for seed in (1, 1, 3):
+        with closing(make_simulators(describe(pool), 2, seed=seed)) as simulators:
+            starts.append(simulators.reset(seed).tolist())
+    cartpole = make_spec({"id": pool, "simulators": 32}, hyperparameters=PPO_SETTINGS | {"discount": 0.98})
+    in_jax = make_spec({"id": f"{__name__}:make_jax"})
+    json.dump({"starts": starts, "envpool": train_and_score(cartpole), "jax": train_and_score(in_jax, 8)}, sys.stdout)

@@ -55,6 +55,12 @@ def test_attributes_are_reached_through_wrappers_and_processes(environment) -> N
         assert simulators.call("add", 10, times=2) == (22, 23)
 
 
+def test_an_attribute_that_is_set_before_the_first_reset_applies_to_it() -> None:
+    with closing(make_simulators(Environment(id="mine:Levels"), 1, seed=1)) as simulators:
+        simulators.set_attr("episode", 40)
+        assert simulators.reset(1).tolist() == [[41, 0]]
+
+
 def test_a_batched_environment_is_one_instance() -> None:
     with closing(make_simulators(Environment(id="mine:Batch"), 3)) as simulators:
         simulators.set_attr("gravity", (0, -1))

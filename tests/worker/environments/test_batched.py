@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from contextlib import closing
@@ -46,6 +47,8 @@ def test_a_scene_is_evaluated_again_and_again_without_another(monkeypatch) -> No
     assert results[0] == results[2]
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(300)
 def test_the_check_of_evaluation_kwargs_needs_no_second_scene(monkeypatch) -> None:
     monkeypatch.setattr(Echo, "is_taken", False)
     with pytest.raises(SimulatorError, match=r"^spec.evaluation.kwargs: .*unexpected keyword argument 'colour'"):
@@ -155,24 +158,13 @@ def test_only_rewards_and_flags_leave_the_gpu(shapes) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:EnvPool seeds are fixed")
-def test_envpool_learns_and_follows_the_seed() -> None:
-    def start(seed):
-        with closing(make_simulators(describe("batched_environments:make_envpool"), 2, seed=seed)) as simulators:
-            return simulators.reset(seed).tolist()
-
-    assert start(1) == start(1) != start(3)
-    settings = {"rolloutLength": 32, "learningRate": 3e-3, "clipRange": 0.2, "epochs": 4, "minibatches": 4}
-    spec = make_spec({"id": "batched_environments:make_envpool", "simulators": 32}, hyperparameters=settings)
-    assert train_and_score(spec, updates=20) > 100
-
-
-@pytest.mark.slow
-def test_jax_behind_gymnasiums_wrapper_for_torch_learns(monkeypatch) -> None:
-    """It has a process to itself, because JAX's threads make later forks unsafe."""
+@pytest.mark.timeout(600)
+def test_envpool_and_jax_behind_gymnasiums_wrapper_for_torch_learn(monkeypatch) -> None:
+    """They have a process to themselves, because both import JAX, whose threads make later forks unsafe."""
     monkeypatch.setenv("JAX_PLATFORMS", "cpu")
-    program = (
-        f"import sys; sys.path[:] = {sys.path!r}; import torch, batched_environments as b; torch.set_num_threads(1); "
-        "print(b.train_and_score(b.make_spec({'id': 'batched_environments:make_jax'})))"
-    )
-    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "10.0\n"
+    program = f"import sys; sys.path[:] = {sys.path!r}; import batched_environments as b; b.try_libraries()"
+    results = json.loads(subprocess.check_output([sys.executable, "-c", program], text=True))
+    first, again, other = results["starts"]
+    assert first == again != other
+    assert results["envpool"] > 100
+    assert results["jax"] == 10

@@ -200,7 +200,7 @@ class VectorSimulators:
         if np.count_nonzero(step.ended):
             self._log.finish(step.ended, partial(self._read_episode_info, infos))
         rows = self._observe(observations, infos, terminated | truncated, terminated)
-        played = step.valid.reshape(len(step.ended), -1).any(1)
+        played = np.asarray(step.valid.reshape(len(step.ended), -1).any(1))
         games = Transition(rows, step.rewards.astype(np.float32), step.ended, np.zeros_like(played), played, ~played)
         return Transition(rows, rewards.astype(np.float32), terminated, truncated, step.valid, step.starts, games=games)
 
@@ -272,6 +272,7 @@ class VectorSimulators:
 
     def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """See `Simulators.call`."""
+        self._first_reset = None  # the call may change how episodes start
         return call_instances(self._require_env(), self._id, name, *args, **kwargs)
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
@@ -280,6 +281,7 @@ class VectorSimulators:
 
     def set_attr(self, name: str, value: Any) -> None:
         """See `Simulators.set_attr`."""
+        self._first_reset = None
         set_instances(self._require_env(), self._id, name, value)
 
     def close(self) -> None:

@@ -133,7 +133,8 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         elif (final := _get_final(infos)) is None:
             rows = []
         else:
-            if (size := len(first) if np.iterable(first := list_leaves(final)[0]) else 0) != self.num_envs:
+            first = list_leaves(final)[0]
+            if (size := len(first) if isinstance(first, list) or np.ndim(first) else 0) != self.num_envs:
                 if size != np.count_nonzero(ended):
                     raise SimulatorError(
                         f"{self._id} returned {size} final observations in its info for {self.num_envs} simulators; "

@@ -153,7 +153,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
         self.env.close()
 
     def _find_common_space(self, kind: str) -> gymnasium.Space[Any]:
-        first, *others = found = [getattr(self.env, f"{kind}_space")(name) for name in self._names]
+        first, *others = [getattr(self.env, f"{kind}_space")(name) for name in self._names]
         if not isinstance(first, gymnasium.Space):
             raise SimulatorError(f"{FIELD}: {kind}_space(agent) of {self._id} must return a space, got {first!r:.80}")
         for name, space in zip(self._names[1:], others, strict=True):
@@ -164,8 +164,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
                     f"{abbreviate_space(first)} and {name} has {abbreviate_space(space)}; make them equal, for "
                     f"example with {{id: 'supersuit:{wrapper}'}} in spec.environment.wrappers"
                 )
-        space: gymnasium.Space[Any] = found[0]
-        return space
+        return first
 
     def _unpack(self, method: str, result: Any, *names: str) -> list[Mapping[Any, Any]]:
         is_whole = isinstance(result, tuple | list) and len(result) == len(names)
