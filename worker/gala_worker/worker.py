@@ -34,7 +34,7 @@ from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.transport.grpc.tls import MutualTls
 
-log = logging.getLogger(__name__)
+_log = logging.getLogger(__name__)
 
 GRACE_FRACTION = 0.9
 """The share of the pod's grace period after which a stopped worker stops waiting for the storage."""
@@ -129,7 +129,7 @@ class Worker:
             if is_problem:
                 learner.monitor.notices.add(line, topic=line.partition(":")[0])
             else:
-                log.info("%s", line)
+                _log.info("%s", line)
 
         return trackers.Trackers(
             spec.tracking if config.is_in_cluster else None,
