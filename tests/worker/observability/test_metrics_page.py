@@ -19,6 +19,7 @@ from gala_worker.environments import Episode
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.outcomes import FailedEpisode, PlayedEpisode, summarise_info
 from gala_worker.observability import prometheus, tensorboard
+from gala_worker.observability.metrics import PPO_KEYS
 from gala_worker.transport.stats import EdgeStats
 from gala_worker.worker import Worker
 from ports import free_ports
@@ -66,7 +67,7 @@ def test_record_keys_are_documented(learner):
     train = [record for record in records if record["kind"] == "train"][-1]
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
-    assert common | documented("Train records") == {*train, *optional}
+    assert common | documented("Train records") == {*train, *optional, *PPO_KEYS}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])
     assert documented("The edge objects") == {field.name for field in fields(EdgeStats)}
