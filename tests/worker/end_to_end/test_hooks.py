@@ -13,10 +13,16 @@ import pytest
 import yaml
 
 from gala.plan import plan
+from gala.processes import trackers
+from gala_worker import worker
+from gala_worker.results import pipeline
+from gala_worker.results.download import DownloadTimeouts
+from gala_worker.results.server import ResultsStatus
 from local_run import a_run
 from ports import free_ports
 from tracker_servers import NOWHERE, MlflowApi, build_mlflow_command
 from waiting import eventually
+from worker_harness import WorkerHarness
 
 ROOT = Path(__file__).parents[3]
 
@@ -136,6 +142,35 @@ def test_one_tracked_run_outlives_a_killed_learner_and_a_resume_until_it_stops_i
     assert to_dict(item for record in logged for item in record.config.update)["evaluation.patience"] == 2
     (artifact,) = (record.artifact for record in logged if record.HasField("artifact"))
     assert {entry.path for entry in artifact.manifest.contents} == {"model.safetensors", "card.json"}
+
+
+def test_in_a_cluster_each_learner_reports_itself_and_the_results_pod_ends_the_run(tmp_path, monkeypatch):
+    for name in ("TMPDIR", "WANDB_DATA_DIR", "WANDB_CACHE_DIR", "WANDB_CONFIG_DIR"):
+        monkeypatch.setenv(name, str(tmp_path))
+    monkeypatch.setattr(trackers, "STOP_SECONDS", 120.0)  # the learner is done before its client is imported
+    monkeypatch.setattr(worker, "check_in_subprocess", lambda spec: None)
+    harness = WorkerHarness(tmp_path, monkeypatch)
+    tracking = {"wandb": {}, "mlflow": {}}  # MLflow has no address, which must not matter to the rest
+    made = harness.write_plan(learners=1, totalSteps=10, evaluation={"episodes": 1}, tracking=tracking)
+
+    def end_after_the_notice(algorithm, counters):
+        eventually(lambda: "MLFLOW_TRACKING_URI" in str(harness.worker.learner.monitor.telemetry.notices), 120)
+        algorithm.over = True
+
+    assert harness.run(end_after_the_notice, hold=1)
+    monkeypatch.setattr(pipeline, "_collect", lambda *arguments: {})
+    assert pipeline.make_result(tmp_path / "led", made, ResultsStatus(made), DownloadTimeouts())
+    learner, results = (
+        read_wandb_records(*tmp_path.glob(f"gala-uid-1/{label}/wandb/offline-*/*.wandb"))
+        for label in ("learner-0", "results")
+    )
+    for records, key, has_model in (
+        (learner, "learning/parameter_norm", False),
+        (results, "final/return_greedy", True),
+    ):
+        rows = [to_dict(record.history.item) for record in records if record.HasField("history")]
+        assert {(row["global_steps"], key in row) for row in rows} == {(10, True)}
+        assert any(record.HasField("artifact") for record in records) is has_model
 
 
 def test_learners_that_both_create_the_run_keep_one_and_any_name_is_accepted(mlflow):
