@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 
 from gala.run_folder.rundir import read_last_train_record
 
-START_SECONDS: Final = 120.0
+START_SECONDS: Final = 600.0
 BENCHMARKS: Final = Path(__file__).parent
 SAMPLE_FACTORY_PYTHON: Final = Path(sys.prefix, "sample-factory", "bin", "python")
 """The interpreter of the environment that `make sample-factory` creates."""

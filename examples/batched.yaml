@@ -13,7 +13,7 @@ spec:
     infoKeys: [distance]      # at an episode's last step
     infoSums: [terms]         # each reward term, summed over an episode
   learners: 1                 # one for each GPU
-  totalSteps: 600000
+  totalSteps: 1000000
   seed: 1
   hyperparameters:            # large batches of short rollouts
     learningRate: 3.0e-3      # decays linearly to 0
