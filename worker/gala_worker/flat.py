@@ -83,6 +83,7 @@ class FlatState:
         trainable: `[P]`, the first P elements, which the optimiser updates.
         gradient: `[P]`, the result of `differentiate`, in the order of `trainable`.
         trainable_names: the names of the parameters in `trainable`.
+        num_frozen: the number of parameters' elements that are outside `vector`.
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class FlatState:
         self._frozen_parameters = {name: each for name, each in module.named_parameters() if name in frozen}
         shapes = tuple(tuple(tensor.shape) for tensor in self._stored.values())
         self.schema = Schema(tuple(self._stored), shapes, description, frozen=frozen)
+        self.num_frozen = sum(each.numel() for each in self._frozen_parameters.values())
         self.trainable_names = tuple(parameters)
         num_trainable = sum(p.numel() for p in parameters.values())
         device = next(iter(chosen.values())).device

@@ -1,5 +1,6 @@
 """Frozen parts of a custom network: they are stored whole, and neither trained nor sent."""
 
+import json
 import sys
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -123,6 +124,40 @@ def test_gossip_sends_only_what_changes_and_a_joining_learner_gets_everything(lo
         assert restore([checkpoint.loads(ranks[0].state())], 1, ranks[1].flat, ranks[1].algorithm.optimizer_state)
         after = ranks[1].flat.tensors()
         torch.testing.assert_close({name: after[name] for name in frozen[0]}, frozen[0], rtol=0, atol=0)
+
+
+class Thawing(torch.nn.Module):
+    """Unfreezes its layer after its tenth forward pass."""
+
+    def __init__(self, space):
+        super().__init__()
+        self.layer, self.passes = torch.nn.Linear(1, 4).requires_grad_(False), 0
+
+    def thaw(self):
+        for parameter in self.parameters():
+            parameter.requires_grad = True
+
+    def forward(self, observations):
+        self.passes += 1
+        if self.passes > 10:
+            self.thaw()
+        return self.layer(observations)
+
+
+def test_a_network_that_unfreezes_itself_is_trained_and_sent_whole(monkeypatch):
+    monkeypatch.setattr("network_cases.Thawing", Thawing, raising=False)
+    policy, flat = build("network_cases:Thawing")
+    assert not flat.schema.frozen
+    has_gradient = []
+    for _ in range(10):
+        flat.differentiate(policy(torch.ones(2, 1)).value.sum())
+        has_gradient.append(bool(flat.gradient_of(policy.trunk.body.layer.weight).any()))
+    assert (has_gradient[0], has_gradient[-1]) == (False, True)
+
+
+def test_a_checkpoint_whose_optimiser_leaves_out_frozen_parameters_has_format_6(tmp_path):
+    state = capture(build("network_cases:frozen")[1], {}, Counters())
+    assert json.loads((checkpoint.save(tmp_path, state) / "state.json").read_text())["format"] == "gala-checkpoint/6"
 
 
 def test_unfreezing_later_is_an_error_instead_of_no_effect():

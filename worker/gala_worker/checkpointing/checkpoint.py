@@ -65,7 +65,11 @@ CALLBACK_FORMAT: Final = "gala-checkpoint/5"
 """The format of a checkpoint with the state of a callback. It may also have the tensors of the earlier formats."""
 CALLBACK_PREFIX: Final = "callback."
 """The beginning of those tensors' names; see `training.callbacks`."""
-_FORMATS: Final = (FORMAT, *_FORMATS_BY_TENSOR.values(), CALLBACK_FORMAT)
+FROZEN_FORMAT: Final = "gala-checkpoint/6"
+"""The format of a checkpoint with the tensor `NUM_FROZEN`. It may also have the tensors of the earlier formats."""
+NUM_FROZEN: Final = "optimizer.num_frozen"
+"""`[]` int64: the frozen parameters' elements, which `VECTOR` has and the optimiser's tensors leave out."""
+_FORMATS: Final = (FORMAT, *_FORMATS_BY_TENSOR.values(), CALLBACK_FORMAT, FROZEN_FORMAT)
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -238,6 +242,8 @@ def _open(path: Path) -> io.BufferedReader:
 
 
 def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
+    if NUM_FROZEN in tensors:
+        return FROZEN_FORMAT
     if any(name.startswith(CALLBACK_PREFIX) for name in tensors):
         return CALLBACK_FORMAT
     return next((version for name, version in _FORMATS_BY_TENSOR.items() if name in tensors), FORMAT)

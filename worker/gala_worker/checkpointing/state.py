@@ -19,7 +19,7 @@ from torch import Tensor
 from gala import names
 from gala.errors import CheckpointError
 from gala.support.safe_json import number
-from gala_worker.checkpointing.checkpoint import VECTOR, LearnerCheckpoint
+from gala_worker.checkpointing.checkpoint import NUM_FROZEN, VECTOR, LearnerCheckpoint
 from gala_worker.flat import FlatState
 from gala_worker.rewards import ReturnStatistics
 
@@ -83,6 +83,8 @@ def capture(
     """
     kept = {VECTOR: flat.gather(), **optimizer_state}
     tensors = {name: tensor.detach().to("cpu", copy=True) for name, tensor in kept.items()}
+    if flat.num_frozen:
+        tensors[NUM_FROZEN] = torch.tensor(flat.num_frozen)
     for_peer = {}
     if generator is not None:
         tensors[ACTION_GENERATOR] = generator.get_state()

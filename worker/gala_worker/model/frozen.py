@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dis
+import inspect
 import itertools
 from collections.abc import Collection
 
@@ -32,7 +34,8 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
     """Return the names of the parameters and buffers that learners do not average.
 
     These are the frozen parameters and the buffers of frozen modules, unless a forward pass has `written` to them, and
-    the buffers that have no average: integers, flags, and constants with infinite values.
+    the buffers that have no average: integers, flags, and constants with infinite values. A network that unfreezes
+    its parts as it trains has no frozen float32 parameters in this sense.
 
     Raises:
         TypeError: a tensor that changes has another floating-point type than float32.
@@ -40,6 +43,8 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
     fixed = (module for module in network.modules() if _is_frozen(module) or _tracks_statistics(module))
     constant = {id(buffer) for module in fixed for buffer in module.buffers()}
     constant |= {id(parameter) for parameter in network.parameters() if not parameter.requires_grad}
+    if _may_unfreeze(network):
+        constant -= set(map(id, network.parameters()))
     frozen = set()
     for name, tensor in itertools.chain(network.named_parameters(), network.named_buffers()):
         changes = tensor.requires_grad or name in written
@@ -51,6 +56,26 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
         else:
             frozen.add(name)
     return frozenset(frozen)
+
+
+def _may_unfreeze(network: nn.Module) -> bool:
+    """Return whether `requires_grad` is set in a `forward` of the network, or in a method or function that it names."""
+    pending = [(kind, kind.forward) for kind in set(map(type, network.modules()))]
+    seen = set()
+    while pending:
+        kind, function = pending.pop()
+        if not inspect.isfunction(function := inspect.unwrap(function)) or function in seen:
+            continue
+        seen.add(function)
+        if str(function.__module__).partition(".")[0] == "torch":
+            continue
+        for each in dis.get_instructions(function):
+            if each.argval == "requires_grad_" or (each.opname, each.argval) == ("STORE_ATTR", "requires_grad"):
+                return True
+        for name in function.__code__.co_names:
+            named = inspect.getattr_static(kind, name, None), function.__globals__.get(name)
+            pending += [(kind, each) for each in named if inspect.isfunction(each)]
+    return False
 
 
 def _is_frozen(module: nn.Module) -> bool:
