@@ -296,7 +296,8 @@ spec:
                 - IMPALA
                 x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: 'is immutable: make a new run with another name to change it'
+                  message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                    this one''s model'
               environment:
                 description: The Gymnasium environment to train in. Optional with a custom trainer.
                 type: object
@@ -304,12 +305,14 @@ spec:
                 - id
                 x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: 'is immutable: make a new run with another name to change it'
+                  message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                    this one''s model'
                 properties:
                   id:
                     description: A Gymnasium id, such as ALE/Pong-v5, PongNoFrameskip-v4 or CartPole-v1; without its version,
                       the latest. package.module:Name-v0 imports the module first. package.module:name is an environment class,
-                      or a function that returns an environment, and needs no registration.
+                      or a function that returns an environment, and needs no registration. It may also be a batched environment
+                      or PettingZoo's ParallelEnv.
                     type: string
                     maxLength: 253
                     minLength: 1
@@ -319,7 +322,7 @@ spec:
                     type: integer
                     default: 16
                     minimum: 1
-                    maximum: 4096
+                    maximum: 65536
                   preset:
                     description: 'Atari protocol. paper: up to 30 no-ops, losing a life ends an episode for the learner, no
                       sticky actions, minimal action set. modern: sticky actions with probability 0.25, no life-loss signal,
@@ -365,7 +368,26 @@ spec:
                     maxItems: 16
                   infoKeys:
                     description: Names of numbers in the `info` of an episode's last step. Their means appear in the metrics,
-                      TensorBoard, evaluations and the report. is_success is always recorded.
+                      TensorBoard, evaluations and the report. is_success is always recorded. a/b is the entry b of the dictionary
+                      a, and the name of a dictionary stands for all numbers in it.
+                    type: array
+                    items:
+                      description: One entry.
+                      type: string
+                      maxLength: 64
+                      minLength: 1
+                    maxItems: 16
+                  infoSums:
+                    description: Like infoKeys, but each number is summed over an episode's steps and reported as NAME/sum.
+                    type: array
+                    items:
+                      description: One entry.
+                      type: string
+                      maxLength: 64
+                      minLength: 1
+                    maxItems: 16
+                  infoMeans:
+                    description: Like infoKeys, but each number is averaged over the steps that have it and reported as NAME/mean.
                     type: array
                     items:
                       description: One entry.
@@ -380,7 +402,8 @@ spec:
                 - id
                 x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: 'is immutable: make a new run with another name to change it'
+                  message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                    this one''s model'
                 properties:
                   id:
                     description: package.module:name of a class that trains a torch module.
@@ -418,7 +441,8 @@ spec:
                 maximum: 2147483647
                 x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: 'is immutable: make a new run with another name to change it'
+                  message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                    this one''s model'
               topology:
                 description: The graph along which learners send parameters.
                 type: object
@@ -437,7 +461,8 @@ spec:
                     - Complete
                     x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: 'is immutable: make a new run with another name to change it'
+                      message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                        this one''s model'
                   peers:
                     description: 'Number of out-peers of each learner. Unset = the type''s default: 1 for Ring and OnePeerExponential,
                       all possible ones for Exponential and Complete.'
@@ -481,7 +506,8 @@ spec:
                     - bfloat16
                     x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: 'is immutable: make a new run with another name to change it'
+                      message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                        this one''s model'
                   mixing:
                     description: 'average: the mean of local and received parameters; a late message contributes its difference
                       from the learner''s parameters at the time it was sent. plain-average: the mean, without that correction.
@@ -495,7 +521,8 @@ spec:
                     - push-sum
                     x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: 'is immutable: make a new run with another name to change it'
+                      message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                        this one''s model'
                   peerTimeoutSeconds:
                     description: Seconds without a message after which a neighbour is considered dead and the ring bypasses
                       it.
@@ -509,7 +536,8 @@ spec:
                     default: {}
                     x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: 'is immutable: make a new run with another name to change it'
+                      message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                        this one''s model'
                     properties:
                       secretName:
                         description: Secret with ca.crt, tls.crt and tls.key, in the run's namespace. Learners then use mutual
@@ -708,7 +736,8 @@ spec:
                   normalizeImages: false
                 x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: 'is immutable: make a new run with another name to change it'
+                  message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                    this one''s model'
                 properties:
                   network:
                     description: 'nature-32: a CNN for images of at least 36x36 pixels, alone or with vectors. mlp: for vectors.
@@ -746,7 +775,10 @@ spec:
                           is set.
                         type: object
                         maxProperties: 64
-                        x-kubernetes-preserve-unknown-fields: true
+                        additionalProperties:
+                          description: One entry.
+                          nullable: true
+                          x-kubernetes-preserve-unknown-fields: true
                       hiddenSizes:
                         description: Widths of the mlp's hidden layers. Unset = policy.hiddenSizes.
                         type: array
@@ -1679,7 +1711,8 @@ spec:
                     pattern: ^((s3|gs|az)://[A-Za-z0-9][-._A-Za-z0-9]*(/[^?#\s]*)?|file:///[^?#]+)$
                     x-kubernetes-validations:
                     - rule: self == oldSelf
-                      message: 'is immutable: make a new run with another name to change it'
+                      message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
+                        this one''s model'
                   secretName:
                     description: Secret in the run's namespace whose keys are the provider's environment variables, such as
                       AWS_ACCESS_KEY_ID. Unset = worker.env or the pod's workload identity. `gala run` uses its own environment.
@@ -2096,13 +2129,22 @@ spec:
                   maxLength: 600
                 maxItems: 16
               endsAtSteps:
-                description: Step count of the policy that reached evaluation.stopAtReturn; the run ends there.
+                description: Step count at which the run ends early. The cause is one of the next three fields, or else runPolicy.finishAtSteps.
                 type: integer
                 minimum: 0
                 format: int64
               endsAtReturn:
                 description: Value of evaluation.stopAtReturn when it was reached.
                 type: number
+              endsAtPatience:
+                description: Value of evaluation.patience when it was used up.
+                type: integer
+                minimum: 0
+                format: int32
+              endsAtCallback:
+                description: The callback that asked to end the run.
+                type: string
+                maxLength: 300
               progressTime:
                 description: Time at which the training figures were collected.
                 type: string
