@@ -24,6 +24,7 @@ from torch import Tensor
 from gala.errors import CheckpointError
 from gala.formats import worker_status
 from gala.plan import RunPlan
+from gala.spec.checks.advice import describe_defaults_on_images
 from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
@@ -242,6 +243,8 @@ class Learner:
             log.info("network: %s", worker_status.network({worker_status.NETWORK: network}))
             self.monitor.metrics.event("network", **network)
         self.monitor.notices.add(describe_conventions(self._plan))
+        if isinstance(self._agent, Agent) and self._agent.sees_images:
+            self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
         self._warnings.publish(self.monitor.notices)
 
     def _between_steps(self) -> None:

@@ -6,13 +6,18 @@ import pytest
 from gala.algorithms import ALGORITHMS, VECTOR_PPO_DEFAULTS
 from gala.errors import SpecError
 from gala.spec import parse
+from gala.spec.checks.advice import describe_defaults_on_images
 from gala.spec.defaults import trains_on_images
 
 
-def read_defaults(environment="Hopper-v5", simulators=16, **spec):
+def make_spec(environment="Hopper-v5", simulators=16, **spec):
     spec = {"algorithm": "GALA-PPO", "environment": {"id": environment, "simulators": simulators}, **spec}
     run = parse({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "a"}, "spec": spec})
-    return run.spec.hyperparameters.model_dump(include=set(VECTOR_PPO_DEFAULTS), by_alias=False)
+    return run.spec
+
+
+def read_defaults(*arguments, **spec):
+    return make_spec(*arguments, **spec).hyperparameters.model_dump(include=set(VECTOR_PPO_DEFAULTS), by_alias=False)
 
 
 @pytest.mark.parametrize("algorithm", ["GALA-PPO", "PPO"])
@@ -34,6 +39,12 @@ def test_images_keep_the_defaults_for_atari(algorithm):
 )
 def test_the_default_minibatches_fit_the_rollout(spec, minibatches):
     assert read_defaults(**spec)["minibatches"] == minibatches
+
+
+def test_images_that_the_document_does_not_reveal_get_a_notice_unless_ppo_is_tuned():
+    assert "policy.network nature-32" in describe_defaults_on_images(make_spec("CarRacing-v3"))
+    for spec in ({"environment": "ALE/Pong-v5"}, {"algorithm": "A2C"}, {"hyperparameters": {"epochs": 3}}):
+        assert not describe_defaults_on_images(make_spec(**spec))
 
 
 def test_the_document_names_the_same_atari_games_as_the_simulators():

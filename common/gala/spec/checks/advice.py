@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from gala import names
+from gala.spec.defaults import choose_defaults
 from gala.spec.run import GalaRun, RunSpec
 
 
@@ -22,6 +23,17 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f" set it to {per_pod}, or raise spec.worker.learnersPerPod and spec.learners to use more GPUs"
         )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
+
+
+def describe_defaults_on_images(spec: RunSpec) -> str:
+    """Return a notice for a run that turns out to see images, if it has PPO's defaults for vectors; else ""."""
+    hyper, defaults = spec.hyperparameters, choose_defaults(spec.model_dump(mode="json", by_alias=True))
+    if (hyper.epochs, hyper.clip_range) != (defaults.get("epochs"), defaults.get("clip_range")):
+        return ""
+    return (
+        "spec.hyperparameters: this policy sees images, but has PPO's defaults for vectors; those for images are"
+        " epochs 4, minibatches 4, clipRange 0.1 and entropyCoefficient 0.01, and policy.network nature-32 selects them"
+    )
 
 
 def _storage_warnings(spec: RunSpec) -> list[str]:
