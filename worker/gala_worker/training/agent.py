@@ -67,7 +67,8 @@ class Agent:
         self.needs_float32 = policy.needs_float32
         """Whether messages must be float32. bfloat16 has 8 significant bits, so the mean of observations near 5,000
         with a standard deviation of 1 would be noise."""
-        self.threads = choose_threads(threads, images=policy.trunk.sees_images, device=device)
+        self.sees_images = policy.trunk.sees_images
+        self.threads = choose_threads(threads, images=self.sees_images, device=device)
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
         self.precision = str(compute_type).removeprefix("torch.")
