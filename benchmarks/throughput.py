@@ -71,7 +71,7 @@ spec:
   environment: {{id: CartPole-v1, simulators: 16}}
   learners: {learners}
   totalSteps: 1000000000
-  hyperparameters: {{rolloutLength: 128, epochs: 4, minibatches: 4}}
+  hyperparameters: {{rolloutLength: 128, epochs: 4, minibatches: 4, momentumWeight: 0}}
   policy: {{normalizeObservations: false}}
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}
