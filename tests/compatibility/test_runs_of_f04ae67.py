@@ -95,6 +95,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     train_keys = {key for record in stored_records if record["kind"] == "train" for key in record}
     later_keys = {1: set(), 2: {"format", "successRate", "info"}, 3: {"format", "timeShares", "gpuUtilization"}}
     later_keys[3] |= later_keys[2]
+    later_keys[4] = later_keys[3] | {"approxKl", "clipFraction", "explainedVariance", "actionStd"}
     trained = [record for record in appended if record["kind"] == "train"]
     written_keys = {key for record in trained for key in record.keys() - later_keys[record.get("format", 1)]}
     assert written_keys <= train_keys

@@ -82,7 +82,7 @@ def test_valid_documents_are_valid(gala: Gala) -> None:
 
 def test_validate_lists_every_problem_of_every_file(gala: Gala, tmp_path: Path) -> None:
     good = write(tmp_path / "good.yaml")
-    bad = write(tmp_path / "bad.yaml", learners=-3, algorithm="PPO")
+    bad = write(tmp_path / "bad.yaml", learners=-3, algorithm="TRPO")
     code, out, err = gala("validate", good, bad, "missing.yaml")
     assert code == 2
     assert out == f"{good}: valid\n"
@@ -141,7 +141,7 @@ def test_options_override_the_file(gala: Gala, tmp_path: Path) -> None:
 
 
 BROKEN = {
-    "wrong enum": "spec: {environment: {id: CartPole-v1}, algorithm: PPO}",
+    "wrong enum": "spec: {environment: {id: CartPole-v1}, algorithm: TRPO}",
     "negative number": "spec: {environment: {id: CartPole-v1}, learners: -3}",
     "unknown field": "spec: {environment: {id: CartPole-v1}, lerners: 3}",
     "missing env id": "spec: {environment: {}}",

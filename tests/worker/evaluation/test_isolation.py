@@ -188,7 +188,7 @@ def test_a_learner_with_the_only_licence_skips_evaluations_and_releases_it_befor
             eventually(lambda: harness.worker.learner.monitor.status()["notices"], 100)
             algorithm.over = True
 
-    def finalize_in_place_of_holding(worker, learner, storage):
+    def finalize_in_place_of_holding(worker, learner, storage, tracking):
         (harness.folder / "led/plan.json").write_text(plan.to_json())
         cards.append(finalize.finalize(harness.folder / "led"))
 
