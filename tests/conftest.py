@@ -5,6 +5,7 @@ import fcntl
 import functools
 import gc
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -228,3 +229,10 @@ def s3(shared_s3_server, monkeypatch):
     for name, value in shared_s3_server.environment.items():
         monkeypatch.setenv(name, value)
     return shared_s3_server
+
+
+@pytest.fixture(autouse=True)
+def _undeclared_autoreset_mode() -> None:
+    """ale-py writes its autoreset mode into the metadata that all subclasses of `VectorEnv` inherit."""
+    if (module := sys.modules.get("gymnasium.vector")) is not None:
+        module.VectorEnv.metadata.pop("autoreset_mode", None)

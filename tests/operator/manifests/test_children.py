@@ -112,6 +112,7 @@ ROLES = {
     "GALA-PPO": ["actor-learner"] * 3,
     "GALA": ["learner"] * 3,
     "A2C": ["actor-learner"] * 3,
+    "PPO": ["actor-learner"] * 3,
     "A3C": ["server", "actor-learner", "actor-learner"],
     "IMPALA": ["learner", "actor", "actor"],
 }
@@ -326,7 +327,7 @@ def test_all_ports_are_open_among_the_runs_pods_only_if_ranks_pick_their_ports(
     settings = OperatorSettings(namespace="gala-system", monitoring_namespace="monitoring")
     policy = build_network_policy(OWNER, plan_of(run_with(algorithm=algorithm)), settings)
     any_port = 45_123
-    assert may_connect(policy, any_port, namespace="lab", labels=OURS) is (algorithm == "A2C")
+    assert may_connect(policy, any_port, namespace="lab", labels=OURS) is (algorithm in ("A2C", "PPO"))
     for namespace, labels in (("lab", {}), ("evil", OURS), ("gala-system", OPERATOR), ("monitoring", {})):
         assert not may_connect(policy, any_port, namespace=namespace, labels=labels)
     assert may_connect(policy, names.PORT_GOSSIP, namespace="lab", labels=OURS)
