@@ -60,7 +60,7 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
 
 def _may_unfreeze(network: nn.Module) -> bool:
     """Return whether `requires_grad` is set in a `forward` of the network, or in a method or function that it names."""
-    pending = [(kind, kind.forward) for kind in set(map(type, network.modules()))]
+    pending = [(type(module), type(module).forward) for module in network.modules()]
     seen = set()
     while pending:
         kind, function = pending.pop()
