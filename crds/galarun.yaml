@@ -267,7 +267,7 @@ spec:
               fieldPath: .evaluation.everySteps
             - rule: '!(self.algorithm in [''A2C'', ''PPO'', ''IMPALA'']) || self.runPolicy.suspend || oldSelf.runPolicy.suspend
                 || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
-              message: 'all workers of A2C and PPO and IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
+              message: 'all workers of A2C, PPO, IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
                 wait until the run is Suspended, change them, and resume it'
             - rule: has(self.environment) == has(oldSelf.environment)
               message: 'environment is immutable: make a new run with another name to change it'

@@ -26,7 +26,7 @@ _SHARING: Final = select_algorithms(lambda traits: traits.shares_hyperparameters
 _COMMON_FIELDS_RULE: Final = {
     "rule": f"!(self.algorithm in {_SHARING}) || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
     " || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)",
-    "message": f"all workers of {' and '.join(_SHARING)} must have the same hyperparameters and precision: set"
+    "message": f"all workers of {', '.join(_SHARING)} must have the same hyperparameters and precision: set"
     " runPolicy.suspend, wait until the run is Suspended, change them, and resume it",
 }
 """A restarted worker reads the current spec, so a change in a running run would make the workers differ."""

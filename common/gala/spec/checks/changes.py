@@ -47,8 +47,8 @@ def suggest_pretrained(model: object = "") -> str:
 def changed_common_fields(old: GalaRun, new: GalaRun) -> list[str]:
     """Return the paths of the differing fields that all workers must share.
 
-    They are the code, and for A2C and IMPALA also the hyperparameters and the precision. The operator accepts such a
-    change only while the run is suspended or has no learner pods.
+    They are the code, and for A2C, PPO and IMPALA also the hyperparameters and the precision. The operator accepts such
+    a change only while the run is suspended or has no learner pods.
     """
     paths = ("hyperparameters", "precision") if ALGORITHMS[new.spec.algorithm].shares_hyperparameters else ()
     is_same_code = code.identify(old.spec.code) == code.identify(new.spec.code)
