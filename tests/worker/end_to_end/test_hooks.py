@@ -104,6 +104,7 @@ def test_one_tracked_run_outlives_a_killed_learner_and_a_resume_until_it_stops_i
 
     def wait_for_point(rank, after):
         key = f"learners/{rank}/return"
+        # One request a second, because polling faster would take the cores from the learners.
         run.until(lambda: time.sleep(1) or max(read_steps(key), default=0) > after, f"a live point of {key}")
 
     wait_for_point(0, 0)

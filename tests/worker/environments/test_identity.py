@@ -1,4 +1,4 @@
-"""What tells simulators apart: their indices, their seeds, and the numbers that they draw at their start."""
+"""The simulators' indices and seeds, and the random numbers that they draw at their start."""
 
 from __future__ import annotations
 

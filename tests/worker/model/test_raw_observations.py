@@ -1,4 +1,4 @@
-"""What a custom network receives, how the run says so, and `policy.rawObservations`."""
+"""A custom network's inputs, their description at the start of a run, and `policy.rawObservations`."""
 
 import sys
 from types import SimpleNamespace

@@ -161,7 +161,7 @@ import json, os, sys, time
 tracker, folder = sys.argv[1:3]
 print(json.dumps({"text": tracker}), flush=True)
 if tracker == "wandb":
-    time.sleep(600)
+    time.sleep(600)  # hangs until it is killed
 os.mkdir(folder) if not os.path.exists(folder) else sys.exit(sys.stdin.readline() != "\\n")
 os.kill(os.getpid(), 9)
 """

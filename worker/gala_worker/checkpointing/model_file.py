@@ -247,6 +247,7 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
                 'safetensors.torch.save_file(network.state_dict(), "weights.safetensors")'
             )
         if metadata is not None and not str(metadata.get("format")).startswith("gala-model/"):
+            # `activation` is a plain string in this released signature; `Policy` validates it.
             _load_own_weights(path, flat, Policy(activation=activation) if spec is None else spec.policy)  # type: ignore[arg-type]
             return
         model = load_model(Path(path), flat.schema)

@@ -44,9 +44,9 @@ class TrackerRun(Protocol):
     """The tracker's run for a GalaRun. Creating one finds or creates it. Every method may raise anything."""
 
     url: str
-    """Where the user finds it."""
+    """The location of the tracker's run, for the user."""
     sent: Sent | None
-    """What it had received when it was opened; None if that is unknown, so that no records may be sent."""
+    """The progress of sending when the run was opened; None if it is unknown, so that no records may be sent."""
 
     def configure(self, settings: Mapping[str, Any]) -> None:
         """Store the run's settings, by their dotted paths."""

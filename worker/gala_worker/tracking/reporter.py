@@ -21,7 +21,7 @@ PER_LEARNER: Final = {"meanReturn": "return", "stepsPerSecond": "steps_per_secon
 
 @dataclass(slots=True)
 class _Position:
-    """How far one metrics.jsonl has been read."""
+    """The read position in one metrics.jsonl."""
 
     inode: int = 0
     offset: int = 0

@@ -224,7 +224,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
 
 
 class GamesStep(NamedTuple):
-    """What `AgentRows.step` knows beyond the results of a vector environment."""
+    """The results of `AgentRows.step` that a vector environment's `step` has no place for."""
 
     valid: Flags
     starts: Flags
