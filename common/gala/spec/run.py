@@ -150,6 +150,23 @@ class RunPolicy(Section):
     )
 
 
+def _require_periodic_evaluation(attribute: str, reason: str) -> Rule:
+    """Return the rule that a run in which this attribute of `Evaluation` is set evaluates before its end."""
+    field = to_camel(attribute)
+    return Rule(
+        path="evaluation.everySteps",
+        holds=lambda spec: (
+            getattr(spec.evaluation, attribute) is None
+            or (spec.evaluation.every_steps is not None and spec.evaluation.every_steps < spec.total_steps)
+        ),
+        cel=f"!has(self.evaluation.{field})"
+        " || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0"
+        " && self.evaluation.everySteps < self.totalSteps)",
+        message=f"must be greater than 0 and less than spec.totalSteps when evaluation.{field} is set",
+        remedy=f"lower it, or set it if it is 0: {reason}",
+    )
+
+
 class RunSpec(Section):
     """The algorithm, environment and settings of the training run."""
 
@@ -344,30 +361,8 @@ class RunSpec(Section):
             message="must not be adaptive without hyperparameters.targetKl",
             remedy="set targetKl, such as 0.01",
         ),
-        Rule(
-            path="evaluation.everySteps",
-            holds=lambda spec: (
-                spec.evaluation.stop_at_return is None
-                or (spec.evaluation.every_steps is not None and spec.evaluation.every_steps < spec.total_steps)
-            ),
-            cel="!has(self.evaluation.stopAtReturn)"
-            " || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0"
-            " && self.evaluation.everySteps < self.totalSteps)",
-            message="must be greater than 0 and less than spec.totalSteps when evaluation.stopAtReturn is set",
-            remedy="lower it, or set it if it is 0: only a periodic evaluation can end the run early",
-        ),
-        Rule(
-            path="evaluation.everySteps",
-            holds=lambda spec: (
-                spec.evaluation.patience is None
-                or (spec.evaluation.every_steps is not None and spec.evaluation.every_steps < spec.total_steps)
-            ),
-            cel="!has(self.evaluation.patience)"
-            " || (has(self.evaluation.everySteps) && self.evaluation.everySteps > 0"
-            " && self.evaluation.everySteps < self.totalSteps)",
-            message="must be greater than 0 and less than spec.totalSteps when evaluation.patience is set",
-            remedy="lower it, or set it if it is 0: patience counts periodic evaluations",
-        ),
+        _require_periodic_evaluation("stop_at_return", "only a periodic evaluation can end the run early"),
+        _require_periodic_evaluation("patience", "patience counts periodic evaluations"),
     )
 
     @classmethod
