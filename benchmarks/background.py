@@ -23,7 +23,7 @@ import bare_loops
 import torch
 
 from gala_worker.model.cache import background
-from gala_worker.model.network import to_patches
+from gala_worker.model.networks.network import to_patches
 
 GAMES: Final = ("Pong", "Breakout", "Qbert", "Seaquest", "SpaceInvaders", "BeamRider")
 THRESHOLDS: Final = {"dense": 0.0, "sparse": 2.0}

@@ -22,7 +22,7 @@ from recorder import Recorder
 
 from gala.errors import GalaError
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.rmsprop import RMSprop
+from gala_worker.algorithms.optimizers.rmsprop import RMSprop
 from gala_worker.environments import make_simulators
 from gala_worker.environments.base import Observations
 from gala_worker.flat import FlatState

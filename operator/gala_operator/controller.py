@@ -31,10 +31,10 @@ from gala_operator.manifests.autopilot import move_off_gpu_nodes
 from gala_operator.metrics import Metrics
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
-from gala_operator.reconcile import conditions
-from gala_operator.reconcile.conditions import NAME_TAKEN, REFUSED
-from gala_operator.reconcile.pod_diagnosis import PREPARING
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.base import conditions
+from gala_operator.reconcile.base.conditions import NAME_TAKEN, REFUSED
+from gala_operator.reconcile.base.pod_diagnosis import PREPARING
+from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
 from gala_operator.workqueue import DeferredWork
 

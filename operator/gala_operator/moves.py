@@ -7,32 +7,32 @@ from gala.support.deprecation import Moves
 MOVES: Final = Moves(
     modules={
         "gala_operator.cache": "gala_operator.kube.cache",
-        "gala_operator.children": "gala_operator.reconcile.children",
+        "gala_operator.children": "gala_operator.reconcile.children.children",
         "gala_operator.clock": "gala_operator.kube.clock",
         "gala_operator.cluster": "gala_operator.kube.client",
-        "gala_operator.conditions": "gala_operator.reconcile.conditions",
+        "gala_operator.conditions": "gala_operator.reconcile.base.conditions",
         "gala_operator.decide": "gala_operator.reconcile.decide",
-        "gala_operator.ended": "gala_operator.reconcile.cleanup",
-        "gala_operator.essential": "gala_operator.reconcile.ring",
+        "gala_operator.ended": "gala_operator.reconcile.ended.cleanup",
+        "gala_operator.essential": "gala_operator.reconcile.learners.ring",
         "gala_operator.events": "gala_operator.kube.event_recorder",
-        "gala_operator.failures": "gala_operator.reconcile.failure_policy",
+        "gala_operator.failures": "gala_operator.reconcile.base.failure_policy",
         "gala_operator.handlers": "gala_operator.watches.handlers",
         "gala_operator.leader": "gala_operator.kube.leader_election",
-        "gala_operator.learners": "gala_operator.reconcile.learners",
+        "gala_operator.learners": "gala_operator.reconcile.learners.learners",
         "gala_operator.lull": "gala_operator.debounce",
         "gala_operator.patches": "gala_operator.kube.patches",
-        "gala_operator.progress": "gala_operator.reconcile.progress",
+        "gala_operator.progress": "gala_operator.reconcile.status.progress",
         "gala_operator.queue": "gala_operator.workqueue",
         "gala_operator.records": "gala_operator.kube.parse",
-        "gala_operator.refused": "gala_operator.reconcile.invalid_spec",
+        "gala_operator.refused": "gala_operator.reconcile.status.invalid_spec",
         "gala_operator.results": "gala_operator.reconcile.results",
         "gala_operator.resync": "gala_operator.watches.resync",
-        "gala_operator.ring": "gala_operator.reconcile.ring",
-        "gala_operator.serving": "gala_operator.reconcile.results_serving",
-        "gala_operator.situation": "gala_operator.reconcile.context",
-        "gala_operator.status": "gala_operator.reconcile.status",
-        "gala_operator.stuck": "gala_operator.reconcile.pod_diagnosis",
-        "gala_operator.transitions": "gala_operator.reconcile.events",
+        "gala_operator.ring": "gala_operator.reconcile.learners.ring",
+        "gala_operator.serving": "gala_operator.reconcile.ended.results_serving",
+        "gala_operator.situation": "gala_operator.reconcile.base.context",
+        "gala_operator.status": "gala_operator.reconcile.status.status",
+        "gala_operator.stuck": "gala_operator.reconcile.base.pod_diagnosis",
+        "gala_operator.transitions": "gala_operator.reconcile.status.events",
     },
     names={
         "gala_operator.actions": {"deletions": "plan_deletions"},
@@ -214,23 +214,25 @@ MOVES: Final = Moves(
         "gala_operator.debounce": {"Debouncer": {"disturb": "trigger", "is_now": "is_quiet"}},
         "gala_operator.kube.clock": {"ClusterClock": {"hear": "sync"}},
         "gala_operator.observed": {"ObservedPod": {"end_due": "deletion_deadline", "worked": "ready_duration"}},
-        "gala_operator.reconcile.children": {"ChildrenDiff": {"obstacle": "conflict"}},
-        "gala_operator.reconcile.conditions": {"Conditions": {"document": "to_status"}},
-        "gala_operator.reconcile.context": {
+        "gala_operator.reconcile.children.children": {"ChildrenDiff": {"obstacle": "conflict"}},
+        "gala_operator.reconcile.base.conditions": {"Conditions": {"document": "to_status"}},
+        "gala_operator.reconcile.base.context": {
             "ReconcileContext": {"is_taken": "is_name_taken", "left_out": "num_failed", "tally": "history"}
         },
-        "gala_operator.reconcile.failure_policy": {
+        "gala_operator.reconcile.base.failure_policy": {
             "FailureHistory": {"count": "with_failure", "document": "to_status", "read": "from_status"},
             "RestartDecision": {"look_again": "requeue_at", "tally": "history"},
         },
-        "gala_operator.reconcile.learners": {
+        "gala_operator.reconcile.learners.learners": {
             "LearnerAssessment": {"look_again": "requeue_at", "stuck": "problem", "tally": "history"}
         },
         "gala_operator.reconcile.results": {
             "FinishState": {"look_again": "requeue_at", "tally": "history"},
             "ResultsPodSize": {"frugal": "reduced_limits", "modest": "small_requests"},
         },
-        "gala_operator.reconcile.results_serving": {"ServingState": {"look_again": "requeue_at", "tally": "history"}},
+        "gala_operator.reconcile.ended.results_serving": {
+            "ServingState": {"look_again": "requeue_at", "tally": "history"}
+        },
         "gala_operator.watches.resync": {"Health": {"complaint": "check"}, "Resync": {"first": "wait_for_sync"}},
     },
     parameters={
@@ -247,32 +249,32 @@ MOVES: Final = Moves(
         "gala_operator.observed": {
             "ObservedPod.__init__": {"end_due": "deletion_deadline", "worked": "ready_duration"}
         },
-        "gala_operator.reconcile.children": {"ChildrenDiff.__init__": {"obstacle": "conflict"}},
-        "gala_operator.reconcile.failure_policy": {
+        "gala_operator.reconcile.children.children": {"ChildrenDiff.__init__": {"obstacle": "conflict"}},
+        "gala_operator.reconcile.base.failure_policy": {
             "RestartDecision.__init__": {"look_again": "requeue_at", "tally": "history"}
         },
-        "gala_operator.reconcile.learners": {
+        "gala_operator.reconcile.learners.learners": {
             "LearnerAssessment.__init__": {"look_again": "requeue_at", "stuck": "problem", "tally": "history"},
             "assess_learner": {"difference": "diff", "situation": "ctx"},
         },
-        "gala_operator.reconcile.pod_diagnosis": {"diagnose_failures": {"tally": "history"}},
-        "gala_operator.reconcile.progress": {"collect_progress": {"situation": "ctx"}},
+        "gala_operator.reconcile.base.pod_diagnosis": {"diagnose_failures": {"tally": "history"}},
+        "gala_operator.reconcile.status.progress": {"collect_progress": {"situation": "ctx"}},
         "gala_operator.reconcile.results": {
             "FinishState.__init__": {"look_again": "requeue_at", "tally": "history"},
             "ResultsPodSize.__init__": {"frugal": "reduced_limits", "modest": "small_requests"},
             "assess_finish": {"situation": "ctx"},
         },
-        "gala_operator.reconcile.results_serving": {
+        "gala_operator.reconcile.ended.results_serving": {
             "ServingState.__init__": {"look_again": "requeue_at", "tally": "history"}
         },
-        "gala_operator.reconcile.ring": {
+        "gala_operator.reconcile.learners.ring": {
             "assess_ring": {"situation": "ctx"},
             "describe_wait": {"situation": "ctx"},
             "find_absent_essential": {"situation": "ctx"},
             "find_failed_essential": {"situation": "ctx"},
             "find_stranded": {"situation": "ctx"},
         },
-        "gala_operator.reconcile.status": {
+        "gala_operator.reconcile.status.status": {
             "build_active_status": {"obstacle": "conflict", "ring": "ring_condition", "situation": "ctx"},
             "build_header": {"situation": "ctx"},
             "build_suspended_status": {"situation": "ctx"},

@@ -11,10 +11,16 @@ from gala.crd.status_schema import RunStatus
 from gala.support.safe_json import iso_time, items, text
 from gala_operator import times
 from gala_operator.actions import RunEvent
-from gala_operator.reconcile import conditions, results
-from gala_operator.reconcile.events import derive_events
-from gala_operator.reconcile.learners import LearnerAssessment
-from gala_operator.reconcile.status import build_active_status, build_header, build_readiness, build_suspended_status
+from gala_operator.reconcile import results
+from gala_operator.reconcile.base import conditions
+from gala_operator.reconcile.learners.learners import LearnerAssessment
+from gala_operator.reconcile.status.events import derive_events
+from gala_operator.reconcile.status.status import (
+    build_active_status,
+    build_header,
+    build_readiness,
+    build_suspended_status,
+)
 
 Json = Mapping[str, Any]
 

@@ -19,7 +19,7 @@ import yaml
 
 from gala import names
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
-from gala.storage import layout
+from gala.storage.format import layout
 from gala.support import paths, tar
 from remote_cluster import SPEC, FakeCluster
 from user_project import MAZE_PROJECT, commit_files, write_document, write_files

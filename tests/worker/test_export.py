@@ -23,7 +23,7 @@ from gala.errors import SimulatorError, describe_installation
 from gala.spec import Policy
 from gala_worker import export
 from gala_worker.environments import Simulators
-from gala_worker.environments.packing import MaskedSpace, PackedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
 from gala_worker.model import make_policy
 from gala_worker.model.onnx_export import make_onnx, to_bytes
 from toy_environments import Spaces

@@ -11,7 +11,7 @@ from gymnasium.vector.utils import batch_space
 
 from gala.spec import Policy
 from gala_worker import export
-from gala_worker.environments.adapters import SpaceAdapter
+from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.onnx_export import make_onnx, to_bytes
 from network_cases import Items, train

@@ -10,7 +10,7 @@ import pytest
 import torch
 
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import Transition
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy

@@ -26,7 +26,7 @@ from gala.code.requirements import IndexUnavailableError
 from gala.errors import GalaError, UsageError, describe_io_error
 from gala.plan import RunPlan
 from gala.spec.code import SETUP_SECONDS
-from gala.storage.errors import backoff_seconds
+from gala.storage.backend.errors import backoff_seconds
 from gala.support import atomic
 from gala_worker.config import ResultsConfig
 

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable
 
 from gala.errors import SimulatorError
-from gala_worker.environments.registry import check_id
+from gala_worker.environments.creation.registry import check_id
 
 
 def find_errors(environment_ids: Iterable[str]) -> dict[str, str]:

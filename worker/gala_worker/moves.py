@@ -8,8 +8,10 @@ MOVES: Final = Moves(
     modules={
         "gala_worker.address": "gala_worker.system.address",
         "gala_worker.agent": "gala_worker.training.agent",
+        "gala_worker.algorithms.a2c": "gala_worker.algorithms.updates.a2c",
         "gala_worker.algorithms.a3c": "gala_worker.algorithms.parameter_server.a3c",
         "gala_worker.algorithms.a3c_payload": "gala_worker.algorithms.parameter_server.a3c_payload",
+        "gala_worker.algorithms.adam": "gala_worker.algorithms.optimizers.adam",
         "gala_worker.algorithms.agreement": "gala_worker.algorithms.allreduce.state_sync",
         "gala_worker.algorithms.algorithm": "gala_worker.algorithms.base",
         "gala_worker.algorithms.assembly": "gala_worker.algorithms.allreduce.group_setup",
@@ -28,12 +30,17 @@ MOVES: Final = Moves(
         "gala_worker.algorithms.impala": "gala_worker.algorithms.parameter_server.impala",
         "gala_worker.algorithms.impala_rollouts": "gala_worker.algorithms.parameter_server.impala_rollouts",
         "gala_worker.algorithms.impala_update": "gala_worker.algorithms.parameter_server.impala_update",
+        "gala_worker.algorithms.losses": "gala_worker.algorithms.updates.losses",
         "gala_worker.algorithms.meeting": "gala_worker.algorithms.allreduce.rendezvous",
         "gala_worker.algorithms.own": "gala_worker.algorithms.custom",
+        "gala_worker.algorithms.ppo": "gala_worker.algorithms.updates.ppo",
         "gala_worker.algorithms.process_group": "gala_worker.algorithms.allreduce.process_group",
+        "gala_worker.algorithms.returns": "gala_worker.algorithms.updates.returns",
+        "gala_worker.algorithms.rmsprop": "gala_worker.algorithms.optimizers.rmsprop",
         "gala_worker.algorithms.shared_statistics": "gala_worker.algorithms.allreduce.shared_statistics",
         "gala_worker.algorithms.star": "gala_worker.algorithms.parameter_server.base",
         "gala_worker.algorithms.synchronous": "gala_worker.algorithms.allreduce.a2c",
+        "gala_worker.algorithms.vtrace": "gala_worker.algorithms.updates.vtrace",
         "gala_worker.background_evaluation": "gala_worker.evaluation.background",
         "gala_worker.best_model": "gala_worker.checkpointing.best_model",
         "gala_worker.checkpoint": "gala_worker.checkpointing.checkpoint",
@@ -41,10 +48,11 @@ MOVES: Final = Moves(
         "gala_worker.device": "gala_worker.system.device",
         "gala_worker.diagnostics": "gala_worker.gossip.diagnostics",
         "gala_worker.downloads": "gala_worker.observability.downloads",
-        "gala_worker.environments.consoles": "gala_worker.environments.emulator_pool",
+        "gala_worker.environments.consoles": "gala_worker.environments.atari.emulator_pool",
         "gala_worker.environments.filming": "gala_worker.environments.rendering",
-        "gala_worker.environments.games": "gala_worker.environments.atari_ids",
-        "gala_worker.environments.making": "gala_worker.environments.registry",
+        "gala_worker.environments.games": "gala_worker.environments.atari.atari_ids",
+        "gala_worker.environments.making": "gala_worker.environments.creation.registry",
+        "gala_worker.environments.packing": "gala_worker.environments.spaces.packing",
         "gala_worker.environments.simulators": "gala_worker.environments.base",
         "gala_worker.event_file": "gala_worker.observability.tensorboard",
         "gala_worker.exposition": "gala_worker.observability.prometheus",
@@ -85,10 +93,12 @@ MOVES: Final = Moves(
         "gala_worker.model.background": "gala_worker.model.cache.background",
         "gala_worker.model.convolution_tape": "gala_worker.model.cache.convolution",
         "gala_worker.model.dense_trunk": "gala_worker.model.cache.dense_trunk",
+        "gala_worker.model.image_normalisation": "gala_worker.model.normalisation.images",
         "gala_worker.model.lineage": "gala_worker.model.cache.gradient_routing",
-        "gala_worker.model.mixed": "gala_worker.model.multi_input",
+        "gala_worker.model.mixed": "gala_worker.model.networks.multi_input",
         "gala_worker.model.mixed_tape": "gala_worker.model.cache.multi_input",
-        "gala_worker.model.own": "gala_worker.model.custom",
+        "gala_worker.model.network": "gala_worker.model.networks.network",
+        "gala_worker.model.own": "gala_worker.model.networks.custom",
         "gala_worker.model.products": "gala_worker.model.cache.products",
         "gala_worker.model.sparse_convolution": "gala_worker.model.cache.sparse_convolution",
         "gala_worker.model.sparse_trunk": "gala_worker.model.cache.sparse_trunk",
@@ -166,6 +176,10 @@ MOVES: Final = Moves(
         "gala_worker.device": {"prepare": "configure_torch"},
         "gala_worker.diagnostics": {"Diagnostics": "DiagnosticsRecorder"},
         "gala_worker.downloads": {"pieces": "read_chunks"},
+        "gala_worker.environments.atari": {
+            "AtariSimulators": "gala_worker.environments.atari.simulators:AtariSimulators",
+            "PRESETS": "gala_worker.environments.atari.simulators:PRESETS",
+        },
         "gala_worker.environments.consoles": {"Consoles": "EmulatorPool"},
         "gala_worker.environments.filming": {
             "Camera": "FrameSource",
@@ -298,7 +312,11 @@ MOVES: Final = Moves(
             "orthogonal": "init_orthogonal",
             "patches": "to_patches",
         },
-        "gala_worker.model.normalisation": {"merged": "merge_moments"},
+        "gala_worker.model.normalisation": {
+            "Moments": "gala_worker.model.normalisation.vectors:Moments",
+            "RunningNormalisation": "gala_worker.model.normalisation.vectors:RunningNormalisation",
+            "merged": "gala_worker.model.normalisation.vectors:merge_moments",
+        },
         "gala_worker.model.own": {"Own": "CustomTrunk", "make_own": "make_custom_trunk"},
         "gala_worker.model.products": {"product": "matmul", "rounded_rows": "round_up_rows"},
         "gala_worker.model.sparse_convolution": {
@@ -399,7 +417,7 @@ MOVES: Final = Moves(
         "gala_worker.algorithms.parameter_server.impala": {"ImpalaActor": {"take": "sync_parameters"}},
         "gala_worker.algorithms.parameter_server.impala_rollouts": {"Batch": {"of": "from_rollout"}},
         "gala_worker.checkpointing.state": {"Counters": {"earned": "return_statistics"}},
-        "gala_worker.environments.emulator_pool": {"EmulatorPool": {"switch_off": "deactivate"}},
+        "gala_worker.environments.atari.emulator_pool": {"EmulatorPool": {"switch_off": "deactivate"}},
         "gala_worker.evaluation.evaluators": {
             "Evaluator": {"play": "evaluate"},
             "Player": {"play": "evaluate"},
@@ -546,7 +564,7 @@ MOVES: Final = Moves(
             "DiagonalGaussian": {"described": "describe_parameters", "in_space": "to_space"},
             "MultiCategorical": {"has": "contains", "in_space": "to_space"},
         },
-        "gala_worker.model.multi_input": {
+        "gala_worker.model.networks.multi_input": {
             "MultiInputTrunk": {"join": "fuse", "reading": "reader"},
             "PackedReader": {
                 "by_name": "split_by_name",
@@ -557,7 +575,7 @@ MOVES: Final = Moves(
                 "numbers": "extract_vector",
             },
         },
-        "gala_worker.model.normalisation": {
+        "gala_worker.model.normalisation.vectors": {
             "Moments": {"are_possible": "is_valid"},
             "RunningNormalisation": {
                 "adopt": "set_moments",
@@ -643,7 +661,7 @@ MOVES: Final = Moves(
         },
         "gala_worker.algorithms.parameter_server.base": {"ParameterServer.reject": {"what": "reason"}},
         "gala_worker.checkpointing.state": {"Counters.__init__": {"earned": "return_statistics"}},
-        "gala_worker.environments.emulator_pool": {"EmulatorPool.__init__": {"consoles": "emulators"}},
+        "gala_worker.environments.atari.emulator_pool": {"EmulatorPool.__init__": {"consoles": "emulators"}},
         "gala_worker.evaluation.episodes": {"evaluate": {"watch": "on_progress"}},
         "gala_worker.evaluation.evaluators": {
             "Evaluator.evaluate": {"watch": "on_progress"},
@@ -713,12 +731,12 @@ MOVES: Final = Moves(
             "scatter_rows": {"pictures": "maps", "places": "positions"},
         },
         "gala_worker.model.cache.sparse_trunk": {"SparseTrunk.backward": {"slopes": "output_gradients"}},
-        "gala_worker.model.custom": {
+        "gala_worker.model.networks.custom": {
             "CustomTrunk.__init__": {"reading": "reader"},
             "make_custom_trunk": {"reading": "reader"},
         },
-        "gala_worker.model.image_normalisation": {"measure_statistics": {"shown": "batches"}},
-        "gala_worker.model.multi_input": {
+        "gala_worker.model.normalisation.images": {"measure_statistics": {"shown": "batches"}},
+        "gala_worker.model.networks.multi_input": {
             "MultiInputTrunk.__init__": {"reading": "reader"},
             "MultiInputTrunk.fuse": {"seen": "features"},
         },

@@ -26,13 +26,13 @@ from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker import players
 from gala_worker.checkpointing import model_file
-from gala_worker.environments.adapters import SpaceAdapter
-from gala_worker.environments.observations import is_text, remove_keys, walk_space
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
 from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.flat import FlatState, ModelDescription
 from gala_worker.model import actor, make_policy
-from gala_worker.model.inputs import list_dict_paths
+from gala_worker.model.networks.inputs import list_dict_paths
 from gala_worker.trainer import Task, make_trainer
 
 

@@ -19,12 +19,12 @@ import torch
 from torch import Tensor
 
 from gala_worker.environments import Episode, Simulators, Transition
-from gala_worker.environments.tensors import is_tensor, map_leaves
+from gala_worker.environments.spaces.tensors import is_tensor, map_leaves
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import ActionDistribution
-from gala_worker.model.numpy_mlp import NumpyMlp
+from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rewards import RewardNormalisation
 from gala_worker.system import time_shares
 

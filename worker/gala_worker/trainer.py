@@ -42,7 +42,7 @@ from torch.nn.parameter import is_lazy
 
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, RunSpec
-from gala_worker.environments.registry import make_env
+from gala_worker.environments.creation.registry import make_env
 from gala_worker.flat import FlatState
 from gala_worker.system.user_modules import import_object
 

@@ -25,7 +25,7 @@ from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import GalaRun, RunSpec, add_name_suffix
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.checks.former_defaults import keep_former_defaults
-from gala.storage.claims import DEPLOYMENT_FIELDS
+from gala.storage.format.claims import DEPLOYMENT_FIELDS
 
 TOTAL_STEPS: Final = "spec.totalSteps"
 LEARNERS: Final = "spec.learners"

@@ -19,9 +19,9 @@ from gala.local.admission import foreign_directory_error
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.spec import GalaRun
-from gala.storage import layout
-from gala.storage.claims import suggest_other_name
-from gala.storage.restoring import refuse_separate_history
+from gala.storage.format import layout
+from gala.storage.format.claims import suggest_other_name
+from gala.storage.writer.restoring import refuse_separate_history
 
 STOP_SECONDS: Final = 30.0
 """The time that a stopped or failed run waits for its last uploads. The next session makes up for the rest."""

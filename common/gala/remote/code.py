@@ -21,7 +21,7 @@ from gala.errors import Problem, SpecError, UsageError
 from gala.pickled import code_file
 from gala.remote.view import RunView
 from gala.spec.code import MAX_PARTS, list_cluster_problems
-from gala.storage.uri import parse_uri
+from gala.storage.backend.uri import parse_uri
 from gala.support.safe_json import mapping
 
 PART_BYTES: Final = 180 * 1024

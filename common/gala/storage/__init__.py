@@ -7,17 +7,17 @@ lease. Only the files of `layout.is_public` can be read from a `Store` by their 
 All calls block and are thread-safe. obstore is imported by the first request.
 """
 
-from gala.storage.claims import Claim, read_claim
-from gala.storage.download import download_model, download_run
-from gala.storage.errors import DeleteDeniedError, StorageError, StorageRefusedError, retry
-from gala.storage.lease import Lease, LeaseTimes, acquire
-from gala.storage.listing import RunFiles
-from gala.storage.mirror import Mirror, MirrorIntervals, MirrorStatus
-from gala.storage.reading import copy_for_evaluation, copy_for_loading, copy_for_report
-from gala.storage.restoring import restore
-from gala.storage.store import Store, StoredFile, open_store
-from gala.storage.uri import is_uri, run_uri
-from gala.storage.writing import copy_histories
+from gala.storage.backend.errors import DeleteDeniedError, StorageError, StorageRefusedError, retry
+from gala.storage.backend.store import Store, StoredFile, open_store
+from gala.storage.backend.uri import is_uri, run_uri
+from gala.storage.format.claims import Claim, read_claim
+from gala.storage.format.listing import RunFiles
+from gala.storage.reader.download import download_model, download_run
+from gala.storage.reader.reading import copy_for_evaluation, copy_for_loading, copy_for_report
+from gala.storage.writer.lease import Lease, LeaseTimes, acquire
+from gala.storage.writer.mirror import Mirror, MirrorIntervals, MirrorStatus
+from gala.storage.writer.restoring import restore
+from gala.storage.writer.writing import copy_histories
 
 __all__ = [
     "Claim",

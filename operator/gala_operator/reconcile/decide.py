@@ -26,29 +26,15 @@ from gala.spec import find_cluster_problems, find_local_references
 from gala_operator import manifests, times
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions
 from gala_operator.observed import Observed, RunObject
-from gala_operator.reconcile import (
-    children,
-    cleanup,
-    context,
-    copies,
-    events,
-    eviction,
-    invalid_spec,
-    learners,
-    lost_claims,
-    lost_nodes,
-    pod_diagnosis,
-    protections,
-    results,
-    results_serving,
-    ring,
-    shared_pods,
-    status,
-    storage,
-)
-from gala_operator.reconcile.context import ReconcileContext
-from gala_operator.reconcile.learners import FAILED, LearnerAssessment
+from gala_operator.reconcile import results, storage
+from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
+from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.children import children, protections
+from gala_operator.reconcile.ended import cleanup, results_serving
+from gala_operator.reconcile.learners import copies, eviction, learners, lost_claims, ring, shared_pods
+from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment
 from gala_operator.reconcile.results import FinishState, RunOutcome
+from gala_operator.reconcile.status import events, invalid_spec, status
 from gala_operator.settings import OperatorSettings
 
 

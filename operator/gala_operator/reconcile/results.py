@@ -20,11 +20,12 @@ from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, WorkerRequest, plan_deletions
 from gala_operator.observed import ObservedPod, ResultsProgress
-from gala_operator.reconcile import conditions, failure_policy, pod_diagnosis, shared_pods
-from gala_operator.reconcile.context import ReconcileContext
-from gala_operator.reconcile.failure_policy import FailureHistory
-from gala_operator.reconcile.learners import FAILED, FINISHED, LOST, WORKING, LearnerAssessment
-from gala_operator.reconcile.pod_diagnosis import FULL_NODES
+from gala_operator.reconcile.base import conditions, failure_policy, pod_diagnosis
+from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.base.failure_policy import FailureHistory
+from gala_operator.reconcile.base.pod_diagnosis import FULL_NODES
+from gala_operator.reconcile.learners import shared_pods
+from gala_operator.reconcile.learners.learners import FAILED, FINISHED, LOST, WORKING, LearnerAssessment
 
 STRAGGLER_TIMEOUT: Final = timedelta(seconds=60)
 """Time from the first finished learner until unfinished ones are left out of the final model.

@@ -14,10 +14,10 @@ from gala.formats.worker_status import StorageStatus
 from gala.spec import GalaRun, Storage
 from gala.support.safe_json import mapping
 from gala_operator.observed import Observed, RunObject
-from gala_operator.reconcile import children
-from gala_operator.reconcile.conditions import Conditions
-from gala_operator.reconcile.context import ReconcileContext
-from gala_operator.reconcile.learners import LearnerAssessment
+from gala_operator.reconcile.base.conditions import Conditions
+from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.children import children
+from gala_operator.reconcile.learners.learners import LearnerAssessment
 from gala_operator.settings import OperatorSettings
 
 AVAILABLE: Final = "Available"

@@ -9,7 +9,7 @@ from pathlib import Path
 from gala import cli, local
 from gala.experiment import machine
 from gala.run_folder import summaries
-from gala.storage import lease, mirror
+from gala.storage.writer import lease, mirror
 
 FINALIZE = """
 import json, os, pathlib, sys, time

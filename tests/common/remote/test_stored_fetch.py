@@ -15,7 +15,7 @@ from gala import ClusterRun, storage
 from gala.remote import logs
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
-from gala.storage.claims import claim_path
+from gala.storage.format.claims import claim_path
 from remote_cluster import Gala
 from serving_learners import ServingLearners
 from stored_runs import write_checkpoint

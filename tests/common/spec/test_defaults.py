@@ -48,7 +48,7 @@ def test_images_that_the_document_does_not_reveal_get_a_notice_unless_ppo_is_tun
 
 
 def test_the_document_names_the_same_atari_games_as_the_simulators():
-    from gala_worker.environments import atari_ids
+    from gala_worker.environments.atari import atari_ids
 
     forms = ("{}", "{}-v5", "{}-v1", "ALE/{}-v5", "ale_py:{}-ramNoFrameskip-v4", "{}Deterministic-v0")
     ids = {

@@ -18,8 +18,8 @@ from cloud_clients import (
     use_metadata_service,
 )
 from gala import storage
-from gala.storage import errors
-from gala.storage import store as store_module
+from gala.storage.backend import errors
+from gala.storage.backend import store as store_module
 from scripted_server import Response, build_error, serve
 
 

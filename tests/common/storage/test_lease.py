@@ -9,7 +9,7 @@ import pytest
 
 from gala import storage
 from gala.errors import SupersededError
-from gala.storage.conditional import ConditionalStore
+from gala.storage.backend.conditional import ConditionalStore
 from stored_runs import take_lease, wait_for
 
 NEVER_RENEWED = storage.LeaseTimes(renew=3600)

@@ -7,7 +7,8 @@ import pytest
 
 from gala import storage
 from gala.errors import SupersededError
-from gala.storage import layout, versions, writing
+from gala.storage.format import layout, versions
+from gala.storage.writer import writing
 from stored_runs import list_run_files, mirror_of, read_run_file, store_folder, take_lease, wait_for, write_checkpoint
 
 

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from gala import spec, storage
-from gala.storage.probe import probe
+from gala.storage.backend.probe import probe
 from scripted_server import Response, build_error, serve
 from user_project import build_document
 

@@ -8,9 +8,9 @@ import pytest
 
 from gala import storage
 from gala.errors import SupersededError
-from gala.storage import writing
-from gala.storage.restoring import refuse_separate_history
-from gala.storage.store import PART_BYTES, Store
+from gala.storage.backend.store import PART_BYTES, Store
+from gala.storage.writer import writing
+from gala.storage.writer.restoring import refuse_separate_history
 from stored_runs import read_run_files, store_folder, take_lease, write_checkpoint
 
 AT_ONCE = storage.LeaseTimes(renew=3600, expiry=0)

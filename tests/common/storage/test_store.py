@@ -7,8 +7,8 @@ import pytest
 
 import s3_server
 from gala import storage
-from gala.storage import credentials
-from gala.storage.store import PART_BYTES
+from gala.storage.backend import credentials
+from gala.storage.backend.store import PART_BYTES
 
 
 @pytest.fixture(params=["file", *(pytest.param(scheme, marks=pytest.mark.conda) for scheme in ("s3", "az"))])

@@ -9,8 +9,8 @@ import pytest
 
 from action_names import deleted
 from gala_operator.actions import Actions
-from gala_operator.reconcile.conditions import Conditions
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.base.conditions import Conditions
+from gala_operator.reconcile.status.status import with_problem
 
 
 def test_finished_learners_are_released_before_any_cleanup(scene: Any) -> None:

@@ -11,7 +11,7 @@ from action_names import deleted, made
 from gala import names
 from gala_operator.actions import Actions
 from gala_operator.observed import ObservedChild, ObservedPod
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.status.status import with_problem
 
 
 def applied(actions: Actions) -> list[str]:

@@ -10,8 +10,8 @@ import pytest
 
 from action_names import deleted, variables
 from gala import names
-from gala_operator.reconcile.failure_policy import MAX_LINE
-from gala_operator.reconcile.pod_diagnosis import SLOW_START
+from gala_operator.reconcile.base.failure_policy import MAX_LINE
+from gala_operator.reconcile.base.pod_diagnosis import SLOW_START
 
 
 def fail(run: Any, number: int, rank: int = 1, **how: Any) -> None:

@@ -6,8 +6,8 @@ import pytest
 
 from action_names import deleted, made
 from gala_operator.observed import ResultsProgress
-from gala_operator.reconcile import conditions
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.base import conditions
+from gala_operator.reconcile.status.status import with_problem
 from simulated_cluster import STATUS, check
 
 VOLUME = {"volume": {"size": "1Gi"}}

@@ -8,7 +8,7 @@ import pytest
 
 from action_names import made
 from gala.crd.status_schema import LearnerStatus, RunStatus
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.status.status import with_problem
 
 MINIMUM = 'pods "pong-results" is forbidden: minimum cpu usage per Container is 100m, but request is 50m'
 REQUESTS = {"cpu": "4", "memory": "8Gi"}

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.status.status import with_problem
 
 FORBIDDEN = 'pods "pong-results" is forbidden: '
 NO_PLACE = f"{FORBIDDEN}exceeded quota: team, requested: pods=1, used: pods=3, limited: pods=3"

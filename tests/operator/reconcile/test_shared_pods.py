@@ -8,7 +8,7 @@ from action_names import deleted, made
 from gala.formats import pod_status
 from gala.formats.pod_status import LearnerState
 from gala_operator.observed import ResultsProgress
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.status.status import with_problem
 from simulated_cluster import STATUS, check, idle
 
 

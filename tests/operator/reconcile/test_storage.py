@@ -8,7 +8,7 @@ import pytest
 from action_names import deleted, made
 from gala.formats.worker_status import StorageStatus
 from gala_operator.observed import ResultsProgress
-from gala_operator.reconcile.status import with_problem
+from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
 from simulated_cluster import STATUS, check, idle
 

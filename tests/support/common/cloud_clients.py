@@ -7,8 +7,8 @@ import pytest
 
 import s3_server
 from gala import storage
-from gala.storage import credentials
-from gala.storage import store as store_module
+from gala.storage.backend import credentials
+from gala.storage.backend import store as store_module
 from scripted_server import Response
 
 CLOSED = "http://127.0.0.1:1"

@@ -14,7 +14,7 @@ from gymnasium import spaces
 from gymnasium.vector import AutoresetMode, VectorEnv
 
 from gala.spec import Environment, RunSpec
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.evaluation.evaluators import Player
 from gala_worker.flat import FlatState

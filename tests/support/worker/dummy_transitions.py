@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from torch import Tensor
 
-from gala_worker.algorithms.losses import A2CLoss
+from gala_worker.algorithms.updates.losses import A2CLoss
 
 
 def assert_dummies_do_not_matter(

@@ -9,7 +9,7 @@ import torch
 from gymnasium import spaces
 from torch import Tensor
 
-from gala_worker.environments.packing import PackedSpace
+from gala_worker.environments.spaces.packing import PackedSpace
 
 BOTH = PackedSpace(
     {

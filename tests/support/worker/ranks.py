@@ -10,9 +10,9 @@ from typing import Any
 import torch
 
 from gala.plan import RunPlan
-from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
+from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore_training_state
 from gala_worker.environments import make_simulators

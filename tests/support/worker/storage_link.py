@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gala.storage import errors
+from gala.storage.backend import errors
 
 
 class Link(socketserver.ThreadingTCPServer):

@@ -9,7 +9,7 @@ from contextlib import nullcontext
 import pytest
 import torch
 
-from gala_worker.algorithms.adam import STEPS, Adam
+from gala_worker.algorithms.optimizers.adam import STEPS, Adam
 from plain_path import plain_path
 
 SIZE = 1000

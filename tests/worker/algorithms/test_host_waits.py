@@ -7,13 +7,13 @@ import torch
 
 import fake_cuda
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
-from gala_worker.algorithms.adam import Adam
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.optimizers.adam import Adam
+from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
-from gala_worker.model.normalisation import RunningNormalisation
+from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.rollout import Collector
 from gpu_process import on_fake_gpu, on_gpu
 

@@ -9,7 +9,7 @@ import torch
 from torch import Tensor
 
 from dummy_transitions import assert_dummies_do_not_matter
-from gala_worker.algorithms.losses import A2CLoss, a2c_loss
+from gala_worker.algorithms.updates.losses import A2CLoss, a2c_loss
 
 VALUE, ENTROPY = 0.5, 0.01
 

@@ -6,8 +6,8 @@ from contextlib import nullcontext
 import pytest
 import torch
 
-from gala_worker.algorithms.momentum import DECAY, WARM_UP_UPDATES, SlowMomentum
-from gala_worker.algorithms.rmsprop import BLOCK, RMSprop
+from gala_worker.algorithms.optimizers.momentum import DECAY, WARM_UP_UPDATES, SlowMomentum
+from gala_worker.algorithms.optimizers.rmsprop import BLOCK, RMSprop
 from plain_path import plain_path
 
 

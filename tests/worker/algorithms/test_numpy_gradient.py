@@ -14,11 +14,11 @@ import torch
 from gymnasium import spaces
 
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms import numpy_gradient, returns
-from gala_worker.algorithms.a2c import A2C, Update
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates import numpy_gradient, returns
+from gala_worker.algorithms.updates.a2c import A2C, Update
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Transition
-from gala_worker.environments.packing import MaskedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rewards import ReturnStatistics, RewardNormalisation
@@ -184,7 +184,7 @@ def test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm: str, act
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("actions", ["masked", "continuous"])
 def test_the_form_for_large_batches_equals_torch_too(actions: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gala_worker.model.numpy_mlp._MIN_LARGE_LAYER", 0)
+    monkeypatch.setattr("gala_worker.model.numpy.numpy_mlp._MIN_LARGE_LAYER", 0)
     test_rollouts_gradients_and_updates_equal_those_of_torch("PPO", actions, seed)
 
 

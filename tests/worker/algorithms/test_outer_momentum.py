@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from gala.spec import RunSpec
-from gala_worker.algorithms.outer_momentum import OuterMomentum, Rule
+from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum, Rule
 from gala_worker.checkpointing.checkpoint import OUTER_MOMENTUM, OUTER_RULE
 
 

@@ -15,8 +15,8 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector

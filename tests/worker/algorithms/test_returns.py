@@ -7,7 +7,7 @@ import numpy.typing as npt
 import pytest
 import torch
 
-from gala_worker.algorithms.returns import compute_targets, gae, n_step_returns
+from gala_worker.algorithms.updates.returns import compute_targets, gae, n_step_returns
 
 Floats = npt.NDArray[np.float64]
 Flags = npt.NDArray[np.bool_]

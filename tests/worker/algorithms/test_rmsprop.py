@@ -9,7 +9,7 @@ from contextlib import nullcontext
 import pytest
 import torch
 
-from gala_worker.algorithms.rmsprop import BLOCK, RMSprop, square_root
+from gala_worker.algorithms.optimizers.rmsprop import BLOCK, RMSprop, square_root
 from plain_path import plain_path
 
 SIZE = 1000

@@ -11,8 +11,8 @@ import pytest
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.returns import n_step_returns
-from gala_worker.algorithms.vtrace import VTrace, vtrace
+from gala_worker.algorithms.updates.returns import n_step_returns
+from gala_worker.algorithms.updates.vtrace import VTrace, vtrace
 
 Floats = npt.NDArray[np.float64]
 Flags = npt.NDArray[np.bool_]

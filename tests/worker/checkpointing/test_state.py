@@ -8,7 +8,7 @@ import pytest
 import torch
 from torch import nn
 
-from gala_worker.algorithms.rmsprop import SQUARE_AVERAGE
+from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore
 from gala_worker.flat import FlatState

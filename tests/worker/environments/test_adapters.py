@@ -10,9 +10,9 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala.spec import Policy
-from gala_worker.environments.adapters import SpaceAdapter
-from gala_worker.environments.observations import MAX_ONE_HOT
-from gala_worker.environments.packing import PackedSpace
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.observations import MAX_ONE_HOT
+from gala_worker.environments.spaces.packing import PackedSpace
 from gala_worker.model import make_policy
 
 TWO = spaces.Discrete(2)

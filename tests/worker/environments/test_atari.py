@@ -17,7 +17,7 @@ from gymnasium.spaces import Box, Discrete
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
-from gala_worker.environments import atari as atari_module
+from gala_worker.environments.atari import simulators as atari_module
 from waiting import eventually
 
 NOOP, FIRE = 0, 1  # in every set of actions used here

@@ -7,7 +7,8 @@ import pytest
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments import atari, make_simulators
+from gala_worker.environments import make_simulators
+from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.rendering import make_rendered_simulator
 
 

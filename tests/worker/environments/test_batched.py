@@ -16,7 +16,7 @@ from batched_environments import Echo, describe, make_collector, make_spec, trai
 from gala import names
 from gala.errors import SimulatorError
 from gala.spec import Policy
-from gala_worker.algorithms.returns import compute_targets
+from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_run
 from gala_worker.evaluation.evaluators import Player

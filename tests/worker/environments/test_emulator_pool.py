@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from ale_py.vector_env import AtariVectorEnv
 
-from gala_worker.environments.emulator_pool import EmulatorPool
+from gala_worker.environments.atari.emulator_pool import EmulatorPool
 
 SEEDS = np.array([5, 6, 7])
 

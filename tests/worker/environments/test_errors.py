@@ -15,7 +15,8 @@ import pytest
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments import make_simulators, registry
+from gala_worker.environments import make_simulators
+from gala_worker.environments.creation import registry
 from toy_environments import Count, Counting, CountingVector, Failing, Make, Unclosable, UnclosableVector, step
 
 pytestmark = pytest.mark.usefixtures("registered_environments")

@@ -16,9 +16,9 @@ from ended_run import make_plan
 from gala.errors import SimulatorError
 from gala.spec import Environment, Policy
 from gala_worker.environments import Episode, make_simulators
-from gala_worker.environments.adapters import SpaceAdapter
-from gala_worker.environments.masks import sample_legal_actions
-from gala_worker.environments.packing import MaskedSpace
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.masks import sample_legal_actions
+from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import EPISODES_BEFORE_WARNING
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector

@@ -17,8 +17,8 @@ from PIL import Image
 
 from gala.errors import SimulatorError, UsageError
 from gala.spec import RunSpec, parse
-from gala_worker.environments.packing import PackedSpace
 from gala_worker.environments.rendering import make_rendered_simulator
+from gala_worker.environments.spaces.packing import PackedSpace
 from gala_worker.evaluation import video
 from gala_worker.players import Player
 

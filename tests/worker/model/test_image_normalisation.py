@@ -19,7 +19,7 @@ from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.cache.sparse_trunk import SparseTrunk
-from gala_worker.model.image_normalisation import ImageNormalisation, measure_statistics
+from gala_worker.model.normalisation.images import ImageNormalisation, measure_statistics
 from gala_worker.system import processor
 from gala_worker.training import agent
 from images_and_vectors import BOTH, observe

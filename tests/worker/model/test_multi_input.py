@@ -16,12 +16,12 @@ from hypothesis import strategies as st
 
 import signposts
 from gala.spec import Hyperparameters, Policy
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators
-from gala_worker.environments.packing import PackedSpace
+from gala_worker.environments.spaces.packing import PackedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
-from gala_worker.model.multi_input import PackedReader
+from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.rollout import Collector
 from toy_environments import Make, Spaces
 

@@ -6,9 +6,9 @@ import torch
 from gymnasium import spaces
 
 from gala.spec import Policy
-from gala_worker.environments.packing import MaskedSpace, PackedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
 from gala_worker.model import make_policy
-from gala_worker.model.image_normalisation import FloatImageNormalisation, measure_statistics
+from gala_worker.model.normalisation.images import FloatImageNormalisation, measure_statistics
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 

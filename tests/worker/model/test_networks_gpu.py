@@ -4,7 +4,7 @@ import pytest
 import torch
 
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState

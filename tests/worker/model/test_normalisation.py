@@ -7,7 +7,7 @@ import math
 import pytest
 import torch
 
-from gala_worker.model.normalisation import CLIP, MISSING, RunningNormalisation
+from gala_worker.model.normalisation.vectors import CLIP, MISSING, RunningNormalisation
 
 
 def observations(count: int, *, mean: float = 3.0, deviation: float = 2.0, seed: int = 0) -> torch.Tensor:

@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from gala.errors import SimulatorError
-from gala_worker.model.observation_survey import MAX_ROWS_PER_BATCH, ROWS, ObservationSurvey
+from gala_worker.model.normalisation.observation_survey import MAX_ROWS_PER_BATCH, ROWS, ObservationSurvey
 
 RANDOM = np.random.default_rng(1)
 BITS, NORMAL, CONSTANT = RANDOM.integers(2, size=ROWS), RANDOM.normal(size=ROWS), np.ones(ROWS)

@@ -16,8 +16,8 @@ from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
-from gala_worker.model.multi_input import MultiInputTrunk
-from gala_worker.model.network import Mlp, Nature32, to_patches
+from gala_worker.model.networks.multi_input import MultiInputTrunk
+from gala_worker.model.networks.network import Mlp, Nature32, to_patches
 from images_and_vectors import BOTH
 
 ATARI = spaces.Box(0, 255, (4, 84, 84), np.uint8)

@@ -13,7 +13,7 @@ from torch import nn
 import gala
 from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
-from gala_worker.environments.adapters import SpaceAdapter
+from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from network_cases import Items, events, play, train
 

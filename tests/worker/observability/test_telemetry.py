@@ -3,9 +3,9 @@
 import pytest
 import torch
 
-from gala_worker.algorithms.a2c import Update
-from gala_worker.algorithms.losses import A2CLoss
-from gala_worker.algorithms.rmsprop import Step
+from gala_worker.algorithms.optimizers.rmsprop import Step
+from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.losses import A2CLoss
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.observability.telemetry import Telemetry

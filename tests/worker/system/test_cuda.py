@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.gossip.peer import GossipPeer

@@ -24,7 +24,7 @@ from gala.plan import Address, RunPlan, plan
 from gala.spec import Hyperparameters, parse
 from gala_worker import evaluate
 from gala_worker.algorithms.base import Setup
-from gala_worker.algorithms.outer_momentum import OuterMomentum
+from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture

@@ -20,7 +20,7 @@ from torch import Tensor
 from gala.errors import CheckpointError, RunError, SimulatorError, describe_exception
 from gala_worker.algorithms.base import Setup, UpdateResult
 from gala_worker.algorithms.gala import LATE_JOIN_SECONDS, GossipAlgorithm
-from gala_worker.algorithms.outer_momentum import OuterMomentum
+from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters

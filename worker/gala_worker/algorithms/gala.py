@@ -20,11 +20,11 @@ from torch import Tensor
 
 from gala.algorithms import ALGORITHMS
 from gala.plan import RunPlan
-from gala_worker.algorithms import momentum
-from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup, UpdateResult
-from gala_worker.algorithms.outer_momentum import OuterMomentum
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.optimizers import momentum
+from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
+from gala_worker.algorithms.updates.a2c import A2C
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics

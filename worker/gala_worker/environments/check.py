@@ -24,9 +24,9 @@ from gymnasium.vector.utils import batch_space
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.base import Simulators
+from gala_worker.environments.creation.registry import MODE_KEY, has_vector_entry, prepare_start_method
 from gala_worker.environments.factory import make_simulators
-from gala_worker.environments.masks import sample_legal_actions
-from gala_worker.environments.registry import MODE_KEY, has_vector_entry, prepare_start_method
+from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.system.child_process import call_in_child
 from gala_worker.system.slow_imports import exit_now
 

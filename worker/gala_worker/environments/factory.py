@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments import atari, atari_ids, vector
+from gala_worker.environments import vector
+from gala_worker.environments.atari import atari_ids
+from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.base import Simulators
 
 

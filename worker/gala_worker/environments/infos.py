@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from gala.spec import Environment
 from gala_worker.environments.base import Flags
-from gala_worker.environments.tensors import to_host
+from gala_worker.environments.spaces.tensors import to_host
 
 SUCCESS_KEY: Final = "is_success"
 NUMBERS_KEY: Final = "episode_numbers"

@@ -13,12 +13,13 @@ import numpy.typing as npt
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments import atari, atari_ids
+from gala_worker.environments.atari import atari_ids
+from gala_worker.environments.atari import simulators as atari
 from gala_worker.environments.attributes import iter_layers
 from gala_worker.environments.base import Observations, Simulators, Transition
+from gala_worker.environments.creation.registry import MODE_KEY
 from gala_worker.environments.factory import is_native_atari
-from gala_worker.environments.registry import MODE_KEY
-from gala_worker.environments.tensors import to_host
+from gala_worker.environments.spaces.tensors import to_host
 from gala_worker.environments.vector import VectorSimulators
 
 Frame = npt.NDArray[np.uint8]

@@ -24,16 +24,21 @@ from gala import names
 from gala.errors import SimulatorError
 from gala.plan import evaluation_index
 from gala.spec import Environment
-from gala_worker.environments.adapters import Adapter, SpaceAdapter
 from gala_worker.environments.attributes import call_instances, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
 from gala_worker.environments.creation.batched import FINAL_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
+from gala_worker.environments.creation.registry import (
+    get_time_limit,
+    limit_close_time,
+    make_vector_env,
+    suppress_close_errors,
+)
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEY
-from gala_worker.environments.masks import MASK_KEY, Masks
-from gala_worker.environments.observations import MAX_ONE_HOT
-from gala_worker.environments.registry import get_time_limit, limit_close_time, make_vector_env, suppress_close_errors
-from gala_worker.environments.tensors import DeviceAdapter, find_device, to_host
+from gala_worker.environments.spaces.adapters import Adapter, SpaceAdapter
+from gala_worker.environments.spaces.masks import MASK_KEY, Masks
+from gala_worker.environments.spaces.observations import MAX_ONE_HOT
+from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, to_host
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -16,7 +16,7 @@ from gala import scores
 from gala.spec import RunSpec
 from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
-from gala_worker.environments.atari import AtariSimulators
+from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
 from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info

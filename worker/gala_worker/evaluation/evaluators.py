@@ -22,7 +22,7 @@ from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
-from gala_worker.environments.registry import has_vector_entry
+from gala_worker.environments.creation.registry import has_vector_entry
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,

@@ -12,9 +12,9 @@ from gymnasium import Space, spaces
 from torch import Tensor
 
 from gala.spec import RunSpec
-from gala_worker.model.inputs import hide_entries
+from gala_worker.model.networks.inputs import hide_entries
+from gala_worker.model.networks.trunks import PRIVILEGED
 from gala_worker.model.policy import ActorCritic, make_policy
-from gala_worker.model.trunks import PRIVILEGED
 
 
 def remove_critic(spec: RunSpec) -> RunSpec:

@@ -25,10 +25,15 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import SimulatorError, UsageError, describe_exception, describe_installation
-from gala_worker.environments.observations import OneHotEncoder, abbreviate_space, describe_encoding, split_image_shape
-from gala_worker.environments.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
-from gala_worker.model.custom import CustomTrunk
+from gala_worker.environments.spaces.observations import (
+    OneHotEncoder,
+    abbreviate_space,
+    describe_encoding,
+    split_image_shape,
+)
+from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
 from gala_worker.model.distributions import make_distribution
+from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.policy import ActorCritic
 
 if TYPE_CHECKING:

@@ -10,9 +10,8 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import SimulatorError
-from gala_worker.environments.packing import MaskedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
-from gala_worker.model.custom import CustomTrunk
 from gala_worker.model.distributions import (
     ActionDistribution,
     Categorical,
@@ -21,14 +20,15 @@ from gala_worker.model.distributions import (
     make_distribution,
     mask_logits,
 )
-from gala_worker.model.image_normalisation import FloatImageNormalisation, ImageNormalisation, measure_statistics
-from gala_worker.model.inputs import Feed
-from gala_worker.model.multi_input import MultiInputTrunk, PackedReader
-from gala_worker.model.network import Mlp, Nature32, SmallCnn, init_orthogonal
-from gala_worker.model.normalisation import RunningNormalisation
+from gala_worker.model.networks.custom import CustomTrunk
+from gala_worker.model.networks.inputs import Feed
+from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
+from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
+from gala_worker.model.networks.trunks import Trunk as Trunk
+from gala_worker.model.networks.trunks import describe_trunks, plan_trunks
+from gala_worker.model.normalisation.images import FloatImageNormalisation, ImageNormalisation, measure_statistics
+from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.model.summary import NetworkSummary, summarise_network
-from gala_worker.model.trunks import Trunk as Trunk
-from gala_worker.model.trunks import describe_trunks, plan_trunks
 
 if TYPE_CHECKING:
     from gala.spec import Policy

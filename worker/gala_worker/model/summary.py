@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
-from gala_worker.environments.observations import describe_encoding
-from gala_worker.environments.packing import EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
+from gala_worker.environments.spaces.observations import describe_encoding
+from gala_worker.environments.spaces.packing import EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
 from gala_worker.model.scaling import describe_bounds, find_scaled_actions
 
 

@@ -12,7 +12,8 @@ import tempfile
 from pathlib import Path
 
 from gala.errors import CheckpointError
-from gala.storage import RunFiles, Store, layout
+from gala.storage import RunFiles, Store
+from gala.storage.format import layout
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR

@@ -18,8 +18,8 @@ from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, make_simulators
-from gala_worker.environments.masks import sample_legal_actions
-from gala_worker.environments.packing import MaskedSpace
+from gala_worker.environments.spaces.masks import sample_legal_actions
+from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rewards import configure_rewards

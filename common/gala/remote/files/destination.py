@@ -17,7 +17,7 @@ from gala import names
 from gala.errors import RunError, UsageError, translate_read_errors
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
-from gala.storage import layout
+from gala.storage.format import layout
 from gala.support.safe_json import json_file, mapping
 
 CHECKSUMS_FILE: Final = ".fetched.json"

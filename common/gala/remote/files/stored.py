@@ -12,7 +12,7 @@ from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
 from gala.remote.view import RunView
 from gala.run_folder.rundir import RunRecord
-from gala.storage.uri import parse_uri
+from gala.storage.backend.uri import parse_uri
 from gala.support.safe_json import json_file, json_object, text
 
 _MODEL_SUFFIX: Final = re.compile(rf"/({names.FINAL_DIRECTORY}|{names.BEST_DIRECTORY})/{re.escape(names.MODEL_FILE)}$")

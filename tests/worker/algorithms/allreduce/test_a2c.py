@@ -16,8 +16,8 @@ from safetensors.torch import load_file
 
 from gala.errors import UsageError
 from gala.plan import RunPlan
-from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.allreduce.a2c import CHECK_EVERY_UPDATES
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.system.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
@@ -55,7 +55,8 @@ def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(
 ) -> None:
     # The likeliest actions, so that equal parameters act alike however the simulators are spread.
     monkeypatch.setattr(
-        "gala_worker.model.numpy_distributions._Categorical.sample", lambda self, parameters, _: parameters.argmax(0)
+        "gala_worker.model.numpy.numpy_distributions._Categorical.sample",
+        lambda self, parameters, _: parameters.argmax(0),
     )
     run = make_plan(free_ports(2), normalise=False, lossReduction=reduction, rolloutLength=8)
     two = [ranks(run, 0), ranks(run, 1)]

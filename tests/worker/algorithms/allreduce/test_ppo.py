@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from gala.plan import RunPlan
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.system.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
@@ -46,7 +46,8 @@ def train(ranks, updates):
 def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(ranks, monkeypatch):
     # The likeliest actions, so that equal parameters act alike however the simulators are spread.
     monkeypatch.setattr(
-        "gala_worker.model.numpy_distributions._Categorical.sample", lambda self, parameters, _: parameters.argmax(0)
+        "gala_worker.model.numpy.numpy_distributions._Categorical.sample",
+        lambda self, parameters, _: parameters.argmax(0),
     )
     hyper = {"rolloutLength": 12, "epochs": 2, "minibatches": 1, "normalizeAdvantages": False}
     run = make_plan(free_ports(2), algorithm="PPO", normalise=False, **hyper)

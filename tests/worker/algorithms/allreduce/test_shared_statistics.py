@@ -11,7 +11,7 @@ from gala_worker.algorithms.allreduce.shared_statistics import SharedStatistics
 from gala_worker.algorithms.allreduce.state_sync import compute_checksum
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
-from gala_worker.model.normalisation import Moments
+from gala_worker.model.normalisation.vectors import Moments
 
 
 def make(*, normalise: bool = True) -> ActorCritic:

@@ -12,9 +12,9 @@ import torch
 
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.algorithms.a2c import A2C
+from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
 from gala_worker.algorithms.parameter_server.a3c_payload import PayloadLayout
-from gala_worker.algorithms.rmsprop import SQUARE_AVERAGE
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.system.loop_thread import LoopThread
 from ports import hold_port

@@ -14,9 +14,9 @@ import torch
 from gala import names
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
-from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.parameter_server.impala import ImpalaActor, ImpalaLearner
 from gala_worker.algorithms.parameter_server.impala_rollouts import Batch, RolloutLayout
+from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing.state import capture, restore
 from gala_worker.hub import HubClient, Identity, server
 from gala_worker.system.loop_thread import LoopThread

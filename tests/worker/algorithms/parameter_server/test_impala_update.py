@@ -12,9 +12,9 @@ import torch
 from torch import Tensor
 
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.a2c import A2C
 from gala_worker.algorithms.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
 from gala_worker.algorithms.parameter_server.impala_update import Impala
+from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import Simulators, Transition, make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy

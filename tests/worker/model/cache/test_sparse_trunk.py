@@ -13,7 +13,7 @@ from torch.nn import functional
 from gala_worker.model.cache import dense_trunk, products, sparse_convolution
 from gala_worker.model.cache.activations import Activations, allocate_activations
 from gala_worker.model.cache.sparse_trunk import SparseTrunk, find_changed_patches
-from gala_worker.model.network import Nature32, NatureWeights, to_patches
+from gala_worker.model.networks.network import Nature32, NatureWeights, to_patches
 
 STEPS, SIMULATORS = 3, 2
 IMAGES = STEPS * SIMULATORS

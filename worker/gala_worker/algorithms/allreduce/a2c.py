@@ -25,14 +25,14 @@ from torch import Tensor
 
 from gala.errors import GossipError, UsageError
 from gala.plan import RunPlan
-from gala_worker.algorithms.a2c import A2C, Update
 from gala_worker.algorithms.allreduce.group_setup import GroupBuilder
 from gala_worker.algorithms.allreduce.process_group import Collective, ProcessGroup, identify_device
 from gala_worker.algorithms.allreduce.rendezvous import MAX_PACE_MS, RendezvousHello
 from gala_worker.algorithms.allreduce.shared_statistics import SharedStatistics
 from gala_worker.algorithms.allreduce.state_sync import ReduceBuffer, StateSync, compute_checksum
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.a2c import A2C, Update
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.rollout import Collector, Rollout

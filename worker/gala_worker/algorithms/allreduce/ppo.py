@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import torch
 
-from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.allreduce.a2c import Finish, SynchronousA2C
 from gala_worker.algorithms.allreduce.process_group import ProcessGroup
 from gala_worker.algorithms.base import PolicySetup
-from gala_worker.algorithms.ppo import PPO
+from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Rollout
 from gala_worker.system import time_shares

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.model import ActorCritic
-from gala_worker.model.normalisation import Moments, merge_moments
+from gala_worker.model.normalisation.vectors import Moments, merge_moments
 
 
 class SharedStatistics:

@@ -18,14 +18,14 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala_worker.algorithms.a2c import A2C, Update, scheduled_learning_rate
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
+from gala_worker.algorithms.optimizers.rmsprop import Step
 from gala_worker.algorithms.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.algorithms.parameter_server.base import ParameterServer, ParameterServerWorker
-from gala_worker.algorithms.rmsprop import Step
+from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_learning_rate
 from gala_worker.checkpointing.state import Counters
 from gala_worker.hub import Contribution
-from gala_worker.model.normalisation import Moments
+from gala_worker.model.normalisation.vectors import Moments
 from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
 

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 import torch
 from torch import Tensor
 
-from gala_worker.algorithms.losses import A2CLoss
+from gala_worker.algorithms.updates.losses import A2CLoss
 from gala_worker.model import ActorCritic
-from gala_worker.model.normalisation import Moments
+from gala_worker.model.normalisation.vectors import Moments
 from gala_worker.transport.codec import as_bytes, is_finite
 from gala_worker.transport.messages import Reason, Refusal
 

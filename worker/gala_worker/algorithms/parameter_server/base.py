@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from gala.plan import RunPlan
 from gala.support.rate_limited_log import RateLimitedLogger
-from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, Setup
+from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.hub import BytesLike, Contribution, HubClient, HubServer, Identity
 from gala_worker.rollout import Collector

@@ -17,11 +17,11 @@ import torch
 from torch import Tensor
 
 from gala.errors import MessageError
-from gala_worker.algorithms.a2c import Update
 from gala_worker.algorithms.base import WAIT_SECONDS, PolicySetup, Setup
 from gala_worker.algorithms.parameter_server.base import ParameterServer, ParameterServerWorker
 from gala_worker.algorithms.parameter_server.impala_rollouts import MAX_REWARD, Arrays, Batch, RolloutLayout
 from gala_worker.algorithms.parameter_server.impala_update import Impala
+from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing.state import Counters
 from gala_worker.hub import Contribution
 from gala_worker.system import time_shares

@@ -22,7 +22,7 @@ import torch
 from torch import Tensor
 
 from gala.errors import MessageError, NotFiniteError
-from gala_worker.environments.packing import MaskedSpace, PackedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
 from gala_worker.model.distributions import ActionDistribution
 from gala_worker.rollout import Rollout
 from gala_worker.transport.messages import Reason, Refusal

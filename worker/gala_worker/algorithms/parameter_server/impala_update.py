@@ -9,10 +9,10 @@ from __future__ import annotations
 import torch
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.a2c import A2C, Update, scheduled_entropy_coefficient
-from gala_worker.algorithms.losses import a2c_loss
 from gala_worker.algorithms.parameter_server.impala_rollouts import Batch
-from gala_worker.algorithms.vtrace import vtrace
+from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_entropy_coefficient
+from gala_worker.algorithms.updates.losses import a2c_loss
+from gala_worker.algorithms.updates.vtrace import vtrace
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch

@@ -23,8 +23,8 @@ from gala_worker.environments.creation.native import (
     warn_of_missing_final_observation,
 )
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
-from gala_worker.environments.masks import MASK_KEY, MaskChecker
-from gala_worker.environments.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host, upload
+from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
+from gala_worker.environments.spaces.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host, upload
 from gala_worker.system.seeding import seed_global_rngs
 
 FINAL_KEY: Final = "final_observations"

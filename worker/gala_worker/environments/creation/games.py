@@ -26,9 +26,9 @@ from gala_worker.environments.base import Flags
 from gala_worker.environments.creation.conformance import ObservationChecker, conform_last, report_text_entries
 from gala_worker.environments.creation.lookup import FIELD, accepts_keyword
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally, Numbers
-from gala_worker.environments.masks import MASK_KEY, MaskChecker
-from gala_worker.environments.observations import abbreviate_space
-from gala_worker.environments.tensors import map_leaves
+from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
+from gala_worker.environments.spaces.observations import abbreviate_space
+from gala_worker.environments.spaces.tensors import map_leaves
 
 GAMES_KEY: Final = "games"
 """The key of a `GamesStep` in the infos of `AgentRows`."""

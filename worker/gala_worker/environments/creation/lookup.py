@@ -14,7 +14,7 @@ from gymnasium.envs.registration import EnvSpec, find_highest_version, get_env_i
 from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
-from gala_worker.environments import atari_ids
+from gala_worker.environments.atari import atari_ids
 from gala_worker.system.user_modules import import_object, import_user_module
 
 FIELD: Final = "spec.environment.id"

@@ -26,8 +26,8 @@ from gala.spec import Environment
 from gala_worker.environments.attributes import iter_layers, read_attribute
 from gala_worker.environments.creation.lookup import FIELD, accepts_keyword, load_creator
 from gala_worker.environments.creation.single import apply_wrappers, check_spaces, suppress_close_errors
-from gala_worker.environments.masks import MASK_KEY
-from gala_worker.environments.tensors import find_device, is_tensor, to_host, upload
+from gala_worker.environments.spaces.masks import MASK_KEY
+from gala_worker.environments.spaces.tensors import find_device, is_tensor, to_host, upload
 
 if TYPE_CHECKING:
     import torch

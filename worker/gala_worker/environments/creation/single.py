@@ -24,7 +24,7 @@ from gala_worker.environments.creation.games import find_game, is_game
 from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accepts_keyword, find_wrapper
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
-from gala_worker.environments.masks import MASK_KEY, MaskChecker
+from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)

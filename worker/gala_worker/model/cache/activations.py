@@ -10,7 +10,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from gala_worker.model.network import layer_sizes
+from gala_worker.model.networks.network import layer_sizes
 
 
 class Activations(NamedTuple):

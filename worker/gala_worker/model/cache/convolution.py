@@ -19,7 +19,7 @@ from gala_worker.model.cache.activations import Activations, allocate_activation
 from gala_worker.model.cache.background import Background, supports_sparse
 from gala_worker.model.cache.products import linear_relu, matmul
 from gala_worker.model.cache.sparse_trunk import SparseTrunk
-from gala_worker.model.network import MIN_IMAGE_SIZE, Nature32, NatureWeights, to_patches
+from gala_worker.model.networks.network import MIN_IMAGE_SIZE, Nature32, NatureWeights, to_patches
 
 _BACKGROUND: Final = slice(0, 1)
 

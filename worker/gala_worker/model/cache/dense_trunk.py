@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from gala_worker.model.cache.activations import Activations
-from gala_worker.model.network import NatureWeights
+from gala_worker.model.networks.network import NatureWeights
 
 CHUNK_BYTES: Final = {torch.float32: 2 << 20, torch.bfloat16: 8 << 20}
 """The size of the first convolution's inputs in one chunk of the backward pass on a CPU, by compute type."""

@@ -8,8 +8,8 @@ import torch
 from torch import Tensor
 
 from gala_worker.model.cache.convolution import ConvolutionCache
-from gala_worker.model.multi_input import MultiInputTrunk
-from gala_worker.model.network import Nature32
+from gala_worker.model.networks.multi_input import MultiInputTrunk
+from gala_worker.model.networks.network import Nature32
 
 
 class MultiInputCache:

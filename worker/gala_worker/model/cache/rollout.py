@@ -17,12 +17,12 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from gala_worker.model import numpy_mlp
 from gala_worker.model.batch import Replay, unroll_recurrent
 from gala_worker.model.cache.convolution import ConvolutionCache
 from gala_worker.model.cache.multi_input import MultiInputCache
-from gala_worker.model.multi_input import MultiInputTrunk
-from gala_worker.model.network import Nature32
+from gala_worker.model.networks.multi_input import MultiInputTrunk
+from gala_worker.model.networks.network import Nature32
+from gala_worker.model.numpy import numpy_mlp
 from gala_worker.model.policy import ActorCritic
 
 

@@ -22,7 +22,7 @@ from gala_worker.model.cache.sparse_convolution import (
     route_through_relu,
     scatter_rows,
 )
-from gala_worker.model.network import NatureWeights
+from gala_worker.model.networks.network import NatureWeights
 
 
 class SparseTrunk:

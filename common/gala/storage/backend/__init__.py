@@ -1,0 +1,1 @@
+"""Access to an object store: URIs, credentials, requests, conditional writes and errors."""

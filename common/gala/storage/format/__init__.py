@@ -1,0 +1,1 @@
+"""The storage format: the keys of a run, its claims, and the versions of its files."""

@@ -1,0 +1,1 @@
+"""Runs that have ended: their clean-up, and the pod that serves their results."""

@@ -1,0 +1,38 @@
+"""Whether the training in a lost pod or on its claim also exists elsewhere. The only copy is never given up."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from gala.crd.status_schema import LostPod
+from gala.placement import pods
+from gala_operator.observed import ObservedPod
+from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.learners.learners import FINISHED, WORKING, is_ready
+
+MIN_SHARE_OF_STEPS: Final = 0.9
+"""Share of the run's steps at the loss that another learner must have. With fewer it may have started over since."""
+
+
+def holds_only_copy(ctx: ReconcileContext, pod: ObservedPod, record: LostPod) -> bool:
+    """Return whether deleting a pod of an active run could lose the training. Its claim would stay."""
+    has_claim = ctx.spec.checkpoint.volume is not None and not pod.temporary_output
+    may_have_trained = pod.phase == "Running" and (ctx.has_trained or pod.marked_time is not None)
+    return may_have_trained and not has_claim and not has_other_copy(ctx, pod, record)
+
+
+def has_other_copy(ctx: ReconcileContext, pod: ObservedPod, record: LostPod) -> bool:
+    """Return whether the storage or a ready learner has the pod's state, or the pod needs none."""
+    stateful = ctx.plan.stateful_ranks
+    if pod.rank is not None and not set(stateful).intersection(pods.ranks_in_pod(ctx.spec, pod.rank)):
+        return True
+    if ctx.spec.storage is not None and not ctx.recorded.condition("StorageAvailable").is_false:
+        return True
+    least = MIN_SHARE_OF_STEPS * (record.steps or 0)
+    for rank in stateful:
+        other, progress = ctx.pod_of(rank), ctx.observed.progress.get(rank)
+        if other is None or not is_ready(other) or progress is None or progress.pod_uid != other.uid:
+            continue
+        if progress.state == FINISHED or (progress.state in WORKING and progress.global_steps >= least):
+            return True
+    return False

@@ -1,0 +1,1 @@
+"""A run's status, its progress and its Events."""

@@ -1,0 +1,1 @@
+"""Optimisers and momentum rules on one flat parameter vector."""

@@ -1,0 +1,153 @@
+"""Adam (Kingma and Ba 2015, arXiv 1412.6980, algorithm 1) on one flat vector, with gradient norm clipping.
+
+As in `rmsprop`, the parameters, the gradient and each moment are one contiguous tensor. The arithmetic matches torch's:
+epsilon is added to the bias-corrected square root, and there is no weight decay.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+from typing import cast
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from gala_worker.algorithms.optimizers.rmsprop import (
+    SQUARE_AVERAGE,
+    Array,
+    Step,
+    compute_norm,
+    small_arrays,
+    square_root,
+)
+
+AVERAGE = "optimizer.average"
+STEPS = "optimizer.steps"
+
+AVERAGE_DECAY = 0.9
+SQUARE_AVERAGE_DECAY = 0.999
+# torch.nn.utils.clip_grad_norm_ adds this to the norm.
+_NORM_EPSILON = 1e-6
+
+
+class Adam:
+    """Optimises `parameters` [P], a flat float32 tensor, in place.
+
+    `state` maps checkpoint tensor names to the optimiser's whole state. To resume, `copy_` into its tensors.
+    """
+
+    def __init__(self, parameters: Tensor, *, epsilon: float) -> None:
+        if parameters.ndim != 1 or parameters.dtype != torch.float32:
+            raise ValueError(
+                f"parameters must be a flat float32 tensor, got {parameters.dtype} {list(parameters.shape)}"
+            )
+        self._parameters = parameters.detach()
+        self._epsilon = epsilon
+        self._scratch = torch.empty_like(self._parameters)
+        self._average = torch.zeros_like(self._parameters)
+        self._square_average = torch.zeros_like(self._parameters)
+        # Kept on the CPU: reading it from a GPU would force a synchronisation.
+        self._steps = torch.zeros((), dtype=torch.int64)
+        self.state: dict[str, Tensor] = {
+            AVERAGE: self._average,
+            SQUARE_AVERAGE: self._square_average,
+            STEPS: self._steps,
+        }
+        self._arrays = small_arrays(self._parameters, self._average, self._square_average, self._scratch)
+
+    def step(
+        self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float, measure_update: bool = False
+    ) -> Step:
+        """Take one step with `gradient` [P], clipped to `max_gradient_norm`. `gradient` is not modified.
+
+        A non-finite gradient changes nothing, as in `RMSprop.step`; the caller detects it from the returned norm.
+
+        Raises:
+            ValueError: the gradient has the wrong shape.
+        """
+        if gradient.shape != self._parameters.shape:
+            raise ValueError(f"gradient must be {list(self._parameters.shape)}, got {list(gradient.shape)}")
+        gradient = gradient.detach() if gradient.requires_grad else gradient
+        if self._arrays is not None:
+            return self._step_in_numpy(gradient.numpy(), learning_rate, max_gradient_norm, measure_update)
+        norm = float(torch.linalg.vector_norm(gradient))
+        if not norm < float("inf"):
+            return Step(norm, 0.0 if measure_update else None)
+        clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
+        self._steps.add_(1)
+        steps = int(self._steps)
+        self._average.mul_(AVERAGE_DECAY).add_(gradient, alpha=(1.0 - AVERAGE_DECAY) * clip)
+        self._square_average.mul_(SQUARE_AVERAGE_DECAY).addcmul_(
+            gradient, gradient, value=(1.0 - SQUARE_AVERAGE_DECAY) * clip * clip
+        )
+        correction = (1.0 - SQUARE_AVERAGE_DECAY**steps) ** 0.5
+        rate = learning_rate / (1.0 - AVERAGE_DECAY**steps)
+        update = square_root(self._square_average, out=self._scratch).div_(correction).add_(self._epsilon)
+        if not measure_update:
+            self._parameters.addcdiv_(self._average, update, value=-rate)
+            return Step(norm, None)
+        torch.div(self._average, update, out=update)
+        self._parameters.add_(update, alpha=-rate)
+        return Step(norm, rate * float(torch.linalg.vector_norm(update)))
+
+    @np.errstate(all="ignore")
+    def _step_in_numpy(self, gradient: Array, learning_rate: float, max_gradient_norm: float, measures: bool) -> Step:
+        assert self._arrays is not None
+        parameters, average, square_average, scratch = self._arrays
+        norm = compute_norm(gradient, squares=scratch)
+        if not norm < math.inf:
+            return Step(norm, 0.0 if measures else None)
+        clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
+        counter = self._steps.numpy()
+        counter[()] = steps = int(counter) + 1
+        scratch *= (1.0 - SQUARE_AVERAGE_DECAY) * clip * clip
+        square_average *= SQUARE_AVERAGE_DECAY
+        square_average += scratch
+        average *= AVERAGE_DECAY
+        average += np.multiply(gradient, (1.0 - AVERAGE_DECAY) * clip, out=scratch)
+        # The bias correction of the square root is moved to epsilon and the rate, which saves a pass.
+        correction = (1.0 - SQUARE_AVERAGE_DECAY**steps) ** 0.5
+        np.sqrt(square_average, out=scratch)
+        scratch += self._epsilon * correction
+        np.divide(average, scratch, out=scratch)
+        scratch *= learning_rate * correction / (1.0 - AVERAGE_DECAY**steps)
+        parameters -= scratch
+        return Step(norm, compute_norm(scratch, squares=scratch) if measures else None)
+
+    def run(
+        self, gradients: Iterable[Tensor], *, learning_rate: float | Callable[[], float], max_gradient_norm: float
+    ) -> list[float]:
+        """Make a `step` with each of at least one gradient [P], and return their norms.
+
+        A gradient is requested only after the previous step, so a generator can compute it from the new parameters.
+        A callable `learning_rate` is asked after each. The host waits for a GPU only once, at the end.
+        """
+        rate = learning_rate if callable(learning_rate) else lambda: learning_rate
+        if self._parameters.device.type == "cpu":
+            return [
+                self.step(gradient, learning_rate=rate(), max_gradient_norm=max_gradient_norm).gradient_norm
+                for gradient in gradients
+            ]
+        steps = self._parameters.new_full((), int(self._steps), dtype=torch.float64)
+        queued = [self._queue_step(gradient, steps, rate(), max_gradient_norm) for gradient in gradients]
+        norms: list[float] = torch.stack(queued).tolist()
+        self._steps.add_(sum(map(math.isfinite, norms)))
+        return norms
+
+    @torch.no_grad()
+    def _queue_step(self, gradient: Tensor, steps: Tensor, learning_rate: float, max_gradient_norm: float) -> Tensor:
+        """Make a `step` whose decisions are all taken on the device, count it in `steps` [], and return the norm []."""
+        norm = torch.linalg.vector_norm(gradient)
+        is_finite = norm.isfinite()
+        clipped = torch.where(is_finite, gradient * (max_gradient_norm / (norm + _NORM_EPSILON)).clamp(max=1.0), 0.0)
+        made = is_finite.to(torch.float32)
+        steps.add_(made)
+        self._average.lerp_(clipped, made * (1.0 - AVERAGE_DECAY))
+        self._square_average.lerp_(clipped.square_(), made * (1.0 - SQUARE_AVERAGE_DECAY))
+        correction = (1.0 - SQUARE_AVERAGE_DECAY**steps).sqrt()
+        rate = learning_rate / (1.0 - AVERAGE_DECAY**steps)
+        update = torch.sqrt(self._square_average, out=self._scratch).div_(correction).add_(self._epsilon)
+        self._parameters.sub_(torch.where(is_finite, torch.div(self._average, update, out=update).mul_(rate), 0.0))
+        return cast(Tensor, norm)

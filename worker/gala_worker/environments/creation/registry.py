@@ -1,0 +1,349 @@
+"""Creation of Gymnasium vector environments from `spec.environment`, with clear errors for faults in custom code.
+
+The vector environment uses NEXT_STEP autoreset, unless it is a batched one that resets in the same step. Its
+observations fit its space. Its infos hold only the action mask `[B, M]` and, at an episode's last step, its
+`infos.Numbers`; see also `batched.FINAL_KEY` and `games.GAMES_KEY`.
+"""
+
+from __future__ import annotations
+
+import logging
+import multiprocessing
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from multiprocessing import resource_tracker
+from typing import Any, Final
+
+import gymnasium
+from gymnasium.envs.registration import EnvSpec
+from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
+
+from gala.errors import SimulatorError, describe_exception
+from gala.spec import Environment
+from gala_worker.environments.atari import atari_ids
+from gala_worker.environments.creation import native
+from gala_worker.environments.creation.batched import SafeVectorEnv
+from gala_worker.environments.creation.games import AgentRows, GameEnv, GameSpace, is_game
+from gala_worker.environments.creation.lookup import find_spec, list_parameters, load_creator
+from gala_worker.environments.creation.redraw import Redraw
+from gala_worker.environments.creation.serial import SerialVectorEnv
+from gala_worker.environments.creation.single import SafeEnvWrapper as SafeEnvWrapper
+from gala_worker.environments.creation.single import SubprocessEnvWrapper as SubprocessEnvWrapper
+from gala_worker.environments.creation.single import (
+    apply_wrappers,
+    complete_reset_signatures,
+    create_environment,
+    list_wrappers,
+)
+from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
+from gala_worker.environments.infos import InfoTally
+from gala_worker.system.seeding import seed_global_rngs
+
+log = logging.getLogger(__name__)
+
+CLOSE_SECONDS: Final = 5.0
+"""Timeout for simulator subprocesses to respond when they are closed in the middle of a step."""
+TOTAL_CLOSE_SECONDS: Final = 20.0
+"""Timeout for closing all simulators of a vector environment."""
+MODE_KEY: Final = "vectorization_mode"
+
+
+class SafeAsyncVectorEnv(AsyncVectorEnv):
+    """An AsyncVectorEnv that reports a dead subprocess and does not wait for it indefinitely."""
+
+    def step(self, actions: Any) -> Any:
+        try:
+            return super().step(actions)
+        except (EOFError, ConnectionError) as error:
+            raise RuntimeError("a simulator's process died; check whether it ran out of memory") from error
+
+    def close(self, **options: Any) -> None:
+        super().close(**{"timeout": CLOSE_SECONDS, **options})
+
+
+@contextmanager
+def limit_close_time() -> Iterator[None]:
+    """Raise TimeoutError after `TOTAL_CLOSE_SECONDS`, and then once a second: on the main thread, and not on Windows.
+
+    An environment whose server has stopped responding would otherwise keep a finished learner from exiting. Closing is
+    not moved to another thread, because a window can be closed only by the thread that opened it.
+    """
+    if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "SIGALRM"):
+        yield
+        return
+
+    def interrupt(*_: Any) -> None:
+        raise TimeoutError("close() timed out")
+
+    handler = signal.signal(signal.SIGALRM, interrupt)
+    timer = signal.setitimer(signal.ITIMER_REAL, TOTAL_CLOSE_SECONDS, 1.0)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *timer)
+        signal.signal(signal.SIGALRM, handler)
+
+
+def make_vector_env(
+    environment: Environment, num: int, *, seed: int | None = None, masks: bool = True, first_index: int = 0
+) -> VectorEnv[Any, Any, Any]:
+    """Create a vector environment of `num` simulators in the spec's `vectorization_mode`.
+
+    Args:
+        seed: the process-wide RNGs are seeded with `seed + i` before simulator i is created.
+        masks: pass action masks on.
+        first_index: the `simulator_index` of the first instance.
+
+    Raises:
+        SimulatorError: for every failure, including those in a user's module.
+    """
+    if seed is not None:
+        seed_global_rngs(seed)  # the user's module may draw numbers when it is imported
+    spec = find_spec(environment.id)
+    mode = _choose_mode(environment, spec)
+    is_native = mode == "vector_entry_point" or spec.entry_point is None
+    if atari_ids.is_atari(environment.id):
+        log.warning(
+            "%s has wrappers, so it is created as by gymnasium.make: without preset or preprocessing", environment.id
+        )
+    if not is_native and (found := list_wrappers(environment, vector=True)):
+        raise SimulatorError(
+            f"spec.environment.wrappers[{found[0][0]}]: {found[0][1].__name__} wraps vector environments, but "
+            f"{environment.id} is created as single environments; use the wrapper of that name in gymnasium.wrappers"
+        )
+    recipe = _Recipe(environment, spec, is_native, seed, masks, os.getpid(), first_index)
+    reason = ""
+    if mode == "vector_entry_point":
+        with _translate_creation_errors(environment):
+            if isinstance(batched := recipe.make_batched(num), SafeVectorEnv):
+                return batched
+        if num > 1:
+            reason = f"{batched}, so it runs as {num} vector environments of one simulator each"
+            log.warning("%s %s, which is slower", environment.id, reason)
+    with _translate_creation_errors(environment, reason and f"; it {reason}"):
+        if mode != "async":
+            return _split_games(_make_sync(recipe, num))
+        # A subprocess imports the user's module itself, since what a module registers may not be picklable.
+        recipe.spec = None if ":" in environment.id else spec
+        makers = [partial(recipe.make, SubprocessEnvWrapper, index) for index in range(num)]
+        made = SafeAsyncVectorEnv(makers, context=prepare_start_method())
+        # The wrapper logs errors already, and Gymnasium's logger fails on messages that contain a %.
+        gymnasium.logger.min_level = logging.CRITICAL
+        return _split_games(made)
+
+
+def _split_games(env: VectorEnv[Any, Any, Any]) -> VectorEnv[Any, Any, Any]:
+    return AgentRows(env) if isinstance(env.single_observation_space, GameSpace) else env
+
+
+def has_vector_entry(environment: Environment, seed: int) -> bool:
+    """Return whether one instance may hold several simulators. The user's module is imported as with this `seed`.
+
+    Raises:
+        SimulatorError: the id or the `vectorization_mode` is invalid.
+    """
+    if atari_ids.is_atari(environment.id):
+        return False
+    seed_global_rngs(seed)
+    return _choose_mode(environment, find_spec(environment.id)) == "vector_entry_point"
+
+
+def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:
+    """Create one environment with its kwargs and wrappers, and with its observations and infos unchanged.
+
+    For a game of several agents, it is PettingZoo's parallel environment.
+
+    Raises:
+        SimulatorError: it cannot be created.
+    """
+    spec = find_spec(environment.id)
+    with _translate_creation_errors(environment):
+        kwargs = _get_constructor_kwargs(environment)
+        return _create_wrapped(environment, spec, kwargs, is_native=spec.entry_point is None, warns=True)
+
+
+def check_id(environment_id: str) -> None:
+    """Raise SimulatorError if the id is unknown. It creates nothing, and imports only a module that the id names."""
+    find_spec(environment_id)
+
+
+@contextmanager
+def _translate_creation_errors(environment: Environment, note: str = "") -> Iterator[None]:
+    try:
+        yield
+    except SimulatorError:
+        raise
+    except (Exception, SystemExit) as error:  # a custom constructor can raise anything
+        raise SimulatorError(
+            f"spec.environment: {environment.id} cannot be made with kwargs {environment.kwargs}: "
+            f"{describe_exception(error)}{note}"
+        ) from error
+
+
+def _create_wrapped(
+    environment: Environment, spec: EnvSpec, kwargs: dict[str, Any], *, is_native: bool, warns: bool
+) -> gymnasium.Env[Any, Any]:
+    env: gymnasium.Env[Any, Any]
+    if is_native:
+        env = native.UnbatchedEnv(native.create_native(environment, spec, kwargs, 1), environment.id, warns=warns)
+        if (limit := native.get_external_time_limit(spec, kwargs)) is not None:
+            env = gymnasium.wrappers.TimeLimit(env, limit)
+    else:
+        env = create_environment(environment.id, spec, kwargs)
+    env = apply_wrappers(env, environment)
+    complete_reset_signatures(env)
+    return env
+
+
+def _choose_mode(environment: Environment, spec: EnvSpec) -> str:
+    mode = environment.kwargs.get(MODE_KEY, "vector_entry_point" if spec.entry_point is None else "sync")
+    if mode is None:  # as in gymnasium.make_vec
+        mode = "sync" if spec.vector_entry_point is None else "vector_entry_point"
+    field = f"spec.environment.kwargs.{MODE_KEY}"
+    if mode not in ("sync", "async", "vector_entry_point"):
+        raise SimulatorError(f"{field}: must be sync, async or vector_entry_point, got {mode!r}")
+    if mode == "vector_entry_point" and spec.vector_entry_point is None:
+        raise SimulatorError(f"{field}: {environment.id} has no vector entry point; use sync or async")
+    return str(mode)
+
+
+def _get_constructor_kwargs(environment: Environment) -> dict[str, Any]:
+    return {key: value for key, value in environment.kwargs.items() if key != MODE_KEY}
+
+
+@dataclass
+class _Recipe:
+    """The arguments for creating single environments, in this process or in a subprocess."""
+
+    environment: Environment
+    spec: EnvSpec | None
+    """None: look it up by its id."""
+    is_native: bool
+    seed: int | None
+    masks: bool
+    parent: int
+    """The id of the process that creates the vector environment."""
+    first_index: int
+
+    def make_batched(self, num: int) -> SafeVectorEnv | str:
+        """Return the user's vector environment of `num` simulators, or else why each needs a separate one."""
+        environment, spec = self.environment, self.spec
+        assert spec is not None
+        kwargs = self._prepare(spec, spec.vector_entry_point, 0)
+        if found := list_wrappers(environment, vector=False):
+            return f"has spec.environment.wrappers[{found[0][0]}], which is no VectorWrapper"
+        if native.get_external_time_limit(spec, kwargs) is not None:
+            return "has a time limit but no parameter max_episode_steps"
+        create = partial(native.create_native, environment, spec, kwargs, num)
+        env = Redraw(environment.id).attempt(create, create)
+        with ExitStack() as unused:
+            unused.callback(_close, env, environment.id)
+            mode = env.find_autoreset_mode()
+            if mode is None and env.is_scene():  # ManiSkill's declares no mode
+                mode = AutoresetMode.SAME_STEP
+            if mode is None or mode is AutoresetMode.DISABLED:
+                return "declares neither NEXT_STEP nor SAME_STEP autoreset in metadata['autoreset_mode']"
+            batched = SafeVectorEnv(env, environment, mode, masks=self.masks)
+            unused.pop_all()
+        return batched
+
+    def make(self, guard: type[SafeEnvWrapper], index: int) -> gymnasium.Env[Any, Any]:
+        """Create simulator `index` with all its wrappers."""
+        environment = self.environment
+        spec = self.spec or find_spec(environment.id)
+        kwargs = self._prepare(spec, spec.vector_entry_point if self.is_native else spec.entry_point, index)
+        # AsyncVectorEnv creates simulator 0 twice, first in the parent and only to read its spaces.
+        warns = index == 0 and (guard is SafeEnvWrapper or os.getpid() != self.parent)
+
+        def create() -> gymnasium.Env[Any, Any]:
+            env = _create_wrapped(environment, spec, kwargs, is_native=self.is_native, warns=warns)
+            if not is_game(env):
+                return env
+            with _closing_on_refusal(env, environment.id):
+                env = GameEnv(env, environment, masks=self.masks, warns=warns)
+            limit = get_time_limit(environment)
+            return env if limit is None else gymnasium.wrappers.TimeLimit(env, limit)
+
+        redraw = Redraw(environment.id)
+        env = redraw.attempt(create, create)
+        with _closing_on_refusal(env, environment.id):
+            if isinstance(getattr(env, "observation_space", None), GameSpace):  # it reads its agents' infos itself
+                return guard(env, environment.id, masks=False, warns=False, restart=(redraw, create))
+            tally = InfoTally(1, environment)
+            return guard(env, environment.id, tally=tally, masks=self.masks, warns=warns, restart=(redraw, create))
+
+    def _prepare(self, spec: EnvSpec, entry_point: Any, index: int) -> dict[str, Any]:
+        """Seed the global RNGs for instance `index`, and return the kwargs with those that its constructor asks for."""
+        if self.seed is not None:
+            seed_global_rngs(self.seed + index)
+        offered = {"simulator_index": self.first_index + index, "simulator_seed": (self.seed or 0) + index}
+        asked = set(list_parameters(load_creator(entry_point))) - spec.kwargs.keys()
+        return {key: offered[key] for key in offered.keys() & asked} | _get_constructor_kwargs(self.environment)
+
+
+@contextmanager
+def _closing_on_refusal(env: Any, environment_id: str) -> Iterator[None]:
+    try:
+        yield
+    except SimulatorError:
+        _close(env, environment_id)
+        raise
+
+
+def _close(env: Any, environment_id: str) -> None:
+    with suppress_close_errors(environment_id):
+        env.close()
+
+
+def _make_sync(recipe: _Recipe, num: int) -> VectorEnv[Any, Any, Any]:
+    """Create the simulators in this process. If one cannot be created, close the others, which may hold licences."""
+    made: list[gymnasium.Env[Any, Any]] = []
+
+    def make_next() -> gymnasium.Env[Any, Any]:
+        made.append(recipe.make(SafeEnvWrapper, len(made)))
+        return made[-1]
+
+    try:
+        return SerialVectorEnv([make_next] * num)
+    except BaseException:
+        for env in made:
+            env.close()
+        raise
+
+
+def prepare_start_method() -> str:
+    """Return the multiprocessing start method for simulators, and configure it.
+
+    Forking is fastest and shares the memory of all imports. It is unsafe once CUDA is initialised, so then the
+    simulators are forked from a fork server: a new interpreter that has imported torch but has not used CUDA.
+    """
+    torch = sys.modules.get("torch")
+    if torch is None or not torch.cuda.is_initialized():
+        return "fork"
+    # Not the user's module, whose import may initialise CUDA.
+    multiprocessing.set_forkserver_preload(["torch", __name__])
+    # The tracker removes semaphores after the worker has exited. Its warning about that would follow the worker's last
+    # line of stderr, which launchers report as the reason for the exit.
+    sys.warnoptions.append("ignore:resource_tracker")
+    try:
+        resource_tracker.ensure_running()
+    finally:
+        sys.warnoptions.pop()
+    return "forkserver"
+
+
+def get_time_limit(environment: Environment) -> int | None:
+    """Return the episode time limit in steps, from the kwargs or else the registry; None if there is no limit."""
+    limit: Any = environment.kwargs.get("max_episode_steps")
+    limit = find_spec(environment.id).max_episode_steps if limit is None else limit
+    limits = [] if limit in (None, -1) else [limit]
+    for _, wrapper, kwargs in list_wrappers(environment, vector=False):
+        if wrapper is gymnasium.wrappers.TimeLimit:
+            limits.append(kwargs["max_episode_steps"])
+    return min(limits, default=None)

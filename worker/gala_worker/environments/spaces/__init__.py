@@ -1,0 +1,1 @@
+"""Conversion between an environment's spaces and the learner's arrays."""

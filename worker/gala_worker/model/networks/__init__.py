@@ -1,0 +1,1 @@
+"""The trunks of a policy: the built-in networks, users' networks, and their inputs."""

@@ -1,0 +1,1 @@
+"""The running statistics that normalise vector and image observations."""
