@@ -2182,12 +2182,21 @@ spec:
                 type: string
                 maxLength: 300
               notices:
-                description: Notices of the learners, oldest first, such as that episodes never end.
+                description: Notices of the learners and of the final evaluation, oldest first, such as that episodes never
+                  end.
                 type: array
                 items:
                   description: A notice.
                   type: string
                   maxLength: 600
+                maxItems: 16
+              noticeKinds:
+                description: The kind of each notice, in CamelCase. Absent if all are General.
+                type: array
+                items:
+                  description: A kind.
+                  type: string
+                  maxLength: 64
                 maxItems: 16
               endsAtSteps:
                 description: Step count at which the run ends early. The cause is one of the next three fields, or else runPolicy.finishAtSteps.

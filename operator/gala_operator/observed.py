@@ -13,6 +13,7 @@ from typing import Any, Final, Literal
 
 from gala import names
 from gala.crd.status_schema import RunStatus
+from gala.formats.notices import Notice
 from gala.formats.pod_status import LearnerState
 from gala.formats.worker_status import FinishRequest, RecentReturns, Score, StorageStatus, TimeShares
 from gala.spec import GalaRun, parse
@@ -212,7 +213,7 @@ class LearnerProgress:
     success_rate: float | None = None
     network: str = ""
     """Its network and number of parameters; empty if it reports none."""
-    notices: tuple[str, ...] = ()
+    notices: tuple[Notice, ...] = ()
     storage: StorageStatus | None = None
     """None for a run without storage."""
     time_shares: TimeShares | None = None

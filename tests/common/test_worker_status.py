@@ -2,7 +2,8 @@
 
 import pytest
 
-from gala.formats import worker_status
+from gala.display.remarks import list_remarks
+from gala.formats import notices, worker_status
 from gala.formats.worker_status import recent_returns, run_mean_return
 
 
@@ -37,7 +38,19 @@ def test_malformed_returns_are_ignored(found):
 def test_lists_are_bounded():
     answer = {"recentReturns": [[1, 1.0]] * 1000, "notices": [None, *["x" * 10_000] * 1000]}
     assert len(recent_returns(answer)) == worker_status.RECENT_EPISODES
-    assert worker_status.notices(answer) == ("x" * worker_status.MAX_NOTICE_LENGTH,) * (worker_status.MAX_NOTICES - 1)
+    assert notices.read_notices(answer) == (("General", "x" * notices.MAX_MESSAGE_LENGTH),) * (notices.MAX_NOTICES - 1)
+
+
+@pytest.mark.parametrize("kinds", [None, "Odd", ["Odd"], [7, "not a kind"], ["A" * 65, ""]])
+def test_malformed_kinds_of_notices_are_general(kinds):
+    assert notices.read_notices({"notices": ["a", "b"], "noticeKinds": kinds}) == (("General", "a"), ("General", "b"))
+
+
+def test_learners_notices_of_one_kind_give_one_line():
+    first = {}
+    answers = [{"notices": [f"by {rank}", f"of {rank}"], "noticeKinds": ["Odd", "General"]} for rank in range(2)]
+    lines = {line for answer in answers for line in list_remarks(answer, first)}
+    assert lines == {"notice: by 0", "notice: of 0", "notice: of 1"}
 
 
 @pytest.mark.parametrize("description", ["mlp", "mlp, 1,200 parameters"])

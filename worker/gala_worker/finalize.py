@@ -28,6 +28,7 @@ from torch import Tensor
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
 from gala.formats import model_card, worker_status
+from gala.formats.notices import GENERAL, MAX_NOTICES, Notice, select_notices, write_notices
 from gala.plan import RunPlan
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
@@ -52,9 +53,10 @@ early, restarted from an old state near the end, or trained apart from the other
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-CARD_FORMAT: Final = 4
+CARD_FORMAT: Final = 5
 """A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
-`code`, the SHA-256 of the bundle that the run trained with, and format 4 `sha256`, that of the model file."""
+`code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, and format 5
+`noticeKinds`."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
@@ -82,7 +84,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
         card[worker_status.NETWORK] = network
     folders = [run_dir / names.learner_directory(rank) for rank in plan.ranks]
     notices = [notice for folder in folders for notice in read_notices(folder / names.METRICS_FILE)]
-    card[worker_status.NOTICES] = list(dict.fromkeys(notices))[: worker_status.MAX_NOTICES // 2]
+    notices = select_notices(notices, MAX_NOTICES // 2)
+    card |= write_notices(notices)
 
     final = run_dir / names.FINAL_DIRECTORY
     record = {key: card[key] for key in ("run", "uid", "globalSteps", "finishedAt")}
@@ -97,7 +100,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     with closing(
         EvaluationProcess(plan.spec, threads=threads, endless_steps=endless_steps, fork=can_fork())
     ) as process:
-        _add_scores(card, process, plan, tensors, best, progress)
+        notices += _add_scores(card, process, plan, tensors, best, progress)
+        card |= write_notices(notices)
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
@@ -110,10 +114,10 @@ def _add_scores(
     tensors: Mapping[str, Tensor],
     best: Model | None,
     progress: Progress,
-) -> None:
-    """Evaluate the final model and the best intermediate one, and add the scores or the failures to `card`."""
+) -> list[Notice]:
+    """Evaluate the final and the best intermediate model, add the scores or failures to `card`, and return notices."""
     modes = evaluation_modes(plan.spec)
-    notices: list[str] = card[worker_status.NOTICES]
+    notices: list[Notice] = []
     can_continue = True
 
     def evaluate_model(model: str, mode: Mode, tensors: Mapping[str, Tensor]) -> EvaluationResult | None:
@@ -132,7 +136,7 @@ def _add_scores(
             if mode == "greedy" and not card["evaluation"]:
                 card[worker_status.EVALUATION_ERROR] = str(error)
             elif card["evaluation"]:
-                notices.append(f"no score for the {what}: {error}")
+                notices.append(Notice(GENERAL, f"no score for the {what}: {error}"))
             can_continue = error.has_stepped and not isinstance(error, EvaluationHung)
             return None
         progress({"event": "evaluated", **result.document()})
@@ -143,12 +147,13 @@ def _add_scores(
         if (result := evaluate_model("final model", mode, tensors)) is not None:
             results[mode] = result
             card["evaluation"][mode] = result.document()
-            notices += result.describe_problems().values()
+            notices += (Notice(GENERAL, problem) for problem in result.describe_problems().values())
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)
         if result is not None and result.mean_return > results["greedy"].mean_return:
             card["best"] = {**best.record, "evaluation": result.document()}
+    return notices
 
 
 def _write_card(final: Path, card: Mapping[str, Any]) -> None:

@@ -12,6 +12,7 @@ from pydantic import Field, OnErrorOmit, WithJsonSchema
 from gala import names
 from gala.crd.record import Count32, Count64, Record, Time, field
 from gala.formats import worker_status
+from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
 from gala.spec.base import Integer, Number, Switch
 from gala.spec.parsing.schema import Schema, plain
 
@@ -71,9 +72,8 @@ TOKEN_REQUIRED: Final = "TokenRequired"
 
 SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored"]
 
-_Notice = Annotated[
-    str, Field(description="A notice.", json_schema_extra={"maxLength": worker_status.MAX_NOTICE_LENGTH})
-]
+_Notice = Annotated[str, Field(description="A notice.", json_schema_extra={"maxLength": MAX_MESSAGE_LENGTH})]
+_NoticeKind = Annotated[str, Field(description="A kind.", json_schema_extra={"maxLength": MAX_KIND_LENGTH})]
 _Protection = Annotated[str, Field(description="A protection.", json_schema_extra={"maxLength": 64})]
 _Rank = Annotated[
     Count32, WithJsonSchema({"description": "A rank.", "type": "integer", "format": "int32", "minimum": 0})
@@ -265,7 +265,11 @@ class RunStatus(Record):
     )
     network: str | None = field("The policy network and its number of parameters.", maxLength=MAX_CAUSE)
     notices: list[OnErrorOmit[_Notice]] | None = field(
-        "Notices of the learners, oldest first, such as that episodes never end.", maxItems=worker_status.MAX_NOTICES
+        "Notices of the learners and of the final evaluation, oldest first, such as that episodes never end.",
+        maxItems=MAX_NOTICES,
+    )
+    notice_kinds: list[OnErrorOmit[_NoticeKind]] | None = field(
+        "The kind of each notice, in CamelCase. Absent if all are General.", maxItems=MAX_NOTICES
     )
     ends_at_steps: Count64 | None = field(
         "Step count at which the run ends early. The cause is one of the next three fields, or else"

@@ -6,15 +6,22 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from gala.formats import worker_status
+from gala.formats.notices import read_notices
 
 NETWORK_PREFIX: Final = "network: "
 NOTICE_PREFIX: Final = "notice: "
 
 
-def list_remarks(document: Mapping[str, Any]) -> list[str]:
-    """Return the lines for a worker's status, a GalaRun's status or a model card."""
+def list_remarks(document: Mapping[str, Any], messages: dict[str, str] | None = None) -> list[str]:
+    """Return the lines for a worker's status, a GalaRun's status or a model card.
+
+    Args:
+        messages: the first message by `Notice.key`, which is updated. Learners' notices of one kind then give one line.
+    """
+    first = {} if messages is None else messages
     network = " ".join(worker_status.network(document).split())
-    return [*([NETWORK_PREFIX + network] if network else []), *map(format_notice, worker_status.notices(document))]
+    notices = (format_notice(first.setdefault(notice.key, notice.message)) for notice in read_notices(document))
+    return [*([NETWORK_PREFIX + network] if network else []), *notices]
 
 
 def format_notice(notice: str) -> str:

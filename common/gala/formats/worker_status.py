@@ -47,10 +47,7 @@ INFO: Final = "info"
 NETWORK: Final = "network"
 """An object with the network's `name`, a one-line `description` and its number of `parameters`; null for a
 custom trainer. The model card has it too."""
-NOTICES: Final = "notices"
-"""A list of sentences for the user, oldest first, each to be shown once. The model card has it too."""
-MAX_NOTICES: Final = 16
-MAX_NOTICE_LENGTH: Final = 600
+MAX_TEXT_LENGTH: Final = 600
 STALENESS_UPDATES: Final = "stalenessUpdates"
 """Updates between the arrival of the last mixed message and its mixing. A3C and IMPALA: mean age, in updates."""
 RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
@@ -145,7 +142,7 @@ def end_signals(answer: Mapping[str, Any]) -> EndSignals:
     found = at(answer, RECENT_EVALUATIONS)
     pairs = _parse_pairs(found[-MAX_EVALUATIONS:] if isinstance(found, list) else [])
     callback, steps = text(answer, FINISH_REQUEST, "callback"), count(answer, FINISH_REQUEST, GLOBAL_STEPS)
-    request = FinishRequest(callback[:MAX_NOTICE_LENGTH], steps) if callback and steps else None
+    request = FinishRequest(callback[:MAX_TEXT_LENGTH], steps) if callback and steps else None
     return EndSignals(best_score(answer), tuple(Score(value, steps) for steps, value in pairs), request)
 
 
@@ -201,7 +198,7 @@ def storage(answer: Mapping[str, Any]) -> StorageStatus | None:
     healthy = at(answer, STORAGE, "healthy")
     if not isinstance(healthy, bool):
         return None
-    message = text(answer, STORAGE, "message")[:MAX_NOTICE_LENGTH]
+    message = text(answer, STORAGE, "message")[:MAX_TEXT_LENGTH]
     return StorageStatus(healthy, message, count(answer, STORAGE, "pendingBytes") or 0)
 
 
@@ -211,14 +208,7 @@ def network(answer: Mapping[str, Any]) -> str:
     if not description or parameters is None:
         return ""
     size = f"{parameters:,} parameters"
-    return description[:MAX_NOTICE_LENGTH] + ("" if size in description else f", {size}")
-
-
-def notices(answer: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the `NOTICES` of a /status response or a model card, within their limits."""
-    found = at(answer, NOTICES)
-    found = found[:MAX_NOTICES] if isinstance(found, list) else []
-    return tuple(notice[:MAX_NOTICE_LENGTH] for notice in found if isinstance(notice, str) and notice)
+    return description[:MAX_TEXT_LENGTH] + ("" if size in description else f", {size}")
 
 
 RecentReturns = tuple[tuple[int, float], ...]

@@ -218,6 +218,7 @@ class Launcher:
     """The warnings in the workers' latest statuses."""
     _remarks: set[str] = field(default_factory=set)
     """The lines about the network and the notices that have been shown."""
+    _notices: dict[str, str] = field(default_factory=dict)
     _suspended: bool = False
     """Whether the run is suspended or its workers are stopping for a suspension."""
     _directory_released: bool = False
@@ -557,7 +558,7 @@ class Launcher:
             self.directory.saved_steps,
         )
         for polled in self._poller.statuses.values():
-            self._show_remarks(remarks.list_remarks(polled.status))
+            self._show_remarks(remarks.list_remarks(polled.status, self._notices))
         self._show_tracker_lines()
         self._global_steps = snapshot.global_steps
         warnings = status.collect_warnings(self._poller.statuses)
@@ -671,7 +672,7 @@ class Launcher:
         )
         if not completed:
             return self._report_stop()
-        self._show_remarks(remarks.list_remarks(json_file(self.directory.card_file)))
+        self._show_remarks(remarks.list_remarks(json_file(self.directory.card_file), self._notices))
         self._note = ""
         self._refresh_display(time.monotonic(), always=True)
         missed = summaries.check_min_return(self.directory, self.run.spec.evaluation.min_return, self._resume_command)

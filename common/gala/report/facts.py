@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from gala.formats import worker_status
+from gala.formats import notices, worker_status
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
@@ -143,9 +143,8 @@ def get_network(run: Run) -> str:
 
 def get_notices(run: Run) -> list[str]:
     """Return the distinct notices of the learners and of the final evaluation."""
-    events = (event for one in run.learners for event in one.events if text(event, "event") == "notice")
-    found = dict.fromkeys((*(text(event, "text") for event in events), *worker_status.notices(run.card)))
-    return [notice[: worker_status.MAX_NOTICE_LENGTH] for notice in found if notice][: worker_status.MAX_NOTICES]
+    of_learners = filter(None, (notices.read_event(event) for one in run.learners for event in one.events))
+    return [notice.message for notice in notices.select_notices((*of_learners, *notices.read_notices(run.card)))]
 
 
 def get_evaluation_error(run: Run) -> str:

@@ -60,3 +60,20 @@ def test_a_final_model_without_a_score_is_kept_and_the_message_says_why(scene, e
     assert run.status["finalModel"]["evaluationError"] == "KeyError: 7"
     assert "meanReturn" not in run.status["finalModel"]
     check(dict(run.status), STATUS)
+
+
+def test_one_notice_of_each_kind_is_kept_and_the_final_evaluations_displaces_a_general_one(scene):
+    run = scene().start()
+    for rank in range(3):
+        general = [f"{rank}.{index}" for index in range(10)]
+        respond(run, rank, notices=[f"off by {rank}", *general], noticeKinds=["Mismatch", *["General"] * 10])
+    run.step()
+    run.finish().answer_results()
+    card = {**run.results.card, "notices": ["off by 2", "too low"], "noticeKinds": ["Mismatch", "Score"]}
+    run.results = dataclasses.replace(run.results, card=card)
+    run.step()
+    run.step(after=60)
+    found = list(zip(run.status["noticeKinds"], run.status["notices"], strict=True))
+    assert (run.status["state"], len(found)) == ("Succeeded", 16)
+    assert [each for each in found if each[0] != "General"] == [("Mismatch", "off by 0"), ("Score", "too low")]
+    check(dict(run.status), STATUS)

@@ -12,6 +12,7 @@ import awkward_simulators
 from ended_run import Run, make_plan
 from gala.errors import SimulatorError
 from gala.formats import worker_status
+from gala.formats.notices import read_notices
 from gala.spec import Environment
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
@@ -95,7 +96,7 @@ def test_the_card_and_the_command_have_the_evaluation_kwargs_successes_and_info(
     card = finalize.finalize(run.directory)
     greedy = card["evaluation"]["greedy"]
     assert (greedy["meanReturn"], greedy["successRate"], greedy["info"]) == (12.0, 0.5, {"distance": 4.0})
-    assert (card["format"], card["notices"], card["network"]["name"]) == (4, [], "mlp")
+    assert (card["format"], card["notices"], card["network"]["name"]) == (5, [], "mlp")
     assert card["network"]["parameters"] == len(run.flat.trainable)
     assert worker_status.EVALUATION_ERROR not in stored_card(run)
     assert evaluate.main([str(tmp_path)]) == 0
@@ -154,8 +155,8 @@ def test_training_says_so_if_no_episode_ends_and_there_is_no_time_limit(tmp_path
     harness = WorkerHarness(tmp_path, monkeypatch)
     harness.write_plan(learners=1, environment=environment(length=-1, **kwargs))
     assert harness.run(over_after(2))
-    notices = worker_status.notices(harness.worker.learner.monitor.status())
-    assert ["max_episode_steps" in notice for notice in notices] == [True] * is_endless
+    notices = read_notices(harness.worker.learner.monitor.status())
+    assert ["max_episode_steps" in notice.message for notice in notices] == [True] * is_endless
     assert finalize.read_notices(harness.learner() / "metrics.jsonl") == list(notices)
 
 

@@ -7,6 +7,7 @@ import pytest
 from gala.formats import worker_status
 from gala_worker.checkpointing import checkpoint
 from gala_worker.environments import Episode
+from gala_worker.observability.metrics import read_notices
 from gala_worker.rollout import Collector
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
@@ -35,6 +36,18 @@ def test_a_warning_about_the_environment_becomes_one_notice(harness):
 
     assert harness.run(warn)
     assert harness.worker.learner.monitor.status()["notices"] == ["mission is left out"]
+
+
+def test_the_first_notice_of_a_kind_is_in_the_status_and_the_metrics(harness):
+    def warn(algorithm, counters):
+        logging.getLogger("gala_worker.model").warning("update %s", counters.updates, extra={"notice_kind": "Odd"})
+        algorithm.over = counters.updates == 3
+
+    assert harness.run(warn)
+    status = harness.worker.learner.monitor.status()
+    assert (status["notices"], status["noticeKinds"]) == (["update 1"], ["Odd"])
+    assert read_notices(harness.learner() / "metrics.jsonl") == [("Odd", "update 1")]
+    assert [event["format"] for event in harness.events() if event["event"] == "notice"] == [5]
 
 
 def test_a_fall_back_to_an_older_checkpoint_is_a_notice(harness):

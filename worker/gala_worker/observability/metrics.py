@@ -28,6 +28,7 @@ import torch
 
 from gala import names
 from gala.formats import worker_status
+from gala.formats.notices import EVENT_KIND, Notice, read_event
 from gala.support import safe_json
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
@@ -51,6 +52,8 @@ USAGE_KEYS: Final = frozenset({worker_status.TIME_SHARES, worker_status.GPU_UTIL
 PPO_FORMAT: Final = 4
 """The `format` of a record that has one of `PPO_KEYS`. It may also have those of formats 2 and 3."""
 PPO_KEYS: Final = frozenset({"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"})
+NOTICE_KIND_FORMAT: Final = 5
+"""The `format` of a `notice` event that has a kind."""
 
 
 class MetricsWriter:
@@ -144,7 +147,9 @@ class MetricsWriter:
             **self._stamp,
             **record,
         }
-        if not PPO_KEYS.isdisjoint(record):
+        if EVENT_KIND in record:
+            stamped["format"] = NOTICE_KIND_FORMAT
+        elif not PPO_KEYS.isdisjoint(record):
             stamped["format"] = PPO_FORMAT
         elif not USAGE_KEYS.isdisjoint(record):
             stamped["format"] = USAGE_FORMAT
@@ -244,16 +249,16 @@ class _GuardedSink:
                 log.debug("closing the %s: %s", self._name, error)
 
 
-def read_notices(path: Path) -> list[str]:
+def read_notices(path: Path) -> list[Notice]:
     """Return the notices in a metrics.jsonl since the learner's last start; none if the file is unreadable."""
-    notices: list[str] = []
+    notices: list[Notice] = []
     incarnation = None
     with contextlib.suppress(OSError), path.open("rb") as file:
         for record in (safe_json.json_object(line) or {} for line in file if b'"event"' in line):
             if record.get("incarnation", incarnation) != incarnation:
                 notices, incarnation = [], record["incarnation"]
-            if record.get("event") == "notice" and (text := safe_json.text(record, "text")):
-                notices.append(text[: worker_status.MAX_NOTICE_LENGTH])
+            if notice := read_event(record):
+                notices.append(notice)
     return notices
 
 

@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from gala.formats import worker_status
+from gala.formats.notices import EVENT_KIND, GENERAL, MAX_MESSAGE_LENGTH, MAX_NOTICES, Notice, select_notices
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
 SOURCES: Final = ("gala_worker.environments", "gala_worker.model")
-"""The loggers whose warnings are notices."""
+"""The loggers whose warnings are notices. `extra={"notice_kind": ...}` gives one its kind."""
 MAX_TOPICS: Final = 256
 
 
@@ -25,16 +25,17 @@ class WarningCollector(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._texts: deque[str] = deque(maxlen=worker_status.MAX_NOTICES)
+        self._pending: deque[Notice] = deque(maxlen=MAX_NOTICES)
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.levelno == logging.WARNING:
-            self._texts.append(record.getMessage())
+            self._pending.append(Notice(getattr(record, "notice_kind", GENERAL), record.getMessage()))
 
     def publish(self, notices: Notices) -> None:
         """Pass the warnings since the last call to `notices`."""
-        while self._texts:
-            notices.add(self._texts.popleft(), is_logged=True)
+        while self._pending:
+            kind, text = self._pending.popleft()
+            notices.add(text, kind=kind, is_logged=True)
 
 
 @contextmanager
@@ -59,14 +60,20 @@ class Notices:
         self._topics: set[str] = set()
         self._lock = threading.Lock()
 
-    def add(self, text: str, topic: str = "", *, is_logged: bool = False) -> None:
-        """Publish `text`, unless it or another notice on `topic` has been published by this process."""
+    def add(self, text: str, topic: str = "", *, kind: str = GENERAL, is_logged: bool = False) -> None:
+        """Publish `text`, unless this process has published it, or another notice on `topic` or of `kind`.
+
+        Args:
+            kind: see `Notice.kind`.
+        """
+        notice = Notice(kind, text[:MAX_MESSAGE_LENGTH])
+        topic = topic or notice.key
         with self._lock:
-            if not text or (topic or text) in self._topics or len(self._topics) >= MAX_TOPICS:
+            if not text or topic in self._topics or (len(self._topics) >= MAX_TOPICS and kind == GENERAL):
                 return
-            self._topics.add(topic or text)
+            self._topics.add(topic)
             if not is_logged:
                 log.warning("%s", text)
-            text = text[: worker_status.MAX_NOTICE_LENGTH]
-            self._metrics.event("notice", text=text)
-            self._telemetry.notices = (*self._telemetry.notices, text)[-worker_status.MAX_NOTICES :]
+            self._metrics.event("notice", text=notice.message, **({} if kind == GENERAL else {EVENT_KIND: kind}))
+            # The newest are kept, because a launcher has seen the others.
+            self._telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self._telemetry.notices)))))

@@ -15,6 +15,7 @@ from typing import Any, Final
 from torch import Tensor
 
 from gala.formats import worker_status
+from gala.formats.notices import Notice, write_notices
 from gala.formats.worker_status import FinishRequest, Score, TimeShares
 from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
@@ -87,7 +88,7 @@ class Telemetry:
         """The latest numbers that the callbacks have logged."""
         self.network: dict[str, Any] | None = None
         """See `describe_network`."""
-        self.notices: tuple[str, ...] = ()
+        self.notices: tuple[Notice, ...] = ()
         """Set by `Notices`."""
 
     def on_update(self, update: UpdateResult | None, episodes: Sequence[Episode], counters: Counters) -> None:
@@ -152,7 +153,7 @@ class Telemetry:
             worker_status.STATE: self.state,
             worker_status.COMPLAINT: ["", *self.errors.values()][-1],
             worker_status.NETWORK: self.network,
-            worker_status.NOTICES: list(self.notices),
+            **write_notices(self.notices),
             "evaluation": self.evaluation,
             worker_status.BEST: best
             and {worker_status.MEAN_RETURN: best.mean_return, worker_status.GLOBAL_STEPS: best.global_steps},

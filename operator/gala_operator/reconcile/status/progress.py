@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from gala.crd.status_schema import LearnerStatus, RunStatus
-from gala.formats import worker_status
+from gala.formats import notices, worker_status
 from gala_operator import times
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -127,8 +127,15 @@ def collect_remarks(ctx: ReconcileContext) -> RunStatus:
     """Return the status's `network` and `notices`. The status remembers them, since learners come and go."""
     answers = [answer for _, answer in sorted(ctx.observed.progress.items())]
     network = ctx.recorded.network or next((answer.network for answer in answers if answer.network), None)
-    notices = dict.fromkeys((*(ctx.recorded.notices or ()), *(each for answer in answers for each in answer.notices)))
-    return RunStatus(network=network, notices=list(notices)[: worker_status.MAX_NOTICES] or None)
+    results = (ctx.observed.results, *(answer.results for answer in answers))
+    found = notices.write_notices(
+        (
+            *notices.read_notices({notices.MESSAGES: ctx.recorded.notices, notices.KINDS: ctx.recorded.notice_kinds}),
+            *(notice for answer in answers for notice in answer.notices),
+            *(notice for each in results if each and each.card for notice in notices.read_notices(each.card)),
+        )
+    )
+    return RunStatus(network=network, notices=found[notices.MESSAGES] or None, notice_kinds=found.get(notices.KINDS))
 
 
 def _values_of_active_learners(

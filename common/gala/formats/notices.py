@@ -1,0 +1,75 @@
+"""Notices: facts about a run that its user should know and that do not stop it.
+
+A worker's /status, a model card and a GalaRun's status hold them in two parallel lists, `MESSAGES` and `KINDS`. A
+learner's metrics.jsonl has one event for each. All of these are untrusted input.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from gala.support.safe_json import at
+
+MESSAGES: Final = "notices"
+"""A list of sentences for the user, oldest first, each to be shown once."""
+KINDS: Final = "noticeKinds"
+"""The kind of each sentence; absent if all are `GENERAL`."""
+EVENT_KIND: Final = "noticeKind"
+"""The key of a `notice` event for its kind; absent if that is `GENERAL`."""
+GENERAL: Final = "General"
+MAX_NOTICES: Final = 16
+MAX_MESSAGE_LENGTH: Final = 600
+MAX_KIND_LENGTH: Final = 64
+_KIND: Final = re.compile(rf"[A-Z][A-Za-z0-9]{{0,{MAX_KIND_LENGTH - 1}}}")
+
+
+class Notice(NamedTuple):
+    """One notice. A run shows only the first of each kind, except of `GENERAL`."""
+
+    kind: str
+    """A machine-readable reason in CamelCase, as that of a Kubernetes condition."""
+    message: str
+
+    @property
+    def key(self) -> str:
+        """A string that is equal for notices that repeat each other."""
+        return self.message if self.kind == GENERAL else self.kind
+
+
+def parse_notice(kind: object, message: object) -> Notice | None:
+    """Return a notice within the limits; None without a message. An invalid kind becomes `GENERAL`."""
+    if not isinstance(message, str) or not message:
+        return None
+    return Notice(kind if isinstance(kind, str) and _KIND.fullmatch(kind) else GENERAL, message[:MAX_MESSAGE_LENGTH])
+
+
+def read_notices(document: Mapping[str, Any]) -> tuple[Notice, ...]:
+    """Return the notices of a /status response, a model card or a GalaRun's status."""
+    messages, kinds = (found if isinstance(found := at(document, key), list) else [] for key in (MESSAGES, KINDS))
+    pairs = zip(kinds if len(kinds) == len(messages) else itertools.repeat(GENERAL), messages, strict=False)
+    return tuple(filter(None, itertools.starmap(parse_notice, itertools.islice(pairs, MAX_NOTICES))))
+
+
+def read_event(record: Mapping[str, Any]) -> Notice | None:
+    """Return the notice in a record of metrics.jsonl; None if it is another record."""
+    return parse_notice(record.get(EVENT_KIND), record.get("text")) if record.get("event") == "notice" else None
+
+
+def select_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> list[Notice]:
+    """Return the first `limit` notices that repeat no earlier one, in order. `GENERAL` ones give way to the others."""
+    distinct: dict[str, Notice] = {}
+    for notice in notices:
+        distinct.setdefault(notice.key, notice)
+    kept = sorted(distinct.values(), key=lambda notice: notice.kind == GENERAL)[:limit]
+    return [notice for notice in distinct.values() if notice in kept]
+
+
+def write_notices(notices: Iterable[Notice]) -> dict[str, list[str]]:
+    """Return the keys of a document that holds the notices which `select_notices` keeps."""
+    kept = select_notices(notices)
+    kinds = [notice.kind for notice in kept]
+    messages = [notice.message[:MAX_MESSAGE_LENGTH] for notice in kept]
+    return {MESSAGES: messages, **({KINDS: kinds} if set(kinds) - {GENERAL} else {})}
