@@ -1,0 +1,131 @@
+"""Runs stored by the releases after f04ae67 open, evaluate to the same scores, and train on under their settings."""
+
+import json
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+from safetensors.torch import load_file
+
+import gala
+from gala import report
+from gala.plan import RunPlan
+from gala.report.read import read_run
+from gala.storage import download_run
+from gala_worker.checkpointing import checkpoint
+from gala_worker.players import Player, evaluation_seed, load_newest, open_plan
+
+HERE = Path(__file__).parent
+RUNS = {
+    "a2f1c27c": ("momentum", "ppo", "a3c", "stored", "notebook"),
+    "387e7f80": ("outer", "synchronous", "frozen", "stored"),
+}
+each_run = pytest.mark.parametrize(("release", "name"), [(release, name) for release in RUNS for name in RUNS[release]])
+
+
+@pytest.fixture
+def run(release, name, tmp_path, monkeypatch):
+    """A copy of the run beside its modules: in runs/, or for `stored` in the folder that is its storage."""
+    if name == "notebook" and sys.version_info[:2] != (3, 11):
+        pytest.skip("code.pkl needs its Python version")
+    stored = HERE / f"runs-{release}"
+    modules = [Path(shutil.copy(module, tmp_path)).stem for module in stored.glob("*.py")]
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setenv("GALA_CODE_FILE", "")  # opening a run with code.pkl sets it
+    yield Path(shutil.copytree(stored / name, tmp_path / ("storage" if name == "stored" else "runs") / name))
+    for module in modules:
+        sys.modules.pop(module, None)
+
+
+def read_json(path):
+    return json.loads(path.read_text())
+
+
+def read_records(run):
+    return [json.loads(line) for line in (run / "learner-0/metrics.jsonl").read_text().splitlines()]
+
+
+def load_checkpoint(run, schema):
+    """Return the newest checkpoint of learner 0."""
+    if run.name == "stored":
+        download_run(run.as_uri(), run := Path(tempfile.mkdtemp(dir=Path.cwd()), "stored"), checkpoints="newest")
+    return checkpoint.load_latest(run / "learner-0/checkpoints", schema)
+
+
+@each_run
+def test_the_plan_is_read_and_written_back_unchanged(run):
+    stored = read_json(run / "plan.json")
+    assert json.loads(RunPlan.from_json(json.dumps(stored)).to_json()) == stored
+
+
+@each_run
+@pytest.mark.slow
+def test_the_report_reads_the_stored_records(run):
+    stored = [record for record in read_records(run) if record["kind"] == "train"]
+    assert stored
+    assert len(read_run(run).learners[0].train) == len(stored)
+    assert "<svg" in report.write([run], run / "report.html").read_text()
+
+
+@each_run
+def test_evaluation_gives_the_stored_scores(run, release, name):
+    scores = read_json(HERE / f"runs-{release}/scores.json")[name]
+    plan = open_plan(run)
+    with Player(plan.spec, 5) as player:
+        assert load_newest(player, run, plan).words == "final model"
+        for mode, returns in scores.items():
+            result = player.evaluate(mode=mode, seed=evaluation_seed(plan))
+            assert result.returns == pytest.approx(returns, rel=1e-4)  # CPUs round apart
+
+
+@pytest.mark.parametrize(("release", "name"), [("387e7f80", "stored")])
+def test_a_run_in_storage_format_2_is_assembled_from_the_segments_of_both_sessions(run):
+    files = ("learner-0/metrics.jsonl", "learner-0/log.txt")
+    expected = {file: (run / file).read_bytes() for file in files}
+    shutil.rmtree(run / "learner-0")  # the assembled copies
+
+    download_run(run.as_uri(), Path("downloaded"), checkpoints="newest")
+
+    assert {file: Path("downloaded", file).read_bytes() for file in files} == expected
+
+
+@each_run
+@pytest.mark.processes
+@pytest.mark.timeout(180)
+def test_the_run_trains_on_from_its_checkpoint(run, name):
+    card, records, plan = read_json(run / "final/card.json"), read_records(run), read_json(run / "plan.json")
+    tensors = load_checkpoint(run, card["schema"]).tensors
+    total_steps = card["globalSteps"] + 400
+    # The run in the storage has no local folder, and so is restored first.
+    storage = {"storage": {"uri": f"file://{run.parent}"}} if name == "stored" else {}
+
+    gala.train(run / "galarun.yaml", total_steps=total_steps, progress=False, **storage)
+
+    assert read_records(run)[: len(records)] == records
+    first_event = next(record for record in read_records(run)[len(records) :] if record["kind"] == "event")
+    assert first_event["event"] in ("resumed", "joined")
+    assert first_event["globalSteps"] >= card["globalSteps"] * 0.9  # learners estimate each other's steps
+    new_card = read_json(run / "final/card.json")
+    assert (new_card["uid"], new_card["schema"]) == (card["uid"], card["schema"])
+    assert new_card["globalSteps"] >= total_steps
+    assert new_card["evaluation"].keys() == {"greedy", "sampled"}
+    assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
+    # The names of the tensors show the optimiser and the rule of the momentum.
+    latest = load_checkpoint(run, card["schema"])
+    assert latest.global_steps > card["globalSteps"]
+    assert latest.tensors.keys() == tensors.keys()
+    if name == "outer":
+        assert latest.tensors["optimizer.outer_rule"].equal(tensors["optimizer.outer_rule"])
+        # The callback counts its starts in its state.
+        assert [record["measures"]["starts"] for record in read_records(run) if "measures" in record][-1] >= 2
+    if name == "frozen":
+        before, after = (
+            load_file(folder / "final/model.safetensors") for folder in (HERE / "runs-387e7f80/frozen", run)
+        )
+        unchanged = {tuple(tensor.shape) for key, tensor in after.items() if tensor.equal(before[key])}
+        assert (16, 4) in unchanged  # the frozen layer
+        assert (16, 16) not in unchanged
