@@ -14,15 +14,15 @@ _Run = TypeVar("_Run")
 def prepare_callback(caller: str, callback: Callable[[_Run], object] | None) -> Callable[[_Run], None] | None:
     """Return a function that calls `callback`, and warns once if it returns False, as Stable-Baselines3's do to stop.
 
-    Raises: UsageError if it is no function.
+    Raises: UsageError if it is not callable.
     """
     if callback is None:
         return None
-    if not callable(callback) or any(name.startswith("on_") for name in dir(callback)):
-        raise UsageError(
-            f"{caller}: callback must be a function that takes the run, got {callback!r:.80}; classes that run inside "
-            "the learners go into callbacks=[...]"
-        )
+    remedy = "classes that run inside the learners go into callbacks=[...]"
+    if not callable(callback):
+        raise UsageError(f"{caller}: callback must be a function that takes the run, got {callback!r:.80}; {remedy}")
+    if isinstance(callback, type) and any(name.startswith("on_") for name in dir(callback)):
+        warn(f"{caller}: the callback {callback.__name__} is called with the run, and its methods are not; {remedy}")
     has_warned = False
 
     def call(run: _Run) -> None:

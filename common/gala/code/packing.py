@@ -209,12 +209,12 @@ def _check_for_pods(
 ) -> list[str]:
     """Return the warnings of `pod_checks`. `imported` are the files that the named modules lead to."""
     lines = list(wanted.lines)
-    pod_checks.check_find_links(lines, wanted.folder, files)
-    warnings = pod_checks.check_requirements(spec, lines)
+    warnings = [*pod_checks.check_find_links(lines, wanted.folder, files), *pod_checks.check_requirements(spec, lines)]
     shipped = modules.list_shipped(files, described.import_paths)
     named = [each for each in modules.list_named_modules(spec) if each not in shipped]
-    if not any(line.relative_path for line in lines):  # nothing else can add a module to a shipped package
-        pod_checks.check_modules(spec, [], [each for each in named if f"{each.split('.')[0]}.__init__" in shipped])
+    # An own image, an own path or a local requirement may add a module to a shipped package.
+    if not (spec.worker.image or pod_checks.sets_python_path(spec) or any(line.relative_path for line in lines)):
+        pod_checks.check_submodules(named, shipped)
     needed = {each for file in imported for each in modules.list_certain_imports(file) if modules.is_users(each)}
     if any(found.file.parent != wanted.folder for _, found in wanted.projects):
         lines += (line for line, _ in wanted.projects)  # they have modules that are not on the bundle's import path

@@ -1,7 +1,7 @@
 """Checks, before a run is submitted, that a pod can install its requirements and import its modules.
 
-What is certain to fail in the stock worker image is refused. With `spec.worker.image`, whose content is unknown, the
-same findings are warnings, except for the versions that GALA itself needs.
+What fails in every image is refused. What fails only in the stock worker image is a warning, because the operator's
+default image, like `spec.worker.image`, may have more.
 """
 
 from __future__ import annotations
@@ -52,8 +52,6 @@ def check_requirements(spec: RunSpec, lines: Sequence[Line]) -> list[str]:
     lines = [line for line in lines if line.applies(IMAGE_MARKERS)]
     refused = list(_find_contradictions(lines))
     doubts = [problem for line in lines if (problem := _check_location(spec, line))]
-    if not spec.worker.image:
-        refused, doubts = refused + doubts, []
     for line in lines:
         if not (line.option or line.location or line.requirement or _OLD_SPECIFIER.match(line.text)):
             refused.append(line.refuse("must be a pip requirement", "write one such as minigrid==3.0.0"))
@@ -64,8 +62,11 @@ def check_requirements(spec: RunSpec, lines: Sequence[Line]) -> list[str]:
     return [f"warning: {problem}" for problem in doubts]
 
 
-def check_find_links(lines: Iterable[Line], root: Path, shipped: Collection[str]) -> None:
-    """Raise SpecError for a `--find-links` in the folder `root` whose packages are not among the `shipped` paths."""
+def check_find_links(lines: Iterable[Line], root: Path, shipped: Collection[str]) -> Iterator[str]:
+    """Yield a warning for each `--find-links` in the folder `root` whose packages are not among the `shipped` paths.
+
+    pip ignores such a folder, and may find the packages in an index.
+    """
     for line in lines:
         if line.option == FIND_LINKS and line.relative_path:
             path = Path(os.path.normpath(root / line.relative_path))
@@ -76,20 +77,33 @@ def check_find_links(lines: Iterable[Line], root: Path, shipped: Collection[str]
                     "put its packages into the folder of spec.code.path; if git ignores them, add the line "
                     f"!{relative(path, root) if path.is_relative_to(root) else path.name}/* to .galaignore"
                 )
-                raise SpecError([line.refuse("names a folder that is not shipped", remedy)])
+                yield f"warning: {line.refuse('names a folder that is not shipped', remedy)}"
+
+
+def check_submodules(named: Iterable[str], shipped: Collection[str]) -> None:
+    """Raise SpecError for a named module that its shipped package lacks. That package hides any in the image."""
+    problems = [
+        Problem(
+            path="spec.code",
+            message=f"module {module} is not shipped, although its package is",
+            remedy="check the name, and that no ignore file lists it",
+        )
+        for module in named
+        if module not in shipped and f"{module.partition('.')[0]}.__init__" in shipped
+    ]
+    if problems:
+        raise SpecError(problems)
 
 
 def check_modules(
     spec: RunSpec, lines: Sequence[Line], named: Iterable[str], imported: Iterable[str] = ()
 ) -> list[str]:
-    """Check the modules that are not shipped, and return warnings.
+    """Return warnings about the modules that are not shipped, and that nothing is known to bring to a pod.
 
     Args:
         lines: the requirements that a pod would install.
         named: the modules that the spec names.
         imported: those that the shipped modules always import.
-
-    Raises: SpecError if nothing brings a named module to a pod.
     """
     if spec.worker.image or sets_python_path(spec):
         return []
@@ -101,7 +115,7 @@ def check_modules(
         return []
     wanted, are_all_known = _list_distributions(packages)
     wanted |= _list_distributions([requirement_lines.parse(f"{DISTRIBUTIONS[0]}[{','.join(IMAGE_EXTRAS)}]", "")])[0]
-    providers, refused, warnings = _find_providers(), [], []
+    providers, warnings = _find_providers(), []
     for module, top in doubtful.items():
         if normalise(top) in wanted or wanted & set(map(normalise, providers.get(top, ()))):
             continue
@@ -111,14 +125,10 @@ def check_modules(
         problem = Problem(
             path="spec.code",
             message=f"module {module} is not shipped, and no requirement is known to provide it",
-            remedy=f"{remedy}, or {_OWN_IMAGE}; `gala submit --no-code` trusts the operator's image",
+            remedy=f"unless the operator's default image has it, {remedy}, or {_OWN_IMAGE}",
         )
-        if module in named and are_all_known:
-            refused.append(problem)
-        elif module in named or are_all_known:
+        if module in named or are_all_known:
             warnings.append(f"warning: {problem}")
-    if refused:
-        raise SpecError(refused)
     return warnings
 
 
@@ -153,10 +163,10 @@ def _check_location(spec: RunSpec, line: Line) -> Problem | None:
         remedy = "put it into the folder of spec.code.path and name it by a relative path, or mount a volume there"
         if line.name and not line.option:  # as `pip freeze` lists the packages of conda
             remedy = f"write {line.name}==VERSION as `pip list --format=freeze` does, or {remedy}"
-        return line.refuse("names an absolute path, which a pod does not have", remedy)
+        return line.refuse("names an absolute path, which a pod has only if its image does", remedy)
     if tool := re.match(r"(git|hg|svn|bzr)[+@:]", line.location):
         remedy = f"name the URL of an archive, ship a wheel from `pip wheel`, or {_OWN_IMAGE}"
-        return line.refuse(f"needs {tool[1]}, which the worker image lacks", remedy)
+        return line.refuse(f"needs {tool[1]}, which the stock worker image lacks", remedy)
     return None
 
 

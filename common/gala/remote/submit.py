@@ -92,8 +92,9 @@ def submit_run(
     replaced, before = (existing, None) if existing is not None and (force or existing.deleting) else (None, existing)
     if before is not None:
         _reject_if_ended(cluster, before)
+    warns_of_modules = bundle is None and not no_code and before is None
     if bundle is None:
-        for warning in code.check_without_files(data, no_code=no_code or before is not None):
+        for warning in code.check_without_files(data, no_code=not warns_of_modules):
             echo(warning)
     elif before is None and (refusal := _find_unasked_code_refusal(cluster, data, bundle)):
         echo(f"warning: no code is shipped: {refusal}")
@@ -106,7 +107,7 @@ def submit_run(
         _check_update(cluster, before, body)
     if replaced is not None and not replaced.deleting:
         _check_replacement(cluster, replaced, body)
-    if missing := code.list_missing_modules(body):
+    if not warns_of_modules and (missing := code.list_missing_modules(body)):
         echo(f"warning: no local module {', '.join(missing)} is shipped, so the workers' image must have it")
     is_staged = shipment is None or _stage(cluster, body, shipment, existing, is_update=before is not None, echo=echo)
     if replaced is not None:

@@ -192,6 +192,29 @@ def test_a_file_with_hashes_gets_no_further_lines(project):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
+        ("-r {project}/pins.txt", "must be a file in.*relative path"),
+        *((line, "names a path that is not shipped") for line in ("-e ../a", "libs/a", "a.tar.gz", "a @ file:../a")),
+        ("-e src", "that pip cannot install"),
+        ("numpy=1.26.4=py311", "must be a pip requirement"),
+        *(
+            (line, r"contradicts numpy>=2\.0, which GALA needs")
+            for line in ("NumPy<2", "numpy==1.*", "numpy~=1.26", "numpy<2;platform_system=='Linux'", "-c pins.txt")
+        ),
+        ("gymnasium[box2d]==0.29.1 --hash=sha256:00", "contradicts gymnasium>="),
+        ("torch==2.1.0+cpu", "contradicts torch>="),
+        ("a==1\na>1", "contradicts a==1"),
+    ],
+)
+def test_a_line_that_cannot_work_in_a_pod_is_refused(project, line, expected):
+    write_wheel(project / "wheels", "a", "1")
+    write_files(project, {".gitignore": "*.whl", "wheels/README": "", "pins.txt": "numpy==1.26.4"})
+    with pytest.raises(SpecError, match=f"requirementsFile: .*{expected}"):
+        pack_needs(project, line.replace("{project}", str(project)))
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
         *(
             (line, "names an absolute path.*relative path")
             for line in (
@@ -210,26 +233,15 @@ def test_a_file_with_hashes_gets_no_further_lines(project):
             )
         ),
         ("six @ file:///croot/six_1/work", "write six==VERSION"),
-        ("-r {project}/pins.txt", "must be a file in.*relative path"),
         *((line, "names a folder that is not shipped") for line in ("-f wheels", "-f ../wheels", "--find-links=none")),
-        *((line, "names a path that is not shipped") for line in ("-e ../a", "libs/a", "a.tar.gz", "a @ file:../a")),
-        ("-e src", "that pip cannot install"),
         ("a @ git+https://example.invalid/a.git", "needs git.*archive"),
-        ("numpy=1.26.4=py311", "must be a pip requirement"),
-        *(
-            (line, r"contradicts numpy>=2\.0, which GALA needs")
-            for line in ("NumPy<2", "numpy==1.*", "numpy~=1.26", "numpy<2;platform_system=='Linux'", "-c pins.txt")
-        ),
-        ("gymnasium[box2d]==0.29.1 --hash=sha256:00", "contradicts gymnasium>="),
-        ("torch==2.1.0+cpu", "contradicts torch>="),
-        ("a==1\na>1", "contradicts a==1"),
     ],
 )
-def test_a_line_that_cannot_work_in_a_pod_is_refused(project, line, expected):
+def test_a_line_that_cannot_work_in_the_stock_image_is_warned_of(project, line, expected):
     write_wheel(project / "wheels", "a", "1")
-    write_files(project, {".gitignore": "*.whl", "wheels/README": "", "pins.txt": "numpy==1.26.4"})
-    with pytest.raises(SpecError, match=f"requirementsFile: .*{expected}"):
-        pack_needs(project, line.replace("{project}", str(project)))
+    write_files(project, {".gitignore": "*.whl", "wheels/README": ""})
+    notes = pack_needs(project, line.replace("{project}", str(project))).notes
+    assert any(re.match(f"warning: .*requirementsFile: .*{expected}", note) for note in notes), notes
 
 
 @pytest.mark.parametrize(
@@ -280,13 +292,16 @@ def test_what_depends_on_an_unknown_image_is_a_warning(project):
     [
         ("absent", "", "module absent is not shipped.*check the name"),
         ("absent", "pathspec", "module absent is not shipped"),
-        ("maze_rl.typo", "unknown", "module maze_rl.typo is not shipped"),
         ("_pytest.env", "", "add pytest to spec.code.requirements"),
     ],
 )
-def test_a_module_that_no_pod_would_have_is_refused(project, module, needs, expected):
-    with pytest.raises(SpecError, match=expected):
-        pack_needs(project, needs, module=module)
+def test_a_module_that_the_stock_image_lacks_is_warned_of(project, module, needs, expected):
+    assert re.search(f"warning: .*{expected}", "\n".join(pack_needs(project, needs, module=module).notes))
+
+
+def test_a_module_that_its_shipped_package_lacks_is_refused(project):
+    with pytest.raises(SpecError, match=r"module maze_rl\.typo is not shipped.*check the name"):
+        pack_needs(project, "unknown", module="maze_rl.typo")
 
 
 @pytest.mark.parametrize(

@@ -374,14 +374,15 @@ def test_pickled_classes_travel_in_the_bundle(gala: Gala, cluster: Any, file: st
 
 
 @pytest.mark.parametrize("flags", [(), ("--dry-run",)])
-def test_a_module_that_nothing_provides_is_refused(gala: Gala, cluster: Any, file: str, flags: tuple[str, ...]) -> None:
+def test_a_module_that_nothing_provides_is_warned_of_once(gala: Gala, file: str, flags: tuple[str, ...]) -> None:
     arguments = ("submit", file, "--set", "spec.environment.id=maze:Maze", *flags)
-    code, out, err = gala(*arguments)
-    assert (code, out, cluster.runs) == (2, "", {})
-    assert all(part in err for part in ("module maze is not shipped", "spec.code.requirements", "--no-code"))
+    code, _, err = gala(*arguments)
+    assert (code, err.count("maze")) == (0, 1)
+    assert all(part in err for part in ("module maze is not shipped", "spec.code.requirements", "default image"))
     code, _, err = gala(*arguments, "--no-code")
     assert (code, err.startswith("warning: no local module maze")) == (0, not flags)
-    assert gala(*arguments, "--set", "spec.worker.image=mine")[0] == 0
+    code, _, err = gala(*arguments, "--set", "spec.worker.image=mine")
+    assert (code, "maze" in err) == (0, False)
 
 
 def test_a_run_is_updated_from_a_folder_without_its_module(gala: Gala, file: str) -> None:
@@ -399,7 +400,6 @@ def test_a_run_is_updated_from_a_folder_without_its_module(gala: Gala, file: str
         ("spec.storage.uri=s3://bucket/a/../b", "spec.storage.uri: a storage URI must be"),
         ("spec.policy.pretrained=gs://bucket/./b", "spec.policy.pretrained: a storage URI must be"),
         ('spec.code.requirements=["numpy<2"]', "contradicts numpy>=2.0, which GALA needs"),
-        ('spec.code.requirements=["file:///opt/a.whl"]', "names an absolute path"),
     ],
 )
 def test_what_cannot_work_in_a_pod_is_refused(
