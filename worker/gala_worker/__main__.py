@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from gala import names
 from gala.errors import GalaError, describe_exception
-from gala_worker.system import open_files
+from gala_worker.system import open_files, stop_signals
 from gala_worker.system.slow_imports import exit_now, without_garbage_collection
 
 if TYPE_CHECKING:
@@ -59,8 +59,9 @@ def main() -> int:
             from gala_worker import worker  # slow: imported last, so that configuration errors appear at once
 
         workers.append(worker.Worker(config))
-        if workers[0].run():
-            return 0
+        with stop_signals.reserve():
+            if workers[0].run():
+                return 0
         return 128 + stopped_by[0] if stopped_by else 1
     except GalaError as error:
         print(error, file=sys.stderr)  # noqa: T201 launcher and kubelet show the last line of stderr

@@ -27,6 +27,7 @@ from gala_worker.model.distributions import ActionDistribution
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rewards import RewardNormalisation
 from gala_worker.system import time_shares
+from gala_worker.system.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
 
@@ -141,7 +142,7 @@ class Collector:
         self._pending_vectors: list[Tensor] = []
         self._device = device
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
-        self.generator = torch.Generator(device).manual_seed(seed)
+        self.generator = torch.Generator(device).manual_seed(derive_action_seed(seed))
         self._rewards = np.empty(shape, np.float32)
         self._flags = np.empty((3, *shape), np.bool_)
         self._starts = torch.ones(shape[1], dtype=torch.bool, device=device)

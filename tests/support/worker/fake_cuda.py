@@ -44,6 +44,10 @@ class _State:
         self.downloads = []
         """Pending non-blocking copies to the host: the target, and the content that it will receive."""
         self.host_waits = 0
+        self.seed = 0
+        """The seed of the GPU's global generator. It is only recorded: the numbers come from the CPU's."""
+        self.allocated = 0
+        """The bytes that have been put on the GPU. Nothing is subtracted."""
         self.trace_file = None
         self.traced = set()
 
@@ -74,6 +78,8 @@ def _on_gpu(tensor):
 
 def _mark(tensor, mark, value=True):
     _initialise()
+    if mark == "gpu" and value and not _on_gpu(tensor):
+        _state.allocated += TensorBase.untyped_storage(tensor).nbytes()
     setattr(TensorBase.untyped_storage(tensor), mark, value)  # torch keeps this object alive with the storage
     return tensor
 
@@ -276,9 +282,11 @@ def _patch_cuda_module():
     cuda.set_device, cuda.synchronize = _initialise, _synchronise
     cuda.get_device_capability = lambda device=None: (8, 0)
     cuda.get_device_properties = lambda device=None: types.SimpleNamespace(uuid="GPU-fake", name="Fake GPU")
-    cuda.get_rng_state = lambda device=None: torch.zeros(16, dtype=torch.uint8)
-    cuda.set_rng_state = lambda state, device=None: None
-    cuda.manual_seed_all = lambda seed: None
+    cuda.get_rng_state = lambda device=None: torch.tensor([*_state.seed.to_bytes(16)], dtype=torch.uint8)
+    cuda.set_rng_state = lambda state, device=None: setattr(_state, "seed", int.from_bytes(state.tolist()))
+    cuda.manual_seed = cuda.manual_seed_all = lambda seed: setattr(_state, "seed", int(seed))
+    cuda.initial_seed = lambda: _state.seed
+    cuda.memory_allocated = lambda device=None: _state.allocated
     cuda.is_current_stream_capturing = lambda: False
 
 

@@ -18,6 +18,8 @@ from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import to_host
 
 SUCCESS_KEY: Final = "is_success"
+SUCCESS_KEYS: Final = (SUCCESS_KEY, "success")
+"""The keys that give `Episode.success`. The second, which ManiSkill uses, counts only if it is 0 or 1."""
 NUMBERS_KEY: Final = "episode_numbers"
 """The key under which GALA's wrappers pass the `Numbers` of an episode on, in the info of its last step."""
 MAX_NUMBERS: Final = 64
@@ -36,9 +38,9 @@ class InfoTally:
     """
 
     def __init__(self, num: int, environment: Environment | None = None) -> None:
-        """Without an `environment`, only `is_success` is read."""
+        """Without an `environment`, only `SUCCESS_KEYS` are read."""
         self._num = num
-        self._last_keys = (SUCCESS_KEY, *(environment.info_keys or () if environment else ()))
+        self._last_keys = (*SUCCESS_KEYS, *(environment.info_keys or () if environment else ()))
         self._sum_keys = environment.info_sums or () if environment else ()
         self._mean_keys = environment.info_means or () if environment else ()
         self.accumulates = bool(self._sum_keys or self._mean_keys)

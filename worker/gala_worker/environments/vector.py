@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -24,21 +25,24 @@ from gala import names
 from gala.errors import SimulatorError
 from gala.plan import evaluation_index
 from gala.spec import Environment
-from gala_worker.environments.attributes import call_instances, set_instances
+from gala_worker.environments.attributes import call_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
 from gala_worker.environments.creation.batched import FINAL_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
+from gala_worker.environments.creation.native import NativeEnv
 from gala_worker.environments.creation.registry import (
     get_time_limit,
     limit_close_time,
     make_vector_env,
     suppress_close_errors,
 )
-from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEY
+from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
 from gala_worker.environments.spaces.adapters import Adapter, SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, to_host
+from gala_worker.system import stop_signals
+from gala_worker.system.user_modules import disable_jax_preallocation
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -49,6 +53,8 @@ log = logging.getLogger(__name__)
 
 EPISODES_BEFORE_WARNING: Final = 10
 """The number of episodes after which an info key that none of them had is reported."""
+SIGNAL_SECONDS: Final = 0.05
+"""Interval at which steps are followed by `stop_signals.protect`, which costs as much as a small simulator's step."""
 
 Infos = Mapping[str, Any]
 
@@ -78,6 +84,8 @@ class VectorSimulators:
             rank = os.environ.get(names.ENV_RANK, "")  # a learner's child processes inherit it
             first_index = evaluation_index(environment.simulators, int(rank) if rank.isdecimal() else None)
         masks = environment.conventions >= 2
+        disable_jax_preallocation()
+        stop_signals.protect()
         env = self._env = make_vector_env(environment, num, seed=seed, masks=masks, first_index=first_index)
         try:
             self.adapter = self._make_adapter(env, environment.conventions, seed or 0)
@@ -117,6 +125,7 @@ class VectorSimulators:
         """Start B new episodes and return their observations `[B, ...]`. Environment i gets `seed + i`."""
         env, first, self._first_reset = self._require_env(), self._first_reset, None
         observations, infos = first[1:] if first is not None and first[0] == seed else env.reset(seed=seed)
+        stop_signals.protect()
         self._resetting = self._none
         self._log.restart()
         return self._observe(observations, infos)
@@ -131,10 +140,33 @@ class VectorSimulators:
         if self.action_masks is not None:
             self.adapter.check_actions(actions, self.action_masks)
         observations, rewards, terminated, truncated, infos = env.step(self.adapter.convert_actions(actions))
+        stop_signals.protect(SIGNAL_SECONDS)
         if self._resets_at_once or GAMES_KEY in infos:
             finish = self._finish_same_step if self._resets_at_once else self._finish_games_step
             return finish(observations, rewards, terminated, truncated, infos)
         return self._finish_step(observations, rewards, terminated, truncated, infos)
+
+    def may_use_torch_seed(self, seed: int) -> bool:
+        """Return whether the last `reset` may have seeded a torch generator with `seed`.
+
+        Any vector environment of the user's may have. Otherwise the global generator and the attributes are inspected.
+        """
+        torch, env = sys.modules["torch"], self._require_env()
+        *_, inner = iter_layers(env)
+        layers = [layer for each in (env, *getattr(inner, "envs", ())) for layer in iter_layers(each)]
+        values = [
+            torch.default_generator,
+            *(each for layer in layers for each in getattr(layer, "__dict__", {}).values()),
+        ]
+        return any(isinstance(layer, NativeEnv) for layer in layers) or any(
+            isinstance(each, torch._C.Generator) and each.initial_seed() == seed for each in values
+        )
+
+    @property
+    def returns_gpu_tensors(self) -> bool:
+        """Whether the last `reset` gave the observations of a batched environment on a GPU."""
+        device = self._env.vector.tensor_device if isinstance(self._env, SafeVectorEnv) else None
+        return device is not None and device.type != "cpu"
 
     def prepare_device_steps(self, first_rows: Observations) -> bool:
         """Return whether `step_on_device` can be used: the environment's tensors are on a GPU, and can stay there.
@@ -143,7 +175,7 @@ class VectorSimulators:
             first_rows: the result of `reset`, which must have been the last call.
         """
         env = self._require_env()
-        if not isinstance(env, SafeVectorEnv) or (device := env.vector.tensor_device) is None or device.type == "cpu":
+        if not isinstance(env, SafeVectorEnv) or not self.returns_gpu_tensors:
             return False
         if DeviceAdapter.supports(self.adapter.observation_space):
             adapter = DeviceAdapter(self._id, self.adapter.observation_space, env.single_action_space)
@@ -163,6 +195,7 @@ class VectorSimulators:
         """Do what `step` does, with actions within their bounds. The observations in the result are tensors."""
         assert self._device_adapter is not None
         results = self._require_env().step(self._device_adapter.convert_actions(actions))
+        stop_signals.protect(SIGNAL_SECONDS)
         return (self._finish_same_step if self._resets_at_once else self._finish_step)(*results)
 
     def _finish_step(
@@ -249,7 +282,11 @@ class VectorSimulators:
         numbers = dict(pairs) if pairs else {}
         if self._unseen_keys:
             self._report_unseen_keys(numbers)
-        success = numbers.get(SUCCESS_KEY) if SUCCESS_KEY in self._info_keys else numbers.pop(SUCCESS_KEY, None)
+        success, other = (
+            numbers.get(key) if key in self._info_keys else numbers.pop(key, None) for key in SUCCESS_KEYS
+        )
+        if success is None and other in (0.0, 1.0):
+            success = other
         return None if success is None else bool(success), numbers
 
     def _report_unseen_keys(self, numbers: Mapping[str, float]) -> None:

@@ -18,10 +18,12 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
+from gala_worker.system.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
 
@@ -204,11 +206,13 @@ def evaluate(
     """
     num, agents = simulators.num_simulators, getattr(simulators, "num_agents", 1)
     device = policy.device
-    generator = torch.Generator(device=device).manual_seed(seed)
     max_steps = max(max_episode_steps, simulators.max_episode_steps or 0)
     tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps)
 
     observations = simulators.reset(seed if row is None else seed + row[0])
+    # Other environments keep the plain seed, with which stored models have their recorded scores.
+    may_share = isinstance(simulators, VectorSimulators) and simulators.may_use_torch_seed(seed)
+    generator = torch.Generator(device=device).manual_seed(derive_action_seed(seed) if may_share else seed)
     simulators.pop_episodes()  # nothing else drains the episode log, which would grow with every evaluation
     cache = ActivationCache(policy, CACHE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)

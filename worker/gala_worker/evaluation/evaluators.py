@@ -289,6 +289,7 @@ def make_standalone_evaluator(
     """Create an evaluator for a process that only evaluates, and configure torch for that.
 
     The arguments are those of `make_evaluator`. Without `device`, a custom trainer gets the first GPU, if any.
+    For an environment, `device` becomes the current CUDA device, as it is in the learner.
 
     Raises:
         SimulatorError: environment or trainer cannot be made.
@@ -298,9 +299,10 @@ def make_standalone_evaluator(
         # A batch of ten observations gains nothing from more threads. On a busy machine they wait for each other at
         # every layer (measured: 40 ms instead of 1 ms).
         torch.set_num_threads(1)
-    # Policies are evaluated on the CPU. Probing CUDA would make it unsafe to fork their simulators.
-    device = CPU if spec.trainer is None else device or choose_device(0, spec.worker.gpus)
-    if device.type == "cuda":
+    # Policies are evaluated on the CPU. Using CUDA would cost GPU memory and make it unsafe to fork their simulators,
+    # so it is left alone if the learner has GPU 0, which is the current device anyway.
+    device = device or (CPU if spec.trainer is None else choose_device(0, spec.worker.gpus))
+    if device.type == "cuda" and (spec.trainer is not None or device.index):
         configure_torch(device)
     return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps)
 

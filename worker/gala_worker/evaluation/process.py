@@ -49,6 +49,7 @@ from gala_worker.evaluation.outcomes import (
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.sequence import next_batch
 from gala_worker.flat import Schema
+from gala_worker.system import stop_signals
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -117,7 +118,8 @@ class EvaluationProcess:
         """Store the settings.
 
         Args:
-            threads: compute threads of a custom trainer. `device` is its device; by default the first GPU, if any.
+            threads: compute threads of a custom trainer.
+            device: the learner's device; see `make_standalone_evaluator`.
             endless_steps: see `Player`.
             fork: fork the caller, which must have used neither gRPC, CUDA nor several compute threads.
             directory: the working directory of a child that is not forked; by default the caller's.
@@ -296,7 +298,7 @@ def _serve(connection: Connection, parent: int, parents_end: Connection | None =
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() == parent:
-        with contextlib.suppress(EOFError, ConnectionError, EvaluationInterrupted):
+        with contextlib.suppress(EOFError, ConnectionError, EvaluationInterrupted), stop_signals.reserve():
             _answer_requests(connection)
     exit_now(0)
 

@@ -362,8 +362,12 @@ def make_policy(
 
 def _build_seeded(build: Callable[[], ActorCritic], seed: int) -> ActorCritic:
     """Call `build` with the given seed, leaving the global RNG state unchanged."""
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(seed)
+    # torch.manual_seed would also seed every GPU, where all learners' simulators would then draw the same numbers.
+    gpus = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []  # type: ignore[no-untyped-call]
+    with torch.random.fork_rng(devices=gpus):
+        torch.default_generator.manual_seed(seed)
+        if gpus:
+            torch.cuda.manual_seed(seed)
         return build()
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from gala.errors import GalaError, describe_exception
 from gala.support import streams
+from gala_worker.system import stop_signals
 
 
 def run_command(work: Callable[[], None]) -> int:
@@ -15,7 +16,7 @@ def run_command(work: Callable[[], None]) -> int:
     logging.basicConfig(level=logging.WARNING, format="%(message)s")
     streams.prepare()
     try:
-        with streams.report_write_errors():
+        with streams.report_write_errors(), stop_signals.reserve():
             work()
     except GalaError as error:
         sys.stderr.writelines(f"error: {line}\n" for line in str(error).splitlines())

@@ -1,4 +1,4 @@
-"""Seeding of the process-wide RNGs that custom environments draw from."""
+"""Seeds of the process-wide RNGs that custom environments draw from, and of the action sampler."""
 
 from __future__ import annotations
 
@@ -16,11 +16,18 @@ def disable_global_seeding() -> None:
     _may_seed.set(False)
 
 
+def derive_action_seed(seed: int) -> int:
+    """Return the seed for sampling actions in simulators that were reset with `seed`.
+
+    An environment may seed a torch generator with `seed` itself, and its noise must not equal that of the actions.
+    """
+    return int(np.random.SeedSequence(seed, spawn_key=(1,)).generate_state(1)[0])
+
+
 def seed_global_rngs(seed: int) -> None:
     """Seed the global RNGs of Python, NumPy and, if it is imported, torch.
 
-    The seeds are derived from `seed`. The learner seeds a separate torch generator with the same number to sample
-    actions, and an environment must not draw the same noise.
+    The seeds are derived from `seed`, which an environment may also give to a generator of its own.
     """
     if not _may_seed.get():
         return

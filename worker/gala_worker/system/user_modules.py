@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 from pathlib import Path
 from types import ModuleType
@@ -10,6 +11,12 @@ from typing import Any
 
 from gala.code.activation import extend_import_path
 from gala.errors import SimulatorError, describe_exception
+
+
+def disable_jax_preallocation() -> None:
+    """Keep JAX from taking 75 % of a GPU in each process, unless the user has set how it allocates."""
+    if os.environ.keys().isdisjoint(("XLA_PYTHON_CLIENT_MEM_FRACTION", "XLA_CLIENT_MEM_FRACTION")):
+        os.environ.setdefault("XLA_PYTHON_CLIENT_PREALLOCATE", "false")
 
 
 def import_user_module(field: str, name: str) -> ModuleType:
@@ -20,6 +27,7 @@ def import_user_module(field: str, name: str) -> ModuleType:
     """
     module = name.rpartition(":")[0]
     extend_import_path()
+    disable_jax_preallocation()
     here = str(Path.cwd())
     if here not in sys.path:
         sys.path.append(here)  # last, so that nothing in the current directory shadows a library

@@ -1,0 +1,90 @@
+"""Simulators cannot take the handlers of SIGTERM and SIGINT from a learner or an evaluation."""
+
+import ctypes
+import os
+import signal
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from batched_environments import describe, make_spec
+from gala_worker.environments import make_simulators
+from gala_worker.evaluation.evaluators import Player
+from gala_worker.evaluation.process import EvaluationProcess
+from gala_worker.system import stop_signals
+from intrusive_environments import STOP_SIGNALS
+from worker_harness import WorkerHarness
+
+
+@pytest.fixture
+def received():
+    """The signals that this process's own handlers have received."""
+    numbers = []
+    before = {number: signal.signal(number, lambda number, _: numbers.append(number)) for number in STOP_SIGNALS}
+    yield numbers
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+def test_handlers_from_an_import_or_from_native_code_are_replaced(received, tmp_path, monkeypatch):
+    (tmp_path / "taking_at_import.py").write_text(
+        "import signal\nfrom intrusive_environments import Noise\nsignal.signal(signal.SIGTERM, signal.SIG_IGN)\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("gala_worker.environments.vector.SIGNAL_SECONDS", 0.0)
+    with stop_signals.reserve(), closing(make_simulators(describe("taking_at_import:Noise"), 1)) as simulators:
+        signal.raise_signal(signal.SIGTERM)
+        actions = simulators.reset(0)
+        ctypes.CDLL(None).signal(signal.SIGINT, ctypes.c_void_p(signal.SIG_IGN))
+        signal.raise_signal(signal.SIGINT)
+        assert received == [signal.SIGTERM]
+        simulators.step(actions)
+        signal.raise_signal(signal.SIGINT)
+    assert received == [signal.SIGTERM, signal.SIGINT]
+
+
+def test_other_signals_and_programs_that_reserve_none_are_left_alone(received):
+    with stop_signals.reserve():
+        stop_signals.protect()
+        before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)
+        assert signal.signal(signal.SIGUSR1, before) is signal.SIG_IGN
+    stop_signals.protect()
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
+
+
+@pytest.mark.processes
+@pytest.mark.timeout(200)
+def test_an_evaluation_outlives_ctrl_c(tmp_path):
+    kwargs = {"number": int(signal.SIGINT), "marker": str(tmp_path / "sent")}
+    spec = make_spec({"id": "intrusive_environments:Launcher", "kwargs": kwargs}, evaluation={"episodes": 1})
+    with Player(make_spec({"id": "intrusive_environments:Noise"}), 1) as player:
+        tensors = player.policy.state_dict()
+    with closing(EvaluationProcess(spec)) as process:
+        parameters = {key: tensors[key] for key in process.start().names}
+        assert process.evaluate(parameters, mode="greedy", seed=0).episode_steps == (200,)
+    assert (tmp_path / "sent").exists()
+
+
+@pytest.mark.processes
+@pytest.mark.timeout(200)
+@pytest.mark.parametrize("number", STOP_SIGNALS)
+def test_a_stopped_learner_saves_its_last_update(number, tmp_path, monkeypatch):
+    harness = WorkerHarness(tmp_path, monkeypatch)
+    kwargs = {"number": int(number), "marker": str(tmp_path / "sent")}
+    environment = {"id": "intrusive_environments:Launcher", "simulators": 2, "kwargs": kwargs}
+    harness.write_plan(learners=1, environment=environment, hyperparameters={"rolloutLength": 10})
+    variables = {
+        "GALA_RANK": "0",
+        "GALA_PLAN_FILE": str(tmp_path / "plan.json"),
+        "GALA_OUTPUT_DIR": str(tmp_path / "led"),
+        "PYTHONPATH": str(Path(__file__).parents[2] / "support/worker"),
+    }
+    ended = subprocess.run([sys.executable, "-m", "gala_worker"], env=os.environ | variables, check=False)
+    assert (tmp_path / "sent").exists()
+    assert ended.returncode == 128 + number
+    assert [each["globalSteps"] for each in harness.events() if each["event"] == "stopped"] == [100]
+    assert any((harness.learner() / "checkpoints").iterdir())
