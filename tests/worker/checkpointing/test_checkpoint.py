@@ -363,3 +363,30 @@ def test_a_checkpoint_with_float8_tensors_is_skipped(tmp_path: Path) -> None:
     found = checkpoint.load_latest(tmp_path, SCHEMA)
     assert found is not None
     assert found.global_steps == 80
+
+
+@pytest.mark.parametrize(
+    ("added", "version", "features"),
+    [
+        ([], 1, None),
+        ([checkpoint.OUTER_MOMENTUM, "callback.0.tree"], 5, None),
+        ([checkpoint.ROLLING_WINDOW, "callback.0.tree"], 7, ["callback.", checkpoint.ROLLING_WINDOW]),
+    ],
+)
+def test_a_checkpoint_has_the_oldest_version_that_holds_it_and_the_newest_lists_its_features(
+    tmp_path: Path, added: list[str], version: int, features: list[str] | None
+) -> None:
+    state = make(80)
+    state.tensors.update({name: torch.ones(()) for name in added})
+    path = checkpoint.save(tmp_path, state)
+    record = json.loads((path / "state.json").read_text())
+    assert (record["format"], record.get("features")) == (f"gala-checkpoint/{version}", features)
+    assert checkpoint.load(path, SCHEMA).tensors.keys() == state.tensors.keys()
+
+
+def test_a_feature_of_a_later_release_is_refused_by_name(tmp_path: Path) -> None:
+    file = checkpoint.save(tmp_path, make(80)) / "state.json"
+    later = {"format": "gala-checkpoint/7", "features": [checkpoint.NUM_FROZEN, "optimizer.later"]}
+    file.write_text(json.dumps(json.loads(file.read_text()) | later))
+    with pytest.raises(CheckpointError, match=r"uses optimizer\.later,.*upgrade"):
+        checkpoint.load(file.parent, SCHEMA)

@@ -2,7 +2,7 @@
 
     checkpoints/step-000001000000/   the global step, padded to 12 digits so that names sort by age
         state.safetensors            flat parameters, optimiser state, action RNG state
-        state.json                   format, schema, counters; size and SHA-256 of state.safetensors
+        state.json                   format, features, schema, counters; size and SHA-256 of state.safetensors
 
 `CheckpointManager` saves as `spec.checkpoint` says and when the worker stops, and loads at start-up. A joining learner
 fetches the same content from a peer as bytes (`dumps`, `loads`).
@@ -39,37 +39,36 @@ from gala_worker.system import files
 
 log = logging.getLogger(__name__)
 
-FORMAT: Final = "gala-checkpoint/1"
-"""The version increases when a reader of the old format would misread the new one."""
-MOMENTUM_FORMAT: Final = "gala-checkpoint/2"
-"""The format of a checkpoint with the tensor `MOMENTUM`. A reader that ignored it would resume under another rule."""
 MOMENTUM: Final = "optimizer.momentum"
 """The state of GALA-A2C's slow momentum in a run that does not damp the learner's own step, `[P]` float32."""
-DAMPED_MOMENTUM_FORMAT: Final = "gala-checkpoint/3"
-"""The format of a checkpoint with the tensor `DAMPED_MOMENTUM`."""
 DAMPED_MOMENTUM: Final = "optimizer.damped_momentum"
 """The state of GALA-A2C's slow momentum, `[P]` float32. A run that has neither tensor trains without momentum."""
-OUTER_MOMENTUM_FORMAT: Final = "gala-checkpoint/4"
-"""The format of a checkpoint with the tensors `OUTER_MOMENTUM` and `OUTER_RULE`."""
 OUTER_MOMENTUM: Final = "optimizer.outer_momentum"
 """The state of the outer momentum of GALA-PPO or a custom trainer, `[P]` float32."""
 OUTER_RULE: Final = "optimizer.outer_rule"
 """Its constants, `[4]` float64: the fields of `outer_momentum.Rule`."""
-_FORMATS_BY_TENSOR: Final = {
-    OUTER_MOMENTUM: OUTER_MOMENTUM_FORMAT,
-    DAMPED_MOMENTUM: DAMPED_MOMENTUM_FORMAT,
-    MOMENTUM: MOMENTUM_FORMAT,
-}
-"""The oldest format that can hold each optional tensor, newest first."""
-CALLBACK_FORMAT: Final = "gala-checkpoint/5"
-"""The format of a checkpoint with the state of a callback. It may also have the tensors of the earlier formats."""
 CALLBACK_PREFIX: Final = "callback."
-"""The beginning of those tensors' names; see `training.callbacks`."""
-FROZEN_FORMAT: Final = "gala-checkpoint/6"
-"""The format of a checkpoint with the tensor `NUM_FROZEN`. It may also have the tensors of the earlier formats."""
+"""The beginning of the names of callbacks' tensors; see `training.callbacks`."""
 NUM_FROZEN: Final = "optimizer.num_frozen"
 """`[]` int64: the frozen parameters' elements, which `VECTOR` has and the optimiser's tensors leave out."""
-_FORMATS: Final = (FORMAT, *_FORMATS_BY_TENSOR.values(), CALLBACK_FORMAT, FROZEN_FORMAT)
+ROLLING_WINDOW: Final = "optimizer.rolling_window"
+"""`[]` bool, always true: the run's learners use GALA-PPO's rolling window. The window itself is not stored."""
+FEATURES_VERSION: Final = 7
+"""The version of a checkpoint that lists its features in `features`. A new feature needs no new version."""
+FEATURES: Final[Mapping[str, int]] = {
+    MOMENTUM: 2,
+    DAMPED_MOMENTUM: 3,
+    OUTER_MOMENTUM: 4,
+    CALLBACK_PREFIX: 5,
+    NUM_FROZEN: 6,
+    ROLLING_WINDOW: FEATURES_VERSION,
+}
+"""The tensors that a reader must not ignore, by the beginning of their names, each with the oldest version that can
+hold it. A checkpoint has the oldest version that holds its tensors, so an older reader refuses only what it would
+resume wrongly."""
+_FORMATS: Final = tuple(f"gala-checkpoint/{version}" for version in range(1, FEATURES_VERSION + 1))
+FORMAT: Final = _FORMATS[0]
+"""The format of a checkpoint that has none of `FEATURES`."""
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -241,21 +240,21 @@ def _open(path: Path) -> io.BufferedReader:
     return os.fdopen(descriptor, "rb")
 
 
-def _oldest_format(tensors: Mapping[str, Tensor]) -> str:
-    if NUM_FROZEN in tensors:
-        return FROZEN_FORMAT
-    if any(name.startswith(CALLBACK_PREFIX) for name in tensors):
-        return CALLBACK_FORMAT
-    return next((version for name, version in _FORMATS_BY_TENSOR.items() if name in tensors), FORMAT)
+def _describe_format(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
+    """Return the record's fields that tell a reader whether it can resume from these tensors."""
+    used = [feature for feature in FEATURES if any(name.startswith(feature) for name in tensors)]
+    version = max((FEATURES[feature] for feature in used), default=1)
+    return {"format": _FORMATS[version - 1], **({"features": used} if version == FEATURES_VERSION else {})}
 
 
 def _tensor_bytes(tensors: Mapping[str, Tensor]) -> bytes:
-    return safetensors.torch.save(files.to_serialisable(tensors), metadata={"format": _oldest_format(tensors)})
+    metadata = {"format": _describe_format(tensors)["format"]}
+    return safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata)
 
 
 def _record_bytes(checkpoint: LearnerCheckpoint, tensors: bytes) -> bytes:
     record = {
-        "format": _oldest_format(checkpoint.tensors),
+        **_describe_format(checkpoint.tensors),
         "schema": checkpoint.schema_hash,
         "globalSteps": checkpoint.global_steps,
         "counters": checkpoint.counters,
@@ -274,16 +273,19 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         raise CheckpointError(f"its record is not JSON: {error}") from error
     if not isinstance(record, dict) or record.get("format") not in _FORMATS:
         raise CheckpointError(f"its format is not {FORMAT} to {_FORMATS[-1]}")
-    tensors = record.get("tensors")
+    tensors, features = record.get("tensors"), record.get("features", [])
     if not (
         isinstance(record.get("schema"), str)
         and isinstance(record.get("globalSteps"), int)
         and isinstance(record.get("counters"), dict)
+        and isinstance(features, list)
         and isinstance(tensors, dict)
         and isinstance(tensors.get("size"), int)
         and isinstance(tensors.get("sha256"), str)
     ):
         raise CheckpointError("its record is incomplete")
+    if unknown := [name for name in map(str, features) if name not in FEATURES]:
+        raise CheckpointError(f"it uses {', '.join(unknown):.200}, which this GALA does not know; upgrade it")
     if schema_hash is not None and record["schema"] != schema_hash:
         raise CheckpointError(
             f"it is of another network (schema {record['schema'][:12]}, ours is {schema_hash[:12]}): "
