@@ -165,6 +165,11 @@ class Collector:
             self._recorded = self._observations.new_empty(rollout_length + 1, *self._observations.shape)
             self._recorded_starts = torch.ones(rollout_length + 1, shape[1], dtype=torch.bool, device=device)
 
+    @property
+    def observations(self) -> Tensor:
+        """The observations [B, ...] for the next step, which that step may overwrite."""
+        return self._observations
+
     def restore_rng_state(self, state: Tensor) -> None:
         """Restore the action `generator` from a checkpoint, if that was written on the same type of device."""
         current = self.generator.get_state()
