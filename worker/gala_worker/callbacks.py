@@ -90,12 +90,12 @@ class Context:
 
     @property
     def recent_episodes(self) -> Sequence[Episode]:
-        """Up to 100 of the episodes since this learner's process started, oldest first."""
-        return tuple(self._parts.telemetry.episodes)
+        """Up to 100 of the recent episodes since this learner's process started, oldest first."""
+        return tuple(self._parts.telemetry.window.sample())
 
     @property
     def mean_return(self) -> float | None:
-        """The mean return of this learner's last 100 episodes; None until one has ended."""
+        """The mean return of this learner's recent episodes (`episode_window`); None until one has ended."""
         returns = self._parts.counters.returns
         return sum(returns) / len(returns) if returns else None
 

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 RUNS_DIR = Path(names.RUNS_DIRECTORY)
 EPISODES: Final = 10
+MAX_ROWS: Final = 100
+"""A scene plays more episodes than were asked for. Beyond this many, only their mean is printed."""
 PROGRESS_SECONDS: Final = 0.25
 
 
@@ -114,7 +116,7 @@ def _evaluate(options: argparse.Namespace) -> None:
                 f"in {sum(not math.isfinite(score) for score in result.returns)} of {len(result.returns)} episodes"
             )
         if not options.json:
-            _print_scores(plan.run_name, source, result)
+            _print_scores(plan.run_name, source, result, max(episodes, MAX_ROWS))
         recording = None
         try:
             if options.video is not None:
@@ -145,7 +147,7 @@ def _make_json(run: str, source: str, seed: int, result: EvaluationResult, recor
     return document
 
 
-def _print_scores(run: str, source: str, result: EvaluationResult) -> None:
+def _print_scores(run: str, source: str, result: EvaluationResult, max_rows: int) -> None:
     console = Console(highlight=False)
     if result.mean_episode_steps is None:  # a custom trainer reports scores without episodes
         several = f", mean of {len(result.returns)}" if len(result.returns) > 1 else ""
@@ -156,11 +158,14 @@ def _print_scores(run: str, source: str, result: EvaluationResult) -> None:
     table = Table("episode", "return", "steps", box=None)
     for column in table.columns:
         column.justify = "right"
-    for number, (score, steps) in enumerate(zip(result.returns, result.episode_steps, strict=True), start=1):
+    rows = list(zip(result.returns, result.episode_steps, strict=True))
+    for number, (score, steps) in enumerate(rows if len(rows) <= max_rows else (), start=1):
         table.add_row(str(number), f"{score:g}", f"{steps:,}")
     table.add_section()
     table.add_row(
-        "mean", scores.format_score(result.mean_return, result.std_return), f"{result.mean_episode_steps:,.0f}"
+        "mean" if len(rows) <= max_rows else f"mean of {len(rows):,}",
+        scores.format_score(result.mean_return, result.std_return),
+        f"{result.mean_episode_steps:,.0f}",
     )
     console.print(table)
     if (success_rate := result.info_summary.get(worker_status.SUCCESS_RATE)) is not None:

@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     with exit_on_ctrl_c():
-        from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator, require_policy
+        from gala_worker.evaluation.evaluators import Player, require_policy
         from gala_worker.model import actor, onnx_export
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
@@ -50,8 +50,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     plan = open_plan(run_dir)
     enter_code_folder()
     require_policy(plan, "gala export")
-    with make_standalone_evaluator(plan.spec, episodes=1) as evaluator:
-        assert isinstance(evaluator, Player)
+    with Player(plan.spec, episodes=1) as evaluator:
         source = (load_best if best else load_newest)(evaluator, run_dir, plan)
         spaces = evaluator.simulators.observation_space, evaluator.simulators.environment_action_space
         policy, observed = evaluator.policy, spaces[0]

@@ -16,7 +16,7 @@ from gymnasium.vector import AutoresetMode, VectorEnv
 from gala.spec import Environment, RunSpec
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators, make_simulators
-from gala_worker.evaluation.evaluators import Player
+from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector
@@ -56,7 +56,7 @@ def train_and_score(spec: RunSpec, updates: int = 15, device: str = "cpu") -> fl
         collector = make_collector(simulators, policy, hyper.rollout_length, discount=hyper.discount)
         for _ in range(updates):
             assert not rule.update(collector.collect(), 0.0).is_skipped
-    with Player(spec, 10) as player:
+    with make_evaluator(spec, 10) as player:
         player.load_vector(flat.vector.cpu())
         return player.evaluate(mode="greedy", seed=5).mean_return
 

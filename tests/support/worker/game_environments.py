@@ -86,3 +86,25 @@ class Relay(ParallelEnv):
 class Unequal(Echo):
     def action_space(self, agent: str) -> Any:
         return spaces.Discrete(2 + (agent == "b"))
+
+
+class Respawning(Echo):
+    """`Echo` whose players are terminated at the times in `deaths`, and stay in `agents`.
+
+    They respawn at once or, if they `stay_dead`, earn nothing more and are terminated in every later step.
+    """
+
+    def __init__(self, deaths: dict[str, list[int]], stay_dead: bool = False, masks: str = "") -> None:
+        super().__init__(masks)
+        self.deaths, self.stay_dead = deaths, stay_dead
+
+    def step(self, actions: dict[str, Any]) -> Any:
+        self.time += 1
+        names, is_over = self.possible_agents, self.time == self.length
+        dead = {name for name, times in self.deaths.items() if self.stay_dead and self.time > times[0]}
+        rewards = {name: float(name not in dead and actions[name] == self.bits[name]) for name in names}
+        over = {name: is_over or name in dead or self.time in self.deaths.get(name, ()) for name in names}
+        if is_over and not self.stay_dead:
+            self.agents = []
+        shown, infos = self.show(names)
+        return shown, rewards, over, dict.fromkeys(names, False), infos

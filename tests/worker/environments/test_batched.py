@@ -19,7 +19,7 @@ from gala.spec import Policy
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_run
-from gala_worker.evaluation.evaluators import Player
+from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.model import make_policy
 from gpu_process import on_fake_gpu, on_gpu
 
@@ -41,9 +41,9 @@ def test_one_scene_of_tensors_is_trained_and_evaluated() -> None:
 
 def test_a_scene_is_evaluated_again_and_again_without_another(monkeypatch) -> None:
     monkeypatch.setattr(Echo, "is_taken", False)
-    with Player(make_spec(ECHO | {"kwargs": {"once": True}}), 25) as player:
+    with make_evaluator(make_spec(ECHO | {"kwargs": {"once": True}}), 25) as player:
         results = [player.evaluate(mode=mode, seed=1) for mode in ("greedy", "sampled", "greedy")]
-    assert [result.episode_steps for result in results] == [(10,) * 25] * 3
+    assert [result.episode_steps for result in results] == [(10,) * 32] * 3
     assert results[0] == results[2]
 
 

@@ -167,3 +167,36 @@ def test_a_snapshot_plays_like_the_policy_and_no_longer_follows_it() -> None:
             policy.policy_head.bias.data.copy_(10 * torch.eye(2)[action])
             models.append(take_snapshot(spec, simulators, flat))
     assert [model.predict([0.0])[0] for model in models] == [1, 0]
+
+
+def play_perfectly(**kwargs: Any) -> tuple[list[Episode], list[str]]:
+    """Play ten moves of `Respawning`, and return its episodes and the flags of the first agent at each move."""
+    with closing(make_simulators(describe("game_environments:Respawning", **kwargs), 1)) as simulators:
+        observations, flags = simulators.reset(0), []
+        for _ in range(10):
+            masks = simulators.action_masks
+            step = simulators.step(observations[:, 0].astype(np.int64) if masks is None else masks.argmax(1))
+            observations = step.observations
+            flags.append("v" * int(step.valid[0]) + "t" * int(step.terminated[0]) + "s" * int(step.starts[0]))
+        return simulators.pop_episodes(), flags
+
+
+@pytest.mark.parametrize("masks", ["", "info", "observation"])
+def test_an_agent_that_respawns_at_once_plays_every_move(masks, caplog) -> None:
+    episodes, flags = play_perfectly(deaths={"a": [2, 4, 5, 8], "b": [1, 3, 8]}, masks=masks)
+    assert episodes == [Episode(10, 10)]
+    assert flags == ["v", "vts", "v", "vts", "vts", "v", "v", "vts", "v", "vt"]
+    assert not caplog.text
+
+
+def test_agents_that_respawn_at_once_are_trained_and_scored() -> None:
+    deaths = {"a": [2, 4, 6, 8], "b": [1, 3, 5, 7, 9]}
+    spec = make_spec({"id": "game_environments:Respawning", "simulators": 4, "kwargs": {"deaths": deaths}})
+    assert train_and_score(spec, updates=10) == 10
+
+
+def test_a_dead_agent_that_stays_in_the_game_is_idle_and_the_last_death_ends_it(caplog) -> None:
+    episodes, flags = play_perfectly(deaths={"a": [2]}, stay_dead=True)
+    assert episodes == [Episode((2 + 10) / 2, 10)]
+    assert flags == ["v", "vts"] + ["t"] * 8
+    assert caplog.text.count("empty `agents`") == 1

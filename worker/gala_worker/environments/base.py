@@ -68,6 +68,8 @@ class Episode:
     """`info["is_success"]` of the last step; None if the environment gave none."""
     info: Mapping[str, float] = field(default_factory=dict, hash=False)
     """The finite numbers that `environment.infoKeys`, `infoSums` and `infoMeans` name, if it had them (`infos`)."""
+    simulator: int | None = field(default=None, compare=False, repr=False)
+    """The index of the simulator or game that played it; None for a custom trainer's."""
 
 
 class Simulators(Protocol):
@@ -173,7 +175,7 @@ class EpisodeLog:
             rows.tolist(), self._returns[rows].tolist(), self._steps[rows].tolist(), strict=True
         ):
             success, info = (None, {}) if read_info is None else read_info(i)
-            self._finished.append(Episode(return_, steps, success, info))
+            self._finished.append(Episode(return_, steps, success, info, i))
         self._returns[rows] = 0.0
         self._steps[rows] = self._first_count
 

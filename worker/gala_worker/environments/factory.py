@@ -24,6 +24,7 @@ def make_simulators(
     seed: int | None = None,
     first_index: int | None = None,
     raw: bool = False,
+    batch_size: int | None = None,
 ) -> Simulators:
     """Create `num` simulators of the environment. Call `reset` before the first step.
 
@@ -37,6 +38,7 @@ def make_simulators(
         seed: seeds the process-wide RNGs before the environments are created, for constructors that draw from them.
         first_index: the `simulator_index` of the first. By default that of this process's evaluations and checks.
         raw: `spec.policy.rawObservations`: return the observations unconverted, as rows of a `packing.RawSpace`.
+        batch_size: replaces `num` if the environment turns out to hold all its simulators in one instance.
 
     Raises:
         SimulatorError: the id or ROM is unknown, the environment rejects a keyword argument, or no policy supports its
@@ -48,4 +50,4 @@ def make_simulators(
         raise SimulatorError(f"the number of simulator threads must be at least 1, got {threads}")
     if is_native_atari(environment):
         return atari.AtariSimulators(environment, num, threads=threads, for_evaluation=for_evaluation)
-    return vector.VectorSimulators(environment, num, seed=seed, first_index=first_index, raw=raw)
+    return vector.VectorSimulators(environment, num, seed=seed, first_index=first_index, raw=raw, batch_size=batch_size)

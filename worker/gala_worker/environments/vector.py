@@ -70,12 +70,13 @@ class VectorSimulators:
         seed: int | None = None,
         first_index: int | None = None,
         raw: bool = False,
+        batch_size: int | None = None,
     ) -> None:
         """Create the environments. If their actions can be masked, also reset them to see whether they give masks.
 
         Args:
             seed: for the global RNGs and that reset. A first `reset` with the same seed takes its episodes over.
-            first_index, raw: see `factory.make_simulators`.
+            first_index, raw, batch_size: see `factory.make_simulators`.
         """
         self._id, self._raw = environment.id, raw
         self._env: VectorEnv[Any, Any, Any] | None = None
@@ -86,7 +87,9 @@ class VectorSimulators:
         masks = environment.conventions >= 2
         disable_jax_preallocation()
         stop_signals.protect()
-        env = self._env = make_vector_env(environment, num, seed=seed, masks=masks, first_index=first_index)
+        env = self._env = make_vector_env(
+            environment, num, seed=seed, masks=masks, first_index=first_index, batch_size=batch_size
+        )
         try:
             self.adapter = self._make_adapter(env, environment.conventions, seed or 0)
         except BaseException:
@@ -100,6 +103,8 @@ class VectorSimulators:
         num = self.num_simulators = env.num_envs
         self.num_agents = env.num_agents if isinstance(env, AgentRows) else 1
         """The number of consecutive rows that belong to one game."""
+        self.is_batched = isinstance(env, SafeVectorEnv)
+        """Whether one instance holds all simulators."""
         self._resets_at_once = isinstance(env, SafeVectorEnv) and env.resets_at_once
         self._device_adapter: DeviceAdapter | None = None
         self.max_episode_steps = get_time_limit(environment)
@@ -237,7 +242,7 @@ class VectorSimulators:
         self._log.record(step.rewards)
         if np.count_nonzero(step.ended):
             self._log.finish(step.ended, partial(self._read_episode_info, infos))
-        rows = self._observe(observations, infos, terminated | truncated, terminated)
+        rows = self._observe(observations, infos, (terminated | truncated) & ~step.starts, terminated & ~step.starts)
         played = np.asarray(step.valid.reshape(len(step.ended), -1).any(1))
         games = Transition(rows, step.rewards.astype(np.float32), step.ended, np.zeros_like(played), played, ~played)
         return Transition(rows, rewards.astype(np.float32), terminated, truncated, step.valid, step.starts, games=games)

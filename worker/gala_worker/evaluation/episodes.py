@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import random
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -36,6 +37,8 @@ MAX_EPISODE_STEPS: Final = 27_000
 """The step limit of an episode (Atari's 108,000 frames), unless the environment declares a longer one."""
 ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
 MAX_LISTED_FAILURES: Final = 10
+MAX_LISTED_RETURNS: Final = 10_000
+"""The most returns in a JSON document, whose readers limit its size. Only the largest scenes play more episodes."""
 CACHE_STEPS: Final = 16
 """Steps after which the activation cache is reset and static pixels are computed again."""
 
@@ -62,6 +65,8 @@ class EvaluationResult:
     """The number of episodes that had not ended at the evaluation's step limit."""
     stuck_episodes: int = 0
     """The number of episodes that were cut because they were stuck in a loop."""
+    scene_problem: str = ""
+    """A sentence that says why the score covers only a part of a batched environment, if it does."""
 
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
@@ -100,12 +105,15 @@ class EvaluationResult:
 
     def document(self) -> dict[str, Any]:
         """Return the result as JSON, for metrics.jsonl and the model card. Non-finite scores become None."""
+        listed_returns = self.returns
+        if len(listed_returns) > MAX_LISTED_RETURNS:
+            listed_returns = tuple(random.Random(0).sample(listed_returns, MAX_LISTED_RETURNS))
         document = {
             "mode": self.mode,
             "episodes": len(self.returns),
             "meanReturn": number(self.mean_return),
             "stdReturn": number(self.std_return),
-            "returns": [number(score) for score in self.returns],
+            "returns": [number(score) for score in listed_returns],
             "meanEpisodeSteps": self.mean_episode_steps,
             "humanNormalised": number(self.human_normalised),
             **self.info_summary,
@@ -120,7 +128,7 @@ class EvaluationResult:
 
     def describe_problems(self) -> dict[str, str]:
         """Return a sentence, by topic, about the failed, the cut and the stuck episodes, if there are any."""
-        problems = {}
+        problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
         if self.failures:
             first = self.failures[0]
             problems["failed episodes"] = (
@@ -147,8 +155,10 @@ def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic
     return make_policy(*spaces, spec.policy, seed=spec.seed, conventions=spec.environment.conventions).eval()
 
 
-def make_evaluation_simulators(spec: RunSpec, episodes: int) -> Simulators:
+def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int | None = None) -> Simulators:
     """Create simulators for complete episodes: one for each episode, up to `MAX_PARALLEL_EPISODES`.
+
+    A batched environment gets `batch_size` simulators instead, if that is given.
 
     Raises:
         SimulatorError: the environment cannot be made.
@@ -159,6 +169,7 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int) -> Simulators:
         for_evaluation=True,
         seed=spec.seed,
         raw=bool(spec.policy.raw_observations),
+        batch_size=batch_size,
     )
 
 
@@ -181,6 +192,7 @@ def evaluate(
     on_episode: Callable[[PlayedEpisode], None] | None = None,
     row: tuple[int, int] | None = None,
     with_info: bool = False,
+    as_scene: bool = False,
 ) -> EvaluationResult:
     """Run `episodes` complete episodes and return their raw returns.
 
@@ -200,6 +212,9 @@ def evaluate(
         row: `(i, rows)` for a single simulator that stands in for simulator i of `rows`. It is seeded with `seed + i`
             and gets the sampled actions of that simulator.
         with_info: take `is_success` and the `info` numbers from the simulators' episode log, which empties it.
+        as_scene: for a batched environment. Its simulators may have different tasks, so all play the same number of
+            episodes, which add up to at least `episodes`. Each first plays one that does not count, because a scene
+            may shorten those to spread its later resets over time.
 
     Raises:
         EvaluationInterrupted: `stop` was set.
@@ -207,7 +222,9 @@ def evaluate(
     num, agents = simulators.num_simulators, getattr(simulators, "num_agents", 1)
     device = policy.device
     max_steps = max(max_episode_steps, simulators.max_episode_steps or 0)
-    tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps)
+    if as_scene:
+        episodes += -episodes % num
+    tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps, skips_first=as_scene)
 
     observations = simulators.reset(seed if row is None else seed + row[0])
     # Other environments keep the plain seed, with which stored models have their recorded scores.
@@ -254,7 +271,7 @@ def evaluate(
 class _EpisodeTracker:
     """Tracks the returns and lengths of `episodes` episodes that are divided among `num` simulators."""
 
-    def __init__(self, num: int, episodes: int, *, max_steps: int) -> None:
+    def __init__(self, num: int, episodes: int, *, max_steps: int, skips_first: bool = False) -> None:
         self._quotas = [episodes // num + (i < episodes % num) for i in range(num)]
         self._max_steps = max_steps
         self.done = np.array(self._quotas) == 0
@@ -264,6 +281,7 @@ class _EpisodeTracker:
         self._returns = np.zeros(num, dtype=np.float64)
         self._lengths = np.zeros(num, dtype=np.int64)
         self._resetting = np.zeros(num, dtype=np.bool_)
+        self._is_skipping = np.full(num, skips_first)
         self.progress = EvaluationProgress(0, episodes)
 
     def count(
@@ -285,8 +303,11 @@ class _EpisodeTracker:
         self._lengths += active
         over = (transition.terminated | transition.truncated) & active
         self._resetting = over & (not transition.resets_at_once)
-        # After a cut, the simulator continues without a reset.
-        ended = np.flatnonzero(over | (self._lengths >= self._max_steps))
+        skipped = over & self._is_skipping
+        self._returns[skipped] = self._lengths[skipped] = 0
+        # After a cut, the simulator continues without a reset. A cut first episode counts, since none may ever end.
+        ended = np.flatnonzero((over & ~skipped) | (self._lengths >= self._max_steps))
+        self._is_skipping[skipped] = self._is_skipping[ended] = False
         details = dict(zip(np.flatnonzero(transition.terminated | transition.truncated), logged, strict=False))
         for i in ended:
             episode = replace(

@@ -11,6 +11,7 @@ import logging
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from types import TracebackType
 from typing import ClassVar, Final, Self
 
@@ -23,6 +24,7 @@ from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
 from gala_worker.environments.creation.registry import has_vector_entry
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
@@ -105,29 +107,38 @@ class Player(Evaluator):
     """Evaluates a policy on complete episodes, on the CPU.
 
     Instances of an environment may share process-wide state, so one simulator plays the episodes in turn (`sequence`).
-    They are played side by side only if they are known not to (`isolation`), and in a batched environment that
-    training makes at least as large.
+    They are played side by side only if they are known not to (`isolation`), or come from a vector entry point
+    that training uses for at least as many. A batched environment is played as a whole scene, of the size that it has
+    in training, because it may assign terrain and objects by index.
     """
 
-    def __init__(self, spec: RunSpec, episodes: int, *, endless_steps: int | None = None) -> None:
+    def __init__(
+        self, spec: RunSpec, episodes: int, *, endless_steps: int | None = None, opens_scene: bool = False
+    ) -> None:
         """Create the policy and the simulators for evaluations of `episodes` episodes.
 
         Args:
             endless_steps: a lower step limit, for a run in whose training no episode has ended. If the first episode
                 reaches it, no more are played.
+            opens_scene: create a batched environment for `evaluate` at once, instead of for `simulators`. Some can be
+                created only once in a process.
         Raises:
             SimulatorError: the environment cannot be made.
         """
         self._spec, self._episodes, self._endless_steps = spec, episodes, endless_steps
         self._rows = count_rows(episodes)
         environment = spec.evaluation_environment
-        self._is_parallel = has_independent_instances(environment) or (
-            environment.simulators >= self._rows and has_vector_entry(environment, spec.seed)
-        )
+        is_independent = has_independent_instances(environment)
+        may_be_batched = not is_independent and has_vector_entry(environment, spec.seed)
+        self._is_parallel = is_independent or (may_be_batched and environment.simulators >= self._rows)
+        self._scene_size, self._scene_problem = environment.simulators, ""
         self._num_opened = 0
         self._simulators: Simulators | None = None
         try:
-            self.policy = make_evaluation_policy(spec, self._open(self._rows if self._is_parallel else 1))
+            num = self._rows if self._is_parallel else 1
+            simulators = self._open_first_scene(num) if may_be_batched and opens_scene else self._open(num)
+            self._is_scene = _is_batched(simulators)
+            self.policy = make_evaluation_policy(spec, simulators)
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
         except BaseException:
             self.close()
@@ -169,14 +180,14 @@ class Player(Evaluator):
                 raise _Endless
 
         def play(batch: EpisodeBatch, num: int) -> EvaluationResult | None:
-            before, has_stepped = progress, False
+            before, has_stepped, is_in_turn = progress, False, num == 1 and not self._is_scene
 
             def report(update: EvaluationProgress) -> None:
                 nonlocal progress, has_stepped
                 has_stepped = True
                 progress = EvaluationProgress(
-                    before.ended + update.ended,
-                    self._episodes,
+                    update.ended if self._is_scene else before.ended + update.ended,
+                    update.episodes if self._is_scene else self._episodes,
                     before.steps + update.steps,
                     before.score + update.score,
                 )
@@ -194,9 +205,10 @@ class Player(Evaluator):
                     stop=stop,
                     on_progress=report,
                     max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
-                    on_episode=add if num == 1 else None,
-                    row=(batch.row, self._rows) if num == 1 else None,
+                    on_episode=add if is_in_turn else None,
+                    row=(batch.row, self._rows) if is_in_turn else None,
                     with_info=True,
+                    as_scene=self._is_scene,
                 )
             except (EvaluationInterrupted, _Endless):
                 raise
@@ -207,6 +219,10 @@ class Player(Evaluator):
                 add(FailedEpisode(batch.seed, reason, has_stepped))
                 return None
 
+        while self._is_scene and (batch := next_batch(outcomes, self._episodes, seed)) is not None:
+            if (result := play(batch._replace(episodes=self._episodes), self._scene_size)) is not None:
+                failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode))
+                return replace(result, failures=failures, scene_problem=self._scene_problem)
         if self._is_parallel and self._rows > 1 and not outcomes:
             result = play(EpisodeBatch(seed, 0, self._episodes), self._rows)
             if result is not None:
@@ -227,8 +243,28 @@ class Player(Evaluator):
         """Return `num` simulators. Others are closed first."""
         if self._simulators is None or self._num_opened != num:
             self.close()
-            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num), num
+            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num, batch_size=num), num
         return self._simulators
+
+    def _open_first_scene(self, num: int) -> Simulators:
+        """Return the whole scene; or `num` simulators if the environment is not batched, or that is too large."""
+        try:
+            self._simulators = make_evaluation_simulators(self._spec, num, batch_size=self._scene_size)
+        except SimulatorError as error:
+            if self._scene_size <= num:
+                raise
+            self._scene_problem = (
+                f"the score covers only {num} of the scene's {self._scene_size:,} simulators, and so perhaps only some "
+                f"of its tasks, because the whole scene could not be created: {describe_error(error)}"
+            )
+            self._scene_size = num
+            return self._open(num)
+        self._num_opened = self._scene_size if _is_batched(self._simulators) else num
+        return self._simulators
+
+
+def _is_batched(simulators: Simulators) -> bool:
+    return isinstance(simulators, VectorSimulators) and simulators.is_batched
 
 
 class TrainerEvaluator(Evaluator):
@@ -278,9 +314,9 @@ def make_evaluator(
     Raises:
         SimulatorError: environment or trainer cannot be made.
     """
-    return (
-        Player(spec, episodes, endless_steps=endless_steps) if spec.trainer is None else TrainerEvaluator(spec, device)
-    )
+    if spec.trainer is not None:
+        return TrainerEvaluator(spec, device)
+    return Player(spec, episodes, endless_steps=endless_steps, opens_scene=True)
 
 
 def make_standalone_evaluator(

@@ -37,7 +37,11 @@ class Monitor:
         """The `time.monotonic` at which this process began to train."""
         identity: dict[str, Any] = {"run": plan.run_name, "rank": config.rank, "incarnation": config.incarnation}
         self.telemetry = Telemetry(
-            **identity, uid=plan.run_uid, total_steps=plan.total_steps, num_acting=plan.num_acting
+            **identity,
+            uid=plan.run_uid,
+            total_steps=plan.total_steps,
+            num_acting=plan.num_acting,
+            num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
         # Waiting for peers because of the staleness bound is not a hang.
         self.heartbeat = LearnerHeartbeat(HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds)

@@ -23,6 +23,7 @@ from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
 from gala_worker.environments import Episode
 from gala_worker.evaluation.outcomes import summarise_info
 from gala_worker.flat import Schema
+from gala_worker.observability.episode_window import EpisodeWindow
 from gala_worker.system import time_shares
 from gala_worker.system.device import current_selection
 from gala_worker.system.gpu_utilization import GpuUtilization
@@ -43,6 +44,7 @@ class Telemetry:
         incarnation: int,
         total_steps: int,
         num_acting: int,
+        num_simulators: int = 1,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """`run` and `uid` come from the plan. The process must have chosen its device already."""
@@ -60,8 +62,7 @@ class Telemetry:
         self.num_acting = num_acting
         """The number of ranks with simulators in the latest plan."""
         self._clock = clock
-        self._lengths: deque[float] = deque(maxlen=EPISODES_IN_MEAN)
-        self.episodes: deque[Episode] = deque(maxlen=EPISODES_IN_MEAN)
+        self.window = EpisodeWindow(num_simulators)
         self._ended_at: deque[int] = deque(maxlen=EPISODES_IN_MEAN)
         """The global steps at the end of the last of `Counters.returns`."""
         self.update: UpdateResult | None = None
@@ -98,12 +99,8 @@ class Telemetry:
             if update.update_norm is not None:
                 self._update_norm = update.update_norm
         counters.episodes += len(episodes)
-        self.episodes.extend(episodes)
+        self.window.extend(episodes, counters.returns)
         self._ended_at.extend([counters.global_steps] * len(episodes))
-        for episode in episodes:
-            counters.returns.append(episode.return_)
-            if episode.steps > 0:  # a custom trainer reports only returns
-                self._lengths.append(episode.steps)
 
     def on_score(self, score: Score) -> None:
         """Record a greedy evaluation. Runs on the evaluation thread."""
@@ -121,7 +118,7 @@ class Telemetry:
         # A checkpoint does not say when its episodes ended, so spread them evenly over the steps before it.
         for age in range(len(self._ended_at), len(counters.returns)):
             self._ended_at.appendleft(int(counters.global_steps * max(0.0, 1 - age / max(1, counters.episodes))))
-        recent = zip(self._ended_at, counters.returns, strict=False)
+        recent = zip(list(self._ended_at)[-len(counters.returns) :], counters.returns, strict=False)
         self._status = {
             worker_status.EPOCH: counters.epoch,
             "updates": counters.updates,
@@ -132,7 +129,7 @@ class Telemetry:
             worker_status.STEPS_PER_SECOND: self._rate or 0.0,
             worker_status.MEAN_RETURN: _mean(counters.returns),
             worker_status.RECENT_RETURNS: [[steps, number(value)] for steps, value in recent],
-            **summarise_info(self.episodes),
+            **summarise_info(self.window.episodes),
             "episodes": counters.episodes,
             worker_status.STALENESS_UPDATES: stats.staleness_updates,
             "stalenessMaxUpdates": stats.staleness_max_updates,
@@ -175,8 +172,9 @@ class Telemetry:
             # This learner's share of the run's latest episodes, which is comparable between numbers of learners.
             "recentReturn": _mean(list(counters.returns)[-max(1, round(EPISODES_IN_MEAN / self.num_acting)) :]),
             "episodes": counters.episodes,
-            "meanEpisodeSteps": _mean(self._lengths),
-            **summarise_info(self.episodes),
+            # A custom trainer reports only returns.
+            "meanEpisodeSteps": _mean([episode.steps for episode in self.window.episodes if episode.steps > 0]),
+            **summarise_info(self.window.episodes),
             "updateNorm": self._update_norm,
             "parameterNorm": float(parameters.norm()),
             "cpuSeconds": time.process_time(),

@@ -4,10 +4,15 @@
 other. `AgentRows` then gives each of the N possible agents of each of the G games one of the B = G * N rows.
 
 An agent that is not in its game, because it has left or not yet joined, has an idle row: invalid and terminated.
+
+An agent that is terminated or truncated but stays in `agents` respawns at once: its row ends one episode and starts the
+next in the same step. Some games also keep their dead agents there. These are flagged again in the next step, so a
+respawn is only assumed until the game has once let such an agent play on.
 """
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections import defaultdict
 from collections.abc import Mapping
@@ -28,7 +33,9 @@ from gala_worker.environments.creation.lookup import FIELD, accepts_keyword
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally, Numbers
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.observations import abbreviate_space
-from gala_worker.environments.spaces.tensors import map_leaves
+from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
+
+log = logging.getLogger(__name__)
 
 GAMES_KEY: Final = "games"
 """The key of a `GamesStep` in the infos of `AgentRows`."""
@@ -103,10 +110,15 @@ class GameEnv(gymnasium.Env[Any, Any]):
         self._shown: list[Any] = [None] * num
         """Each agent's latest observation."""
         self._acting = np.zeros(num, np.bool_)
+        self._has_respawned = np.zeros(num, np.bool_)
+        """The agents that the last step terminated or truncated, and that act again."""
+        self._respawns = False
+        """Whether an agent has played on after a respawn."""
+        self._warns = warns
         self._has_played = np.zeros(num, np.bool_)
         self._mean_return = 0.0
         self._numbers: list[Numbers] = []
-        """Those of the agents that have left."""
+        """Those of the agents' finished episodes."""
 
     def reset(self, *, seed: int | None = None, options: dict[str, Any] | None = None) -> tuple[Any, dict[str, Any]]:
         result = self.env.reset(seed=seed) if accepts_keyword(self.env.reset, "seed") else self.env.reset()
@@ -116,7 +128,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
             raise SimulatorError(f"{self._id} has no agents after reset(); set self.agents there")
         self._has_played, self._mean_return, self._numbers = acting.copy(), 0.0, []
         self._tally.restart()
-        nobody = np.zeros_like(acting)
+        nobody = self._has_respawned = np.zeros_like(acting)
         return self._observe(observations, infos, np.zeros(len(acting)), nobody, nobody, nobody), {}
 
     def step(self, action: Any) -> tuple[Any, float, bool, bool, dict[str, Any]]:
@@ -128,8 +140,14 @@ class GameEnv(gymnasium.Env[Any, Any]):
         rewards = self._to_array("reward", by_name)
         terminated = self._to_array("terminated flag", terminations) != 0
         truncated = (self._to_array("truncated flag", truncations) != 0) & ~terminated
-        acting = self._acting = self._find_agents() & ~(terminated | truncated)
-        left = acted & ~acting
+        flagged, present = terminated | truncated, self._find_agents()
+        self._respawns |= bool((self._has_respawned & ~flagged).any())
+        if not self._respawns:
+            acted = acted & ~self._has_respawned
+        respawned = self._find_respawned(acted & present & flagged, present & ~flagged, truncated, observations, infos)
+        self._has_respawned = respawned
+        acting = self._acting = (present & ~flagged) | respawned
+        left = acted & (flagged | ~present)
         truncated &= left
         of_agents = [infos.get(name) for name in self._names]
         if self._tally.accumulates:
@@ -183,6 +201,32 @@ class GameEnv(gymnasium.Env[Any, Any]):
             present[self._rows[name]] = True
         return present
 
+    def _find_respawned(self, stay: Flags, others: Flags, truncated: Flags, observations: Any, infos: Any) -> Flags:
+        """Return which of the flagged agents that `stay` in the game act again. The `others` play on unflagged."""
+        if not stay.any():
+            return stay
+        # Some games end by flagging all agents, and never empty `agents`.
+        if not others.any() and (truncated.any() or not self._respawns or self._has_respawned.all()):
+            if self._warns and not truncated.any():
+                self._warns = False
+                log.warning(
+                    "%s has terminated all its agents but keeps them in `agents`, which is taken for the end of the "
+                    "game; empty `agents` at the end, and do not terminate agents that all respawn together",
+                    self._id,
+                )
+            return np.zeros_like(stay)
+        names = zip(stay, self._names, strict=True)
+        return np.array([stays and self._can_act(observations.get(name), infos.get(name)) for stays, name in names])
+
+    def _can_act(self, observation: Any, info: Any) -> bool:
+        """Return whether the observation is valid and allows an action, which a dead agent's need not."""
+        try:
+            self._checker.conform(observation)
+        except SimulatorError:
+            return False
+        masks = [each.get(MASK_KEY) for each in (observation, info) if isinstance(each, Mapping)]
+        return all(mask is None or any(np.any(part) for part in list_leaves(mask)) for mask in masks)
+
     def _to_array(self, what: str, by_name: Mapping[Any, Any]) -> Any:
         try:
             return np.array([np.asarray(by_name.get(name, 0), np.float64).item() for name in self._names])
@@ -207,7 +251,8 @@ class GameEnv(gymnasium.Env[Any, Any]):
         # Nothing depends on an idle row, but it must be in the space.
         rows = [shown[int(acting.argmax())] if each is None else each for each in shown]
         empty: Any = create_empty_array(space, len(rows))
-        steps = np.where(acted, rewards, 0.0), terminated | ~(acted | acting), truncated, acted, acting & ~acted
+        starts = (acting & ~acted) | self._has_respawned
+        steps = np.where(acted, rewards, 0.0), terminated | ~(acted | acting), truncated, acted, starts
         return {
             "observations": concatenate(space, rows, empty),
             "steps": np.stack([*steps, has_mask], 1),
@@ -217,7 +262,8 @@ class GameEnv(gymnasium.Env[Any, Any]):
     def _average_numbers(self, infos: list[Any]) -> Numbers:
         """Return the means over the agents. Those that are still there have met a time limit from outside."""
         values = defaultdict(list)
-        for numbers in self._numbers + self._tally.finish(infos, np.flatnonzero(self._acting).tolist()):
+        unfinished = np.flatnonzero(self._acting & ~self._has_respawned).tolist()
+        for numbers in self._numbers + self._tally.finish(infos, unfinished):
             for name, value in numbers:
                 values[name].append(value)
         return tuple((name, sum(each) / len(each)) for name, each in values.items())
@@ -257,7 +303,7 @@ class AgentRows(VectorEnv[Any, Any, Any]):
         _, terminated, truncated, valid, starts, has_mask = shown["steps"].T != 0
         if is_cut.any():  # by `max_episode_steps`, of which the game knows nothing
             cut = np.repeat(is_cut, self.num_agents)
-            terminated, starts = terminated | (cut & starts), starts & ~cut
+            terminated, starts = terminated | (cut & starts & ~truncated), starts & ~cut
             truncated = truncated | (cut & ~terminated)
         infos = {**infos, **_pass_masks(shown["masks"], has_mask, terminated | truncated)}
         infos[GAMES_KEY] = GamesStep(valid, starts, rewards, is_over | is_cut)

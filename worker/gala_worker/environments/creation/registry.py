@@ -91,7 +91,13 @@ def limit_close_time() -> Iterator[None]:
 
 
 def make_vector_env(
-    environment: Environment, num: int, *, seed: int | None = None, masks: bool = True, first_index: int = 0
+    environment: Environment,
+    num: int,
+    *,
+    seed: int | None = None,
+    masks: bool = True,
+    first_index: int = 0,
+    batch_size: int | None = None,
 ) -> VectorEnv[Any, Any, Any]:
     """Create a vector environment of `num` simulators in the spec's `vectorization_mode`.
 
@@ -99,6 +105,7 @@ def make_vector_env(
         seed: the process-wide RNGs are seeded with `seed + i` before simulator i is created.
         masks: pass action masks on.
         first_index: the `simulator_index` of the first instance.
+        batch_size: replaces `num` if one instance holds all simulators.
 
     Raises:
         SimulatorError: for every failure, including those in a user's module.
@@ -121,7 +128,7 @@ def make_vector_env(
     reason = ""
     if mode == "vector_entry_point":
         with _translate_creation_errors(environment):
-            if isinstance(batched := recipe.make_batched(num), SafeVectorEnv):
+            if isinstance(batched := recipe.make_batched(batch_size or num), SafeVectorEnv):
                 return batched
         if num > 1:
             reason = f"{batched}, so it runs as {num} vector environments of one simulator each"

@@ -1,0 +1,102 @@
+"""The recent training episodes from which a learner's statistics are computed.
+
+With few simulators, these are the last `EPISODES_IN_MEAN` episodes. With many, so few episodes end within a few steps,
+and are no fair sample: simulators that started together meet their time limit together, and in between only those
+that fail end an episode. Each simulator then contributes its own last episodes, as in an evaluation.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter, deque
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from gala_worker.checkpointing.state import EPISODES_IN_MEAN
+from gala_worker.environments import Episode
+
+MANY_SIMULATORS: Final = 32
+"""Above this number of simulators, the last episodes of all of them are no fair sample."""
+
+
+class SimulatorWindow:
+    """The last episodes of each of B simulators: `EPISODES_IN_MEAN` / B of them, rounded up."""
+
+    def __init__(self, num_simulators: int) -> None:
+        self._depth = math.ceil(EPISODES_IN_MEAN / num_simulators)
+        self._size = self._depth * num_simulators
+        self._counts: Counter[int | None] = Counter()
+        self._episodes: dict[tuple[int | None, int], Episode] = {}
+        """By simulator and slot, oldest first."""
+        self._earlier: dict[tuple[int | None, int], float] = {}
+        """The returns of the episodes that those have replaced."""
+        self._num_added = 0
+
+    def extend(self, episodes: Iterable[Episode]) -> None:
+        """Add episodes in the order in which they ended."""
+        for episode in episodes:
+            key = episode.simulator, self._counts[episode.simulator] % self._depth
+            self._counts[episode.simulator] += 1
+            if (replaced := self._episodes.pop(key, None)) is not None:
+                self._earlier[key] = replaced.return_
+            self._episodes[key] = episode
+            self._num_added += 1
+
+    @property
+    def episodes(self) -> Collection[Episode]:
+        """Oldest first."""
+        return self._episodes.values()
+
+    @property
+    def earlier_returns(self) -> Collection[float]:
+        """The returns of the episodes that each simulator played before its `episodes`."""
+        return self._earlier.values()
+
+    @property
+    def turnover(self) -> float:
+        """The number of episodes so far, in windows."""
+        return self._num_added / self._size
+
+    def sample(self) -> list[Episode]:
+        """Return up to `EPISODES_IN_MEAN` episodes, oldest first. They are drawn at random, as tasks follow indices."""
+        episodes = list(self.episodes)
+        chosen = random.Random(self._num_added).sample(range(len(episodes)), min(len(episodes), EPISODES_IN_MEAN))
+        return [episodes[index] for index in sorted(chosen)]
+
+
+class EpisodeWindow:
+    """A learner's recent episodes, since its process started."""
+
+    def __init__(self, num_simulators: int) -> None:
+        self.by_simulator = SimulatorWindow(num_simulators)
+        self._latest: deque[Episode] = deque(maxlen=EPISODES_IN_MEAN)
+        self._has_many = num_simulators > MANY_SIMULATORS
+        self._is_restored: bool | None = None
+        """Whether the learner started with a training return; None before the first `extend`."""
+
+    def extend(self, episodes: Collection[Episode], returns: deque[float]) -> None:
+        """Add episodes, and update `Counters.returns`, whose mean is the training return.
+
+        With many simulators, `returns` holds only that mean. A restored one stays until the window has filled, because
+        the first episodes to end are the short ones.
+        """
+        self._latest.extend(episodes)
+        self.by_simulator.extend(episodes)
+        if not self._has_many:
+            returns.extend(episode.return_ for episode in episodes)
+            return
+        if self._is_restored is None:
+            self._is_restored = bool(returns)
+        if episodes and (not self._is_restored or self.by_simulator.turnover >= 1):
+            returns.clear()
+            returns.append(sum(episode.return_ for episode in self.episodes) / len(self.episodes))
+
+    @property
+    def episodes(self) -> Collection[Episode]:
+        """The episodes of the statistics, oldest first."""
+        return self.by_simulator.episodes if self._has_many else self._latest
+
+    def sample(self) -> list[Episode]:
+        """Return up to `EPISODES_IN_MEAN` of `episodes`, oldest first."""
+        return self.by_simulator.sample() if self._has_many else list(self._latest)
