@@ -25,6 +25,7 @@ from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.attributes import iter_layers, read_attribute
 from gala_worker.environments.creation.lookup import FIELD, accepts_keyword, load_creator
+from gala_worker.environments.creation.playground import PlaygroundEnv, is_playground
 from gala_worker.environments.creation.single import apply_wrappers, check_spaces, suppress_close_errors
 from gala_worker.environments.spaces.masks import MASK_KEY
 from gala_worker.environments.spaces.tensors import find_device, is_tensor, to_host, upload
@@ -49,8 +50,10 @@ def create_native(environment: Environment, spec: EnvSpec, kwargs: dict[str, Any
     if limit is not None and get_external_time_limit(spec, kwargs) is None and limit != -1:
         options["max_episode_steps"] = limit
     env = load_creator(spec.vector_entry_point)(num_envs=num, **options)
+    if is_playground(env):
+        env = PlaygroundEnv(env, num)
     try:
-        is_supersuit = any(type(layer).__module__.startswith("supersuit.") for layer in iter_layers(env))
+        is_supersuit = _comes_from("supersuit", env)
         if is_supersuit or not isinstance(env, VectorEnv):
             env = _ForeignVectorEnv(env, is_supersuit=is_supersuit)
         check_spaces(environment.id, env, "single_observation_space", "single_action_space")
@@ -64,6 +67,11 @@ def create_native(environment: Environment, spec: EnvSpec, kwargs: dict[str, Any
             env.close()
         raise
     return NativeEnv(apply_wrappers(env, environment), environment.id)
+
+
+def _comes_from(package: str, env: Any) -> bool:
+    """Return whether the environment or one of its wrappers is of a class of that package, or of a subclass."""
+    return any(kind.__module__.startswith(f"{package}.") for layer in iter_layers(env) for kind in type(layer).__mro__)
 
 
 def get_external_time_limit(spec: EnvSpec, kwargs: dict[str, Any]) -> int | None:
@@ -130,9 +138,10 @@ class NativeEnv(_Forwarding):
         """The device of the observations; None if they are not tensors, and before the first `reset`."""
 
     def find_autoreset_mode(self) -> AutoresetMode | None:
-        """Return the mode that the environment declares, if any."""
+        """Return the mode that the environment declares, if any. gymnax's resets at once without saying so."""
+        implied = AutoresetMode.SAME_STEP if _comes_from("gymnax", self.vector) else None
         try:
-            return AutoresetMode(self.metadata.get("autoreset_mode"))
+            return AutoresetMode(self.metadata.get("autoreset_mode", implied))
         except ValueError:
             return None
 

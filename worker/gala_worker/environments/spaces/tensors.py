@@ -49,13 +49,14 @@ def find_device(tree: Any) -> torch.device | None:
 
 
 def to_host(tree: Any) -> Any:
-    """Replace the tensors in nested dictionaries and tuples with arrays. Those on a CPU share their memory."""
+    """Replace the tensors and JAX arrays in nested dictionaries and tuples with arrays. CPU tensors are not copied."""
     return map_leaves(_to_array, tree)
 
 
 def _to_array(value: Any) -> Any:
     if not is_tensor(value):
-        return value
+        # Each operation on a JAX array, such as reading one row, would be dispatched to its device.
+        return np.array(value) if isinstance(value, getattr(sys.modules.get("jax"), "Array", ())) else value
     return (value.float() if value.dtype is sys.modules["torch"].bfloat16 else value).numpy(force=True)
 
 
