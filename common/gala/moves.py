@@ -166,6 +166,7 @@ MOVES: Final = Moves(
         "gala.local.rundir": {"MAX_RECORD": "MAX_RECORD_BYTES", "last_training": "read_last_train_record"},
         "gala.local.settings": {"Rhythm": "LauncherIntervals"},
         "gala.local.supervisor": {
+            "EXIT_FINISHED": "gala.processes.supervisor:EXIT_FINISHED",
             "EXIT_USER_MISTAKE": "EXIT_USAGE_ERROR",
             "Learner": "SupervisedLearner",
             "MAX_LAST_WORDS": "gala.processes.supervisor:MAX_LAST_LINE",

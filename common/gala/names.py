@@ -115,6 +115,10 @@ ENV_INCARNATION: Final = "GALA_INCARNATION"
 """An integer that increases with every start of this rank, so that peers recognise a restart. Default: the start
 time."""
 
+ENV_COMPLETE_CODE: Final = "GALA_COMPLETE_EXIT_CODE"
+"""The exit code of a worker that has no work left. Default: 0. A supervisor asks for another, because a simulator's
+library may call exit(0)."""
+
 ENV_LOST_RANKS: Final = "GALA_LOST_RANKS"
 """For the results pod: ranks that were lost with their nodes, such as `1,4`. It need not wait for them."""
 
@@ -191,8 +195,7 @@ MODEL_RECORD_FILE: Final = "model.json"
 """The metadata of a single learner's final or best model."""
 METRICS_FILE: Final = "metrics.jsonl"
 CLEAN_EXIT_MESSAGE: Final = "there is nothing more to do"
-"""Logged by a worker before it exits with code 0. Without this line, code 0 is not a clean exit: a simulator's library
-may have called exit(0)."""
+"""The last log line of a worker that has no work left."""
 LOG_FILE: Final = "log.txt"
 TENSORBOARD_DIRECTORY: Final = "tensorboard"
 CHECKPOINTS_DIRECTORY: Final = "checkpoints"

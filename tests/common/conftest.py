@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ import yaml
 from gala import cli
 from local_machine import Machine
 from remote_cluster import SPEC, FakeCluster, Gala
+from simulated_processes import Simulation
 from synthetic_experiment import SyntheticExperiment, write
 
 
@@ -48,9 +50,21 @@ def file(tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def machine(tmp_path: Path, gala: Gala) -> Iterator[Machine]:
+def simulation(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Simulation | None]:
+    """A simulated clock and simulated processes for the launcher; None in a test with the marker `processes`."""
+    if request.node.get_closest_marker("processes"):
+        yield None
+    else:
+        with contextlib.closing(Simulation(tmp_path_factory.mktemp("output"), monkeypatch)) as made:
+            yield made
+
+
+@pytest.fixture
+def machine(tmp_path: Path, gala: Gala, simulation: Simulation | None) -> Iterator[Machine]:
     """An empty machine for `gala run`. Processes that are still running at teardown are killed."""
-    made = Machine(tmp_path, gala)
+    made = Machine(tmp_path, gala, simulation)
     yield made
     made.clean_up()
 

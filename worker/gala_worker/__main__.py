@@ -3,7 +3,8 @@
 Reads a `WorkerConfig` from the environment, sets up signals and logging, and calls `Worker.run`.
 
 Exit codes: 0 finished, or removed from the plan; 2 usage error, printed as the last line of stderr; 128 + signal after
-a clean stop. Any other code is a crash, after which the launcher restarts the rank.
+a clean stop. Any other code is a crash, after which the launcher restarts the rank. A supervisor asks for another code
+in place of 0 (`names.ENV_COMPLETE_CODE`).
 """
 
 from __future__ import annotations
@@ -95,5 +96,6 @@ def _reset_signals_in_forks() -> None:
 if __name__ == "__main__":
     exit_code = main()
     if exit_code == 0:
-        print(names.CLEAN_EXIT_MESSAGE, file=sys.stderr)  # noqa: T201 the launcher reads it
+        print(names.CLEAN_EXIT_MESSAGE, file=sys.stderr)  # noqa: T201
+        exit_code = int(os.environ.get(names.ENV_COMPLETE_CODE, 0))
     exit_now(exit_code)

@@ -189,6 +189,9 @@ class ResultsStatus(Record):
 
     failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
     last_failure: LastFailure | None = field("Most recent failure.")
+    waiting_reason: str | None = field(
+        "Reason why the results pod does not start, such as Unschedulable.", maxLength=256
+    )
     host: str | None = field("Learner pod that makes the final model when the results pod cannot start.", maxLength=253)
     host_rank: Count32 | None = field("That learner's rank, if learners share pods.")
     storing: Switch | None = field("Whether the final model is made, and waits to be stored.")

@@ -214,7 +214,7 @@ class _Runner:
                 raise
             except GalaError as error:
                 status = RunStatus(state="failed", reason=summarise_error(error), steps=entry.steps)
-            if self._note.endswith("waiting for it"):
+            if self._backend.goes_on:  # its only note is that of an outage
                 self._note = ""
             before = entry.state
             _update_entry(entry, status)

@@ -1,21 +1,141 @@
-"""The end of `gala run`: a subprocess averages and evaluates the final model."""
+"""The last phase of `gala run`: the final model, which a subprocess makes, and the summary or the error."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
 from gala import names
-from gala.errors import RunError
+from gala.display import remarks
+from gala.display.console import print_line
+from gala.errors import RunError, UsageError
 from gala.local.process import WorkerProcess
+from gala.local.session_state import Session
+from gala.local.stored_run import StoredRun
+from gala.local.supervisor import Outcome
+from gala.processes import trackers
 from gala.processes.guarded import describe_signal_exit
 from gala.processes.signals import Interrupts
+from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
-from gala.run_folder.summaries import format_path
-from gala.support.safe_json import json_object, text
+from gala.support.safe_json import json_file, json_object, text
 
 FINALIZE_LOG = "finalize.log"
 PROGRESS_PREFIX = '{"event": "playing"'
 """The prefix that tells the evaluation's progress lines from an environment's output."""
+
+
+def conclude(session: Session, outcome: Outcome) -> int:
+    """End a session whose workers have exited, and return the exit code. Raises: UsageError, RunError."""
+    name = session.run.metadata.name
+    if session.supervisor.usage_error is not None:
+        session.write_record("failed")
+        raise UsageError(session.supervisor.usage_error.removeprefix("error: ") + session.restore_replaced_run())
+    if outcome == "finished":
+        return _finish(session)
+    if outcome == "stopped" and not session.failure:
+        return _report_stop(session)
+    session.write_record("failed")
+    failure, rest = session.failure or session.supervisor.failure, session.restore_replaced_run()
+    if not failure and not rest:
+        log = summaries.format_path(session.directory.learner(0) / names.LOG_FILE)
+        rest = f"; learner 0's log is {log}; {session.resume_command} resumes the run"
+    raise RunError((failure or f"no learner of {name} is left: {session.supervisor.last_failure}") + rest)
+
+
+def _report_stop(session: Session) -> int:
+    session.write_record("stopped")
+    how = "killed" if session.interrupts.is_repeated else "stopped"
+    steps = session.directory.saved_steps()  # may be fewer than were taken, after a kill or on a full disk
+    rest = session.restore_replaced_run() or f"; {session.resume_command} resumes"
+    session.display.log(f"{how} at {steps:,} of {session.run.spec.total_steps:,} steps{rest}")
+    return session.interrupts.exit_code
+
+
+def _finish(session: Session) -> int:
+    session.global_steps = max(session.global_steps, session.ends_at or session.run.spec.total_steps)
+    session.note = "the learners have finished; averaging and evaluating the final model"
+    session.display.log(session.note)
+    trained_seconds = session.record.wall_seconds
+    session.directory.discard_replaced()
+    environment = {names.ENV_THREADS: str(session.cores), names.ENV_OUTPUT_DIR: str(session.directory.path)}
+    completed = finalize(
+        session.directory,
+        session.commands.finalize,
+        {**session.environment, **environment},
+        session.interrupts,
+        on_progress=partial(_on_evaluation_progress, session),
+        resume_command=session.resume_command,
+    )
+    if not completed:
+        return _report_stop(session)
+    session.show_remarks(remarks.list_remarks(json_file(session.directory.card_file), session.notices))
+    session.note = ""
+    session.refresh_display(time.monotonic(), always=True)
+    missed = summaries.check_min_return(
+        session.directory, session.run.spec.evaluation.min_return, session.resume_command
+    )
+    session.write_record("failed" if missed else "finished")
+    report = summaries.write_report(session.directory.path)
+    if session.stored is not None and not _store_results(session, session.stored):
+        return session.interrupts.exit_code
+    session.close_trackers(trackers.RESULT_SECONDS, lambda: bool(session.interrupts.received))
+    session.display.close()
+    for line in summaries.format_summary(
+        session.directory, session.run, session.source, trained_seconds, report, next_steps=session.next_steps
+    ):
+        print_line(session.console, line)
+    if missed:
+        raise RunError(missed)
+    return 0
+
+
+def _store_results(session: Session, stored: StoredRun) -> bool:
+    """Wait until the results are stored. Return False after a stop signal. Raises: RunError after the deadline."""
+
+    def should_stop() -> bool:
+        _on_evaluation_progress(session, "")
+        return bool(session.interrupts.received)
+
+    session.note = "storing the results"
+    is_stored = False
+    try:
+        is_stored = stored.store_results(should_stop)
+    finally:
+        if not is_stored:
+            session.write_record("stopped")  # a finished run could not be resumed
+        if not (is_stored or stored.failure):
+            session.display.log(
+                f"the results are in {summaries.format_path(session.directory.path)} but not yet in {stored.uri}; "
+                f"{session.resume_command} stores them"
+            )
+    session.note = ""
+    session.refresh_display(time.monotonic(), always=True)
+    return is_stored
+
+
+def _on_evaluation_progress(session: Session, progress: str) -> None:
+    now = time.monotonic()
+    session.check_directory()
+    session.count_wall_clock(now)
+    session.check_deadline(now)
+    if session.failure:
+        raise RunError(session.failure)
+    session.refresh_display(now, evaluation=progress)
+
+
+def shut_down(session: Session) -> None:
+    """Stop all workers after an error, giving each time to write a checkpoint. None may outlive the launcher."""
+    try:
+        until = time.monotonic() + session.timeouts.stop
+        session.supervisor.stop(time.monotonic())
+        while session.supervisor.pids and time.monotonic() < until and not session.interrupts.is_repeated:
+            session.interrupts.wait(session.intervals.tick)
+            session.supervisor.poll(time.monotonic())
+    finally:
+        session.supervisor.kill()
+        session.write_record(session.record.state if session.record.state in ("stopped", "finished") else "failed")
 
 
 def finalize(
@@ -55,9 +175,9 @@ def finalize(
     if code != 0 or not has_model():
         last_line = process.last_line() if code > 0 else ""  # otherwise it is only a progress line
         why = last_line or (f"it {describe_signal_exit(code)}" if code < 0 else f"exit code {code}")
-        saved = f"the model is in {format_path(card.with_name(names.MODEL_FILE))}; " if has_model() else ""
+        saved = f"the model is in {summaries.format_path(card.with_name(names.MODEL_FILE))}; " if has_model() else ""
         raise RunError(
-            f"training has ended, but the evaluation of the final model has failed: {why}; see {format_path(log)}; "
-            f"{saved}{resume_command} tries again"
+            f"training has ended, but the evaluation of the final model has failed: {why}; "
+            f"see {summaries.format_path(log)}; {saved}{resume_command} tries again"
         )
     return True

@@ -6,8 +6,8 @@ access to the terminal, signals or files; the launcher calls `poll` several time
 
 A learner's phases:
 
-    running --exit 0 after logging its completion--> finished      (running again if totalSteps is raised)
-       |  '--exit 2 before any restart--> the run fails with the worker's message
+    running --EXIT_COMPLETE--> finished      (running again if totalSteps is raised)
+       |  '--exit 2 before any learner has trained--> the run fails with the worker's message
        '--any other exit--> backing off --> running again, or given up at the backoff limit
     running --rank removed from the plan--> leaving --exit--> removed
 
@@ -20,16 +20,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Literal
 
-from gala import names
 from gala.plan import RunPlan
 from gala.processes.guarded import GuardedProcess
-from gala.processes.supervisor import (
-    EXIT_FINISHED,
-    EXIT_USAGE_ERROR,
-    ProcessSupervisor,
-    SupervisedLearner,
-    describe_crash,
-)
+from gala.processes.restarts import EXIT_USAGE_ERROR
+from gala.processes.supervisor import EXIT_COMPLETE, ProcessSupervisor, SupervisedLearner, describe_crash
 
 Outcome = Literal["finished", "failed", "stopped"]
 
@@ -43,7 +37,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
     reported_total_steps: Callable[[SupervisedLearner], int] = lambda learner: 0
     """Returns the total steps in a worker's latest status, or 0 if there is none."""
     usage_error: str | None = None
-    """The message of a worker that exited with a usage error."""
+    """The message of the worker whose usage error has ended the run, at once or after its last restart."""
     failure: str | None = None
     """The reason why the run cannot continue, other than a usage error."""
     last_failure: str = ""
@@ -102,10 +96,8 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
     def _on_exit(self, learner: SupervisedLearner, process: GuardedProcess, code: int, now: float) -> None:
         learner.process = None
         rank, is_over = learner.plan.rank, self._first_finish is not None
-        # After a restart, exit code 2 counts as a crash: the same spec worked before, so a data server may be down.
-        is_usage_error = code == EXIT_USAGE_ERROR and learner.total_restarts == 0
-        if is_usage_error and self.usage_error is None and not is_over:
-            self.usage_error = process.last_line() or f"learner {rank} exited with code 2 and no error message"
+        if self._count_failure(learner, code, now).is_misconfigured and self.usage_error is None and not is_over:
+            self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"
             self.stop(now)
         elif learner.phase == "leaving":
@@ -118,7 +110,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             learner.phase = "stopped"
         elif not is_over and self._exited_before_new_total(learner, code):
             self._start(learner, now)
-        elif code == EXIT_FINISHED and process.has_said(names.CLEAN_EXIT_MESSAGE):
+        elif code == EXIT_COMPLETE:
             learner.phase, learner.is_done = "finished", True
             if self._first_finish is None:
                 self._first_finish = now
@@ -132,7 +124,10 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             learner.phase = "finished" if learner.terminated_at is not None else "given up"
             learner.is_done = True
         else:
-            self._on_crash(learner, describe_crash(process, code), now)
+            self._on_failure(learner, code, describe_crash(process, code), now)
+            self._check_min_learners(now)
+            if code == EXIT_USAGE_ERROR and (self.failure or not self.is_active):
+                self.usage_error = _read_usage_error(rank, process)
 
     def _joined_too_late(self, learner: SupervisedLearner, first: SupervisedLearner) -> bool:
         """Return whether an added or restarted worker has no peer to bootstrap from, now that `first` has finished.
@@ -154,7 +149,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             return False
         if learner.terminated_at is not None:
             return learner.terminated_at <= learner.total_raised_at
-        return code == EXIT_FINISHED and self.reported_total_steps(learner) < self._total_steps
+        return code == EXIT_COMPLETE and self.reported_total_steps(learner) < self._total_steps
 
     def _describe_wait(self, rank: int) -> str:
         return "; the others wait for it" if rank in self._essential and len(self.learners) > 1 else ""
@@ -185,3 +180,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
         elif self._first_finish is not None and now - self._first_finish >= self.timeouts.stragglers:
             self.report(f"learner {learner.plan.rank} is still running after the total steps were reached; stopping it")
             self._terminate(learner, now)
+
+
+def _read_usage_error(rank: int, process: GuardedProcess) -> str:
+    return process.last_line() or f"learner {rank} exited with code 2 and no error message"

@@ -90,7 +90,7 @@ class GuardedProcess(ABC):
         return self._tail().split("\n")[:-1]
 
     def has_said(self, words: str) -> bool:
-        """Return whether `words` occur near the end of the log, even amid output of the environment or its children."""
+        """Return whether `words` occur near the end of the log. Unused; it is a released name."""
         return words in self._tail()
 
     @abstractmethod

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
@@ -11,9 +12,11 @@ from typing import Final, Generic, Literal, TypeVar
 from gala import names
 from gala.plan import LearnerPlan
 from gala.processes.guarded import GuardedProcess, describe_signal_exit
+from gala.processes.restarts import Failures, count_failure
 
 EXIT_FINISHED: Final = 0
-EXIT_USAGE_ERROR: Final = 2
+EXIT_COMPLETE: Final = 86
+"""The exit code that a supervisor asks its workers to use in place of 0; see `names.ENV_COMPLETE_CODE`."""
 MAX_LAST_LINE: Final = 200
 """The number of characters of a crashed worker's last log line to show."""
 Phase = Literal["running", "backing off", "given up", "finished", "leaving", "stopped"]
@@ -77,6 +80,8 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
     """Receives one line for the user per event."""
     timeouts: SupervisorTimeouts = field(default_factory=SupervisorTimeouts)
     learners: dict[int, _Learner] = field(default_factory=dict)
+    has_trained: bool = False
+    """Whether a learner is known to have trained; see `count_failure`."""
     _backoff_limit: int = 0
     _stopping: bool = False
 
@@ -120,7 +125,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
 
     @abstractmethod
     def _on_exit(self, learner: _Learner, process: GuardedProcess, code: int, now: float) -> None:
-        """Clear `learner.process` and choose the learner's next phase; call `_on_crash` for a failure."""
+        """Clear `learner.process` and choose the learner's next phase; call `_on_failure` for a failure."""
 
     def _remove_unplanned(self, ranks: Collection[int], now: float) -> None:
         """Forget the learners that are not in `ranks`, or let them leave if they are running."""
@@ -145,27 +150,26 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         try:
             self._start(learner, now)
         except OSError as error:  # the process or open-file limit may be reached only temporarily
-            self._back_off_or_give_up(learner, f"cannot be started ({error.strerror})", now)
+            self._on_failure(learner, None, f"cannot be started ({error.strerror})", now)
 
-    def _on_crash(self, learner: _Learner, cause: str, now: float) -> None:
-        if now - learner.started >= self.timeouts.healthy:
-            learner.restarts = 0
-        self._back_off_or_give_up(learner, cause, now)
+    def _count_failure(self, learner: _Learner, code: int | None, now: float) -> Failures:
+        was_healthy = code is not None and now - learner.started >= self.timeouts.healthy
+        return count_failure(learner.restarts, code, was_healthy=was_healthy, has_trained=self.has_trained)
 
-    def _back_off_or_give_up(self, learner: _Learner, cause: str, now: float) -> None:
-        """Schedule a restart, or give the learner up if it has reached the backoff limit."""
-        rank, limit = learner.plan.rank, self._backoff_limit
-        if learner.restarts < limit:
-            delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0**learner.restarts)
-            learner.restarts += 1
-            learner.total_restarts += 1
-            learner.phase = "backing off"
-            learner.retry_at = now + delay
-            rest = self._describe_wait(rank)
-            self.report(f"learner {rank} {cause}; restart {learner.restarts} of {limit} in {delay:.3g} s{rest}")
-        else:
+    def _on_failure(self, learner: _Learner, code: int | None, cause: str, now: float) -> None:
+        """Schedule a restart, or give the learner up. `code` is None for a process that could not be started."""
+        rank, limit, failures = learner.plan.rank, self._backoff_limit, self._count_failure(learner, code, now)
+        if failures.is_final(limit):
             learner.phase = "given up"
-            self._on_given_up(rank, f"learner {rank} {cause} and is given up after {limit} restarts", now)
+            end = "is not restarted" if failures.is_misconfigured else f"is given up after {limit} restarts"
+            self._on_given_up(rank, f"learner {rank} {cause} and {end}", now)
+            return
+        delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0 ** (failures.number - 1))
+        learner.restarts = failures.number
+        learner.total_restarts += 1
+        learner.phase, learner.retry_at = "backing off", now + delay
+        rest = self._describe_wait(rank)
+        self.report(f"learner {rank} {cause}; restart {learner.restarts} of {limit} in {delay:.3g} s{rest}")
 
     def _describe_wait(self, rank: int) -> str:
         """Return the end of the line that announces a restart."""
@@ -187,6 +191,17 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         if learner.process is not None and learner.terminated_at is None:
             learner.process.terminate()
             learner.terminated_at = now
+
+
+def build_worker_environment(rank: int, threads: int, incarnation: int) -> dict[str, str]:
+    """Return the variables that a supervisor sets for a worker."""
+    return {
+        "OMP_NUM_THREADS": os.environ.get("OMP_NUM_THREADS", str(threads)),  # read by torch as it is imported
+        names.ENV_RANK: str(rank),
+        names.ENV_THREADS: str(threads),
+        names.ENV_INCARNATION: str(incarnation),
+        names.ENV_COMPLETE_CODE: str(EXIT_COMPLETE),
+    }
 
 
 def logged_cause(process: GuardedProcess, code: int) -> str:

@@ -206,15 +206,15 @@ class ClusterBackend:
             self._blocked.discard(name)
 
     def _find_capacity_limit(self, existing: RunView) -> str:
-        """Return the place that has no room for the run's pods, or "". The results pod shows only in the message."""
-        if OVER_QUOTA in existing.message:
+        """Return the place that has no room for the run's pods, or "".
+
+        The messages of operators up to 0.2.0 stand in for the fields that these do not write.
+        """
+        if OVER_QUOTA in (text(existing.status, "refusal", "message") or existing.message):
             return f"the quota of namespace {self._cluster.namespace}"
-        reasons = (
-            reason
-            for reason in CAPACITY_REASONS
-            if existing.not_ready_reason == reason or f"{reason}: " in existing.message
-        )
-        return CAPACITY_REASONS.get(next(reasons, ""), "")
+        results = text(existing.status, "results", "waitingReason")
+        results = results or next((reason for reason in CAPACITY_REASONS if f"{reason}: " in existing.message), "")
+        return CAPACITY_REASONS.get(existing.not_ready_reason) or CAPACITY_REASONS.get(results, "")
 
     def _forget(self, name: str) -> None:
         self._starting.discard(name)

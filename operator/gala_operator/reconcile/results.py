@@ -93,6 +93,7 @@ class FinishState:
     def to_status(self) -> ResultsStatus:
         """Return `status.results`."""
         return ResultsStatus(
+            waiting_reason=None if self.problem is None else self.problem.reason,
             host=self.host,
             host_rank=self.host_rank,
             storing=self.is_storing or None,

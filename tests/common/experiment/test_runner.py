@@ -24,9 +24,10 @@ from gala.processes.signals import DUPLICATE_SECONDS
 from gala.run_folder.rundir import RunDirectory
 from local_machine import FAKE_GALA, alive, kill_all
 from remote_cluster import Gala
+from simulated_processes import Simulation
 
 # Long timeouts: each run starts three processes in sequence, and the machine may be busy.
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 eventually = functools.partial(waiting.eventually, seconds=120.0)
 DEFINITION = """
@@ -48,8 +49,10 @@ spec:
 class Workspace:
     """A working directory with an experiment definition, and the processes started in it."""
 
-    def __init__(self, folder: Path, call: Gala) -> None:
-        """`call` runs a command in this process, with the folder as its working directory."""
+    def __init__(self, folder: Path, call: Gala, simulation: Simulation | None) -> None:
+        """`call` runs a command in this process, in the folder. Without a `simulation`, the processes are real."""
+        self._simulation = simulation
+        self.eventually = eventually if simulation is None else simulation.eventually
         self.folder = folder
         self._call = call
         self.experiment = folder / "runs" / "poles"
@@ -62,6 +65,8 @@ class Workspace:
 
     def gala(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
         """Start `gala experiment poles.yaml ARGUMENTS`."""
+        if self._simulation is not None:
+            return self._simulation.gala(["experiment", "poles.yaml", *arguments], **options)
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options}
         command = [sys.executable, str(FAKE_GALA), "experiment", "poles.yaml", *arguments]
         process = subprocess.Popen(command, cwd=self.folder, text=True, **options)
@@ -96,7 +101,7 @@ class Workspace:
         return [note for note in map(json.loads, lines) if note["event"] == event]
 
     def wait_for_start(self, *runs: str, times: int = 1) -> None:
-        eventually(lambda: all(len(self.events(run)) >= times for run in runs))
+        self.eventually(lambda: all(len(self.events(run)) >= times for run in runs))
 
     def states(self) -> dict[str, str]:
         """Return each run's state in the index."""
@@ -110,13 +115,17 @@ class Workspace:
 
 
 @pytest.fixture
-def workspace(tmp_path: Path, gala: Gala, monkeypatch: pytest.MonkeyPatch) -> Iterator[Workspace]:
-    monkeypatch.setattr(machine, "GALA", ("false",))  # from this process nothing is ever started
-    made = Workspace(tmp_path, gala)
+def workspace(
+    tmp_path: Path, gala: Gala, simulation: Simulation | None, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Workspace]:
+    if simulation is None:
+        monkeypatch.setattr(machine, "GALA", ("false",))  # from this process nothing is ever started
+    made = Workspace(tmp_path, gala, simulation)
     yield made
     made.clean_up()
 
 
+@pytest.mark.slow
 def test_runs_execute_sequentially_and_only_once(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     text = workspace.wait_for_exit(workspace.gala(), 0)
@@ -141,6 +150,7 @@ def test_a_definition_in_utf_16_is_run_and_kept_too(workspace: Workspace) -> Non
     assert (workspace.experiment / "experiment.yaml").read_text() == text
 
 
+@pytest.mark.processes
 def test_ctrl_c_stops_cleanly_and_the_same_command_resumes(workspace: Workspace) -> None:
     workspace.script("poles-s1", "finish")
     process = workspace.gala()
@@ -159,6 +169,7 @@ def test_ctrl_c_stops_cleanly_and_the_same_command_resumes(workspace: Workspace)
     assert set(workspace.states().values()) == {"finished"}
 
 
+@pytest.mark.processes
 def test_a_killed_experiment_leaves_no_processes_and_resumes(workspace: Workspace) -> None:
     workspace.define("1..3", "1, 2")
     process = workspace.gala("--jobs", "2")
@@ -170,9 +181,10 @@ def test_a_killed_experiment_leaves_no_processes_and_resumes(workspace: Workspac
     workspace.script("all", "finish")
     workspace.wait_for_exit(workspace.gala(), 0)
     assert set(workspace.states().values()) == {"finished"}
-    eventually(lambda: not any(map(alive, pids)))
+    workspace.eventually(lambda: not any(map(alive, pids)))
 
 
+@pytest.mark.processes
 def test_a_second_ctrl_c_does_not_wait_for_checkpoints(workspace: Workspace) -> None:
     workspace.script("all", "deaf")
     process = workspace.gala()
@@ -184,9 +196,10 @@ def test_a_second_ctrl_c_does_not_wait_for_checkpoints(workspace: Workspace) -> 
     process.send_signal(signal.SIGINT)
     workspace.wait_for_exit(process, 130)
     pid = workspace.events("poles-s1")[0]["pid"]
-    eventually(lambda: not alive(pid))
+    workspace.eventually(lambda: not alive(pid))
 
 
+@pytest.mark.slow
 def test_a_run_that_fails_does_not_stop_the_others_and_is_tried_again(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     workspace.script("poles-s2", "mistake error: there is no such environment")
@@ -210,6 +223,7 @@ def test_a_run_with_a_former_default_is_not_a_changed_one(workspace: Workspace) 
     assert "rmsPropEpsilon 0.1 -> 0.0008" in workspace.call(0, *one_seed, "--set", f"{epsilon}=8.0e-4", "--list")
 
 
+@pytest.mark.slow
 def test_a_changed_definition_is_noticed(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[1]"), 0)
@@ -238,6 +252,7 @@ def test_a_changed_definition_is_noticed(workspace: Workspace) -> None:
     assert not any("totalSteps: 2000" in text for text in kept), "those were of another definition"
 
 
+@pytest.mark.slow
 def test_a_run_past_its_deadline_resumes_with_a_longer_one(workspace: Workspace) -> None:
     workspace.define("backoffLimit: 0", "backoffLimit: 0, activeDeadlineSeconds: 1")
     assert "activeDeadlineSeconds: the run has used up its 1 s; raise it to resume" in workspace.wait_for_exit(
@@ -249,6 +264,7 @@ def test_a_run_past_its_deadline_resumes_with_a_longer_one(workspace: Workspace)
     assert workspace.states() == {"poles-s1": "finished"}
 
 
+@pytest.mark.processes
 def test_a_definition_from_a_pipe_is_kept_like_any_other(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     text = DEFINITION.replace("1..3", "1")
@@ -261,6 +277,7 @@ def test_a_definition_from_a_pipe_is_kept_like_any_other(workspace: Workspace) -
     assert yaml.safe_load((workspace.experiment / "experiment.yaml").read_text()) == yaml.safe_load(text)
 
 
+@pytest.mark.slow
 def test_more_seeds_add_runs_and_fewer_leave_them(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     workspace.wait_for_exit(workspace.gala("--set", "spec.matrix.seed=[1, 2]"), 0)
@@ -271,6 +288,7 @@ def test_more_seeds_add_runs_and_fewer_leave_them(workspace: Workspace) -> None:
     assert list(workspace.states()) == ["poles-s2"]
 
 
+@pytest.mark.processes
 def test_concurrent_runs_are_announced_and_get_separate_cores(workspace: Workspace) -> None:
     process = workspace.gala("--jobs", "2")
     workspace.wait_for_start("poles-s1", "poles-s2")
@@ -291,6 +309,7 @@ def test_a_listing_touches_nothing(workspace: Workspace) -> None:
     assert not workspace.experiment.exists()
 
 
+@pytest.mark.processes
 def test_only_one_command_works_in_a_folder(workspace: Workspace) -> None:
     process = workspace.gala()
     workspace.wait_for_start("poles-s1")
@@ -299,6 +318,7 @@ def test_only_one_command_works_in_a_folder(workspace: Workspace) -> None:
     workspace.wait_for_exit(process, 130)
 
 
+@pytest.mark.processes
 def test_a_locked_run_is_waited_for_with_one_message(workspace: Workspace) -> None:
     workspace.script("all", "finish")
     (workspace.experiment / "poles-s1").mkdir(parents=True)
@@ -307,7 +327,7 @@ def test_a_locked_run_is_waited_for_with_one_message(workspace: Workspace) -> No
     log = workspace.folder / "log.txt"
     with log.open("w") as file:
         process = workspace.gala("--set", "spec.matrix.seed=[1]", stdout=file)
-        eventually(lambda: "0 of 1 runs done" in log.read_text())
+        workspace.eventually(lambda: "0 of 1 runs done" in log.read_text())
         other.release()
         assert process.wait(120) == 0
     text = log.read_text()
@@ -315,6 +335,7 @@ def test_a_locked_run_is_waited_for_with_one_message(workspace: Workspace) -> No
     assert text.index("using its folder") < text.index("0 of 1 runs done") < text.index("poles-s1 starts")
 
 
+@pytest.mark.processes
 def test_a_terminal_gets_a_table(workspace: Workspace) -> None:
     controller, terminal = pty.openpty()
     environment = {**os.environ, "TERM": "xterm", "COLUMNS": "100", "LINES": "30"}
@@ -358,7 +379,7 @@ def test_notices_are_shown_once_and_a_model_without_a_score_is_named(workspace: 
     screen = workspace.folder / "screen"
     with screen.open("w") as stdout:
         process = workspace.gala(stdout=stdout)
-    eventually(lambda: "poles-s1: notice: no episode ends" in screen.read_text())
+    workspace.eventually(lambda: "poles-s1: notice: no episode ends" in screen.read_text())
     workspace.script("all", "finish")
     assert process.wait() == 0
     text = screen.read_text()

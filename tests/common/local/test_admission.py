@@ -15,9 +15,8 @@ from gala.local.admission import amend
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import load
 from local_machine import DOCUMENT, Machine, ignores_sigterm
-from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 BACK = "; the previous run has been restored"
 
@@ -37,13 +36,13 @@ def test_a_finished_run_is_not_overwritten_without_force(machine: Machine) -> No
 
     machine.script("all")
     launcher = machine.gala("--name", "pole-2")
-    eventually(lambda: (machine.folder / "runs/pole-2/learner-1/notes.jsonl").exists())
+    machine.eventually(lambda: (machine.folder / "runs/pole-2/learner-1/notes.jsonl").exists())
     launcher.send_signal(signal.SIGINT)
     machine.wait_for_exit(launcher, 130)
     assert machine.record()["state"] == "finished"
 
     launcher = machine.gala("--force")
-    eventually(lambda: machine.uid() not in (None, uid))
+    machine.eventually(lambda: machine.uid() not in (None, uid))
     machine.wait_for_start(0, 1)
     assert not (machine.run / "final").exists()
     launcher.send_signal(signal.SIGINT)
@@ -85,7 +84,7 @@ def test_a_replaced_run_is_restored_if_its_successor_never_trained(machine: Mach
     elif end == "broken folder":
         machine.script("all", "mute")
         launcher = machine.gala("--force")
-        eventually(lambda: machine.uid() not in (None, before["uid"]))
+        machine.eventually(lambda: machine.uid() not in (None, before["uid"]))
         machine.wait_for_start(0, 1)
         (machine.run / "learner-2").touch()  # where a folder has to be
         assert machine.call("--learners", "3")[0] == 0
@@ -95,7 +94,7 @@ def test_a_replaced_run_is_restored_if_its_successor_never_trained(machine: Mach
     else:
         machine.script("all", "mute")
         launcher = machine.gala("--force")
-        eventually(lambda: machine.uid() not in (None, before["uid"]))
+        machine.eventually(lambda: machine.uid() not in (None, before["uid"]))
         machine.wait_for_start(0, 1)
         launcher.send_signal(signal.SIGINT)
         assert BACK in machine.wait_for_exit(launcher, 130)
@@ -104,8 +103,8 @@ def test_a_replaced_run_is_restored_if_its_successor_never_trained(machine: Mach
 
     machine.script("all")
     launcher = machine.gala("--force")
-    eventually(lambda: machine.uid() not in (None, before["uid"]))
-    eventually(lambda: not (machine.run / ".replaced").exists())
+    machine.eventually(lambda: machine.uid() not in (None, before["uid"]))
+    machine.eventually(lambda: not (machine.run / ".replaced").exists())
     launcher.send_signal(signal.SIGINT)
     machine.wait_for_exit(launcher, 130)
     assert machine.record()["uid"] != before["uid"]
@@ -116,7 +115,7 @@ def test_a_change_that_comes_while_the_run_is_evaluated_is_refused(machine: Mach
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     machine.script("all", "finish")
-    eventually(lambda: machine.record().get("isEnding"))
+    machine.eventually(lambda: machine.record().get("isEnding"))
     code, _, error = machine.call("--learners", "5")
     assert code == 2
     assert "run pole has finished training and is being evaluated" in error
@@ -126,16 +125,17 @@ def test_a_change_that_comes_while_the_run_is_evaluated_is_refused(machine: Mach
 
 
 @pytest.mark.parametrize("reason", ["Ctrl-C", "deadline"])
+@pytest.mark.processes
 def test_a_change_that_comes_while_the_workers_stop_is_refused(machine: Machine, reason: str) -> None:
     machine.script(0, "deaf")
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
-    eventually(lambda: ignores_sigterm(machine.pid(0)))
+    machine.eventually(lambda: ignores_sigterm(machine.pid(0)))
     if reason == "Ctrl-C":
         launcher.send_signal(signal.SIGINT)
     else:
         assert machine.call("--set", "spec.runPolicy.activeDeadlineSeconds=1")[0] == 0
-    eventually(lambda: machine.record().get("isStopping"))
+    machine.eventually(lambda: machine.record().get("isStopping"))
     code, out, error = machine.call("--learners", "3")
     assert (code, out) == (2, "")
     assert error.startswith("error: run pole is being stopped;")
@@ -249,6 +249,7 @@ def test_a_foreign_folder_is_never_removed(machine: Machine) -> None:
     assert [entry.name for entry in machine.run.iterdir()] == ["thesis.tex"], "and nothing is put there"
 
 
+@pytest.mark.processes
 def test_a_second_call_changes_the_ring_of_a_live_run_without_restarts(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -256,14 +257,14 @@ def test_a_second_call_changes_the_ring_of_a_live_run_without_restarts(machine: 
     assert code == 0
     assert "spec.learners 2 -> 4" in out
     machine.wait_for_start(2, 3)
-    eventually(lambda: machine.events(0, "replanned"))
+    machine.eventually(lambda: machine.events(0, "replanned"))
     grown = json.loads((machine.run / "plan.json").read_text())
     assert grown["epoch"] == 1
     assert [learner["outPeers"] for learner in grown["learners"]] == [[1], [2], [3], [0]]
 
     code, _, _ = machine.call("--learners", "1")
     assert code == 0
-    eventually(lambda: all(machine.events(rank, "left") for rank in (1, 2, 3)))
+    machine.eventually(lambda: all(machine.events(rank, "left") for rank in (1, 2, 3)))
     shrunk = json.loads((machine.run / "plan.json").read_text())
     assert shrunk["epoch"] == 2
     assert shrunk["learners"][0]["address"] == grown["learners"][0]["address"]
@@ -280,7 +281,7 @@ def test_the_resume_command_preserves_live_changes(machine: Machine, change: str
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     assert machine.call("--set", change)[0] == 0
-    eventually(lambda: machine.events(2, "started") or machine.record()["state"] == "suspended")
+    machine.eventually(lambda: machine.events(2, "started") or machine.record()["state"] == "suspended")
     launcher.send_signal(signal.SIGINT)
     (expected,) = re.findall(r"; gala run (.*) resumes", machine.wait_for_exit(launcher, 130))
     document, *options = expected.split()
@@ -298,7 +299,7 @@ def test_a_second_call_changes_how_many_peers_the_learners_of_a_live_run_have(ma
     code, out, _ = machine.call("--learners", "3", "--set", "spec.topology.peers=2")
     assert code == 0
     assert "spec.topology.peers unset -> 2" in out
-    eventually(lambda: machine.events(0, "replanned"))
+    machine.eventually(lambda: machine.events(0, "replanned"))
     plan = json.loads((machine.run / "plan.json").read_text())
     assert [learner["outPeers"] for learner in plan["learners"]] == [[1, 2], [0, 2], [0, 1]]
     machine.script("all", "finish")
@@ -325,6 +326,7 @@ def test_a_missing_or_invalid_document_of_a_live_run_is_restored(machine: Machin
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.processes
 def test_a_change_whose_plan_cannot_be_written_leaves_the_run_unchanged(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -334,7 +336,7 @@ def test_a_change_whose_plan_cannot_be_written_leaves_the_run_unchanged(machine:
     assert launcher.stdout is not None
     next(line for line in launcher.stdout if "plan.json cannot be written: File too large; the run continues" in line)
     resource.prlimit(launcher.pid, resource.RLIMIT_FSIZE, (most, most))
-    eventually(lambda: "learners: 2" in (machine.run / "galarun.yaml").read_text())
+    machine.eventually(lambda: "learners: 2" in (machine.run / "galarun.yaml").read_text())
     assert machine.call("--learners", "3")[0] == 0
     machine.wait_for_start(0, 1, 2)
     launcher.send_signal(signal.SIGINT)

@@ -18,9 +18,8 @@ from gala.errors import SimulatorError
 from gala.formats import conventions
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
-from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 WORKER = (sys.executable, str(FAKE_GALA.with_name("fake_worker.py")))
 REFUSE = """
@@ -45,12 +44,14 @@ def finish_a_run(machine: Machine) -> None:
     machine.wait_for_exit(machine.gala(), 0)
 
 
+@pytest.mark.processes
 def test_a_refused_environment_is_one_line_and_leaves_no_folder(machine: Machine) -> None:
     set_check(machine, REFUSE)
     assert machine.wait_for_exit(machine.gala("--output", "new/runs"), 2) == "error: CartPole-v1 is broken\n"
     assert not (machine.folder / "new").exists()
 
 
+@pytest.mark.processes
 def test_a_refused_environment_leaves_an_earlier_run_as_it_was(machine: Machine) -> None:
     finish_a_run(machine)
     before = contents(machine.run)
@@ -64,10 +65,11 @@ def test_a_refused_environment_leaves_an_earlier_run_as_it_was(machine: Machine)
     assert contents(machine.run) == before
 
 
+@pytest.mark.processes
 def test_ctrl_c_ends_the_check_and_leaves_no_folder(machine: Machine) -> None:
     set_check(machine, HANG)
     launcher = machine.gala()
-    eventually((machine.folder / "pid").exists)
+    machine.eventually((machine.folder / "pid").exists)
     assert "is starting; try again" in machine.call("--learners", "3")[2]
     launcher.send_signal(signal.SIGINT)
     assert "stopped before training began" in machine.wait_for_exit(launcher, 130)
@@ -80,6 +82,7 @@ def test_ctrl_c_ends_the_check_and_leaves_no_folder(machine: Machine) -> None:
     [(HANG, "did not finish within 0.5 s"), ("import os\nos.kill(os.getpid(), 9)", "was killed by signal 9")],
     ids=["hangs", "crashes"],
 )
+@pytest.mark.processes
 def test_a_check_without_a_result_is_reported_and_the_learners_start(
     machine: Machine, program: str, words: str
 ) -> None:
@@ -90,6 +93,7 @@ def test_a_check_without_a_result_is_reported_and_the_learners_start(
     assert f"the environment check {words}" in machine.wait_for_exit(machine.gala("--learners", "1"), 0)
 
 
+@pytest.mark.processes
 def test_a_warning_is_shown_once_and_a_change_to_an_active_run_is_not_checked(machine: Machine) -> None:
     set_check(machine, """print('{"error": null, "warnings": ["mission is left out"]}')""")
     (machine.folder / "fake-card").write_text(json.dumps({"notices": ["mission is left out"]}))
@@ -131,6 +135,7 @@ def test_python_spellings_in_kwargs_are_refused_unless_the_run_has_trained_with_
     assert "pole resumes" in machine.wait_for_exit(machine.gala(*option), 0)
 
 
+@pytest.mark.processes
 def test_a_caller_on_another_thread_passes_files_and_variables_and_stops_the_run(machine: Machine) -> None:
     class Pruned(Exception):
         pass

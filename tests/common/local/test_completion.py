@@ -12,9 +12,8 @@ from gala.errors import RunError, UsageError
 from gala.plan import RunPlan
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
-from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 
 def test_a_run_past_its_deadline_fails(machine: Machine) -> None:
@@ -71,6 +70,7 @@ def test_the_resume_command_omits_force(machine: Machine) -> None:
     assert f"; {resume} with a larger spec.totalSteps continues training" in text
 
 
+@pytest.mark.processes
 def test_the_resume_command_of_a_run_with_a_generated_name_uses_its_stored_document(machine: Machine) -> None:
     machine.script("all", "finish")
     worker = (sys.executable, str(FAKE_GALA.with_name("fake_worker.py")))
@@ -97,6 +97,7 @@ def test_a_final_evaluation_that_leaves_no_model_has_failed_whatever_its_exit_co
     assert "the evaluation of the final model has failed: exit code 0" in machine.wait_for_exit(launcher, 1)
 
 
+@pytest.mark.processes
 def test_a_killed_final_evaluation_suggests_a_lack_of_memory(machine: Machine) -> None:
     (machine.folder / "fake-kill").touch()
     machine.script("all", "finish")
@@ -110,7 +111,7 @@ def test_a_long_final_evaluation_shows_progress_despite_environment_output(machi
     screen = machine.folder / "screen"
     with screen.open("w") as stdout:
         launcher = machine.gala(stdout=stdout)
-    eventually(lambda: " 9 of 10 episodes\n" in screen.read_text())
+    machine.eventually(lambda: " 9 of 10 episodes\n" in screen.read_text())
     (machine.folder / "fake-wait").unlink()
     assert launcher.wait() == 0
     assert "chatter" not in screen.read_text()
@@ -208,7 +209,7 @@ def test_finish_ends_an_active_run_from_another_process_and_refuses_a_stopped_on
     with pytest.raises(UsageError, match=r"is not running.*spec.runPolicy.finishAtSteps="):
         run.finish()
     launcher = machine.gala()
-    eventually(lambda: len(machine.events(0, "started")) == 2)
+    machine.eventually(lambda: len(machine.events(0, "started")) == 2)
     run.finish()
     assert "spec.runPolicy.finishAtSteps unset -> " in machine.wait_for_exit(launcher, 0)
     last = RunPlan.from_json((machine.run / "plan.json").read_text())
@@ -225,6 +226,7 @@ def test_a_learner_that_does_not_notice_the_end_is_stopped(machine: Machine) -> 
     assert machine.events(1, "stopped")
 
 
+@pytest.mark.processes
 def test_a_run_whose_working_directory_is_removed_reaches_its_end(machine: Machine) -> None:
     elsewhere = machine.folder / "elsewhere"
     elsewhere.mkdir()
@@ -235,6 +237,7 @@ def test_a_run_whose_working_directory_is_removed_reaches_its_end(machine: Machi
     assert f"gala evaluate {machine.run}" in machine.wait_for_exit(launcher, 0)
 
 
+@pytest.mark.processes
 def test_a_run_whose_folder_is_renamed_ends_and_is_resumed_there(machine: Machine) -> None:
     """Otherwise the next run of that name would share its folder and checkpoints."""
     launcher = machine.gala()
@@ -250,6 +253,7 @@ def test_a_run_whose_folder_is_renamed_ends_and_is_resumed_there(machine: Machin
     )
 
 
+@pytest.mark.processes
 def test_a_run_whose_lock_is_removed_ends_with_a_checkpoint(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

@@ -14,11 +14,11 @@ import pytest
 
 from gala.processes.signals import DUPLICATE_SECONDS
 from local_machine import Machine, alive, ignores_sigterm
-from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.timeout(240)
 
 
+@pytest.mark.processes
 def test_a_run_that_reaches_its_steps_ends_with_scores_and_hints(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -89,6 +89,7 @@ def test_the_final_hints_use_the_options_and_environment_of_the_run(machine: Mac
     assert f"  gala evaluate 'my runs/{name}' --episodes 100\n" in text, "it may not support rendering"
 
 
+@pytest.mark.processes
 def test_a_worker_gets_its_rank_plan_folder_and_share_of_the_cores(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -133,6 +134,7 @@ def test_a_run_keeps_a_former_default_until_it_starts_over(machine: Machine) -> 
     assert read_epsilon() == 8e-4
 
 
+@pytest.mark.processes
 def test_ctrl_c_stops_cleanly_and_the_same_command_resumes(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -177,6 +179,7 @@ def test_a_stopped_run_reports_the_steps_of_its_newest_checkpoint(machine: Machi
     assert set(re.findall(r"(\S+) of 1,000,000 steps", text)) == {"7,407"}
 
 
+@pytest.mark.processes
 def test_ctrl_c_in_a_terminal_reaches_the_launcher_only_and_leaves_the_table(machine: Machine) -> None:
     master, terminal = pty.openpty()
     launcher = machine.gala(
@@ -203,6 +206,7 @@ def test_ctrl_c_in_a_terminal_reaches_the_launcher_only_and_leaves_the_table(mac
     assert [note["event"] for note in machine.events(0)] == ["started", "stopped"]
 
 
+@pytest.mark.processes
 def test_training_survives_a_closed_terminal_until_it_is_signalled(machine: Machine) -> None:
     master, terminal = pty.openpty()
     launcher = machine.gala(
@@ -227,6 +231,7 @@ def test_training_survives_a_closed_terminal_until_it_is_signalled(machine: Mach
     assert machine.record()["state"] == "stopped"
 
 
+@pytest.mark.processes
 def test_training_survives_a_broken_pipe(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -253,13 +258,14 @@ def test_a_failing_launcher_lets_its_workers_write_checkpoints(machine: Machine)
     assert machine.record()["state"] == "failed"
 
 
+@pytest.mark.processes
 def test_a_second_ctrl_c_kills_workers_that_do_not_stop(machine: Machine) -> None:
     machine.script(0, "deaf")
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
-    eventually(lambda: ignores_sigterm(machine.pid(0)))
+    machine.eventually(lambda: ignores_sigterm(machine.pid(0)))
     launcher.send_signal(signal.SIGINT)
-    eventually(lambda: machine.events(1, "stopped"))
+    machine.eventually(lambda: machine.events(1, "stopped"))
     assert launcher.poll() is None
     assert alive(machine.pid(0))
     time.sleep(DUPLICATE_SECONDS)  # an earlier signal would count as a duplicate
@@ -269,6 +275,7 @@ def test_a_second_ctrl_c_kills_workers_that_do_not_stop(machine: Machine) -> Non
     assert machine.record()["state"] == "stopped"
 
 
+@pytest.mark.processes
 def test_a_crashed_worker_is_restarted_while_the_others_continue(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -288,7 +295,7 @@ def test_exit_code_0_before_the_end_of_training_is_a_crash(machine: Machine) -> 
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     machine.script(1, "exit")
-    eventually(lambda: machine.events(1, "ended"))
+    machine.eventually(lambda: machine.events(1, "ended"))
     machine.script(1, "")
     machine.wait_for_start(1, times=2)
     machine.script(0, "finish")
@@ -347,6 +354,7 @@ def test_a_run_without_learners_left_fails_with_exit_code_1(machine: Machine) ->
 
 
 def test_a_usage_error_in_a_worker_ends_the_run_with_its_message(machine: Machine) -> None:
+    machine.script("all", "mute")
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     machine.script(1, "mistake error: no ROM is called Pongg; did you mean Pong?")
@@ -356,13 +364,26 @@ def test_a_usage_error_in_a_worker_ends_the_run_with_its_message(machine: Machin
     assert len(machine.events(0, "stopped")) == 1
 
 
+def test_a_usage_error_after_training_is_retried_and_ends_the_run_only_if_it_persists(machine: Machine) -> None:
+    launcher = machine.gala("--learners", "1")
+    next(line for line in launcher.stdout if "return -20.5" in line and not line.count(" 0 of 1,000,000"))
+    machine.script("all", "mistake error: the data server is down")
+    machine.eventually(lambda: machine.events(0, "mistaken"))
+    machine.script("all")
+    machine.wait_for_start(0, times=2)
+    assert machine.record()["state"] == "running"
+    machine.script("all", "mistake error: the data server is down")
+    assert machine.wait_for_exit(launcher, 2).splitlines()[-1] == "error: the data server is down"
+    assert len(machine.events(0, "started")) == 4  # the first start and three restarts
+
+
 def test_after_a_usage_error_the_corrected_file_runs_under_the_same_name(machine: Machine) -> None:
     machine.script("all", "mistake error: no such environment")
     machine.wait_for_exit(machine.gala(), 2)
     uid = machine.record()["uid"]
     machine.script("all")
     launcher = machine.gala("--set", "spec.environment.id=CartPole-v2")
-    eventually(lambda: machine.uid() not in (None, uid))
+    machine.eventually(lambda: machine.uid() not in (None, uid))
     machine.wait_for_start(0, 1)
     launcher.send_signal(signal.SIGINT)
     machine.wait_for_exit(launcher, 130)
@@ -378,10 +399,11 @@ def test_a_damaged_document_in_the_run_folder_does_not_disturb_a_live_run(machin
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.processes
 def test_a_folder_that_cannot_be_written_does_not_end_the_training(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
-    eventually(lambda: machine.record()["workerPids"])
+    machine.eventually(lambda: machine.record()["workerPids"])
     (machine.run / "run.json").unlink()
     (machine.run / "run.json").mkdir()  # nothing can be put in its place, not even by root
     assert launcher.stdout is not None
@@ -397,8 +419,8 @@ def test_suspending_a_live_run_stops_its_workers_until_it_is_lifted(machine: Mac
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     assert machine.call("--set", "spec.runPolicy.suspend=true")[0] == 0
-    eventually(lambda: machine.events(0, "stopped") and machine.events(1, "stopped"))
-    eventually(lambda: machine.record()["state"] == "suspended")
+    machine.eventually(lambda: machine.events(0, "stopped") and machine.events(1, "stopped"))
+    machine.eventually(lambda: machine.record()["state"] == "suspended")
     assert launcher.poll() is None
     code, out, _ = machine.call()
     assert (code, out) == (0, "run pole is running; sent to its launcher: spec.runPolicy.suspend True -> False\n")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from fake_gala import FAKE_WORKER
 from gala import local
 from gala.errors import UsageError
 from gala.local.admission import amend
@@ -17,7 +18,6 @@ from gala.spec import RunSpec
 from local_machine import Machine
 from local_run import a_run
 
-FAKE_WORKER = Path(__file__).with_name("fake_worker.py")
 FINALIZE = "import pathlib, sys; f = pathlib.Path(sys.argv[1], 'final'); f.mkdir(); (f / 'card.json').touch()"
 
 
@@ -33,9 +33,7 @@ def test_a_change_at_the_last_moment_is_applied(machine: Machine, monkeypatch: p
     monkeypatch.setattr(RunDirectory, "write_record", amended_just_before)
     monkeypatch.setattr(summaries, "write_report", lambda directory: (None, "not in this test"))
     machine.script("all", "finish")
-    commands = local.Commands(
-        worker=(sys.executable, str(FAKE_WORKER)), finalize=(sys.executable, "-c", FINALIZE), check=()
-    )
+    commands = local.Commands(worker=FAKE_WORKER, finalize=(sys.executable, "-c", FINALIZE), check=())
     assert local.start(a_run(learners=1, totalSteps=1_000_000), output=machine.run.parent, commands=commands) == 0
     assert RunDirectory(machine.run).read_planned_spec().total_steps == 2_000_000
     assert len(machine.events(0, "finished")) == 2

@@ -17,7 +17,6 @@ from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from local_machine import Machine
 from local_run import a_run
-from waiting import eventually
 
 
 def snapshot(*learners: tuple[Phase, dict[str, Any] | None], previous: int = 0, saved: int = 0) -> RunSnapshot:
@@ -81,7 +80,6 @@ def test_the_next_run_has_no_more_learners_than_cores(
     assert shlex.split(command)[5:7] == [word.replace("SEED", str(a_run().spec.seed + 1)) for word in options]
 
 
-@pytest.mark.processes
 def test_the_network_and_each_notice_are_shown_once_as_soon_as_they_are_known(machine: Machine) -> None:
     known = {"network": {"description": "MLP 64 x 64", "parameters": 9155}, "notices": ["an older checkpoint is used"]}
     (machine.folder / "fake-card").write_text(json.dumps(known | {"notices": [*known["notices"], "no episode ends"]}))
@@ -89,14 +87,13 @@ def test_the_network_and_each_notice_are_shown_once_as_soon_as_they_are_known(ma
     screen = machine.folder / "screen"
     with screen.open("w") as stdout:
         launcher = machine.gala(stdout=stdout)
-    eventually(lambda: "older checkpoint" in screen.read_text())
+    machine.eventually(lambda: "older checkpoint" in screen.read_text())
     machine.script("all", "finish")
     assert launcher.wait() == 0
     for line in ("network: MLP 64 x 64, 9,155 parameters", "notice: an older checkpoint", "notice: no episode ends"):
         assert screen.read_text().count(line) == 1
 
 
-@pytest.mark.processes
 def test_a_final_model_without_a_score_fails_the_run_only_if_a_score_is_required(machine: Machine) -> None:
     (machine.folder / "fake-card").write_text(json.dumps({"evaluation": {}, "evaluationError": "every episode failed"}))
     machine.script("all", "finish")
@@ -105,7 +102,6 @@ def test_a_final_model_without_a_score_fails_the_run_only_if_a_score_is_required
     assert "is saved, but has no score: every episode failed" in machine.wait_for_exit(machine.gala(), 0)
 
 
-@pytest.mark.processes
 def test_a_crash_of_the_final_evaluation_names_the_saved_model(machine: Machine) -> None:
     (machine.folder / "fake-late-crash").touch()
     machine.script("all", "finish")

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import errno
 import signal
+from typing import Any
 
 import pytest
 
+from gala.processes.supervisor import EXIT_COMPLETE
 from supervised_ring import Ring
 
 
@@ -71,8 +73,8 @@ class TestSupervisor:
             ring.supervisor.poll(at + 5)
         assert ring.phases() == {0: "given up", 1: "running", 2: "running"}
         assert ring.supervisor.outcome is None
-        ring.exit(1, code=0, at=50)
-        ring.exit(2, code=0, at=51)
+        ring.exit(1, code=EXIT_COMPLETE, at=50)
+        ring.exit(2, code=EXIT_COMPLETE, at=51)
         assert ring.supervisor.outcome == "finished"
 
     @pytest.mark.parametrize("algorithm", ["GALA-A2C", "A2C"])
@@ -83,16 +85,16 @@ class TestSupervisor:
         ring = Ring(2, algorithm)
         ring.apply_plan(3, at=10)
         ring.starting = set() if has_joined else {2}
-        ring.exit(0, code=0, at=12)
+        ring.exit(0, code=EXIT_COMPLETE, at=12)
         assert [ring.process(rank).terminated for rank in (1, 2)] == [False, not has_joined]
-        ring.exit(1, code=0, at=13)
-        ring.exit(2, code=0 if has_joined else 143, at=14)
+        ring.exit(1, code=EXIT_COMPLETE, at=13)
+        ring.exit(2, code=EXIT_COMPLETE if has_joined else 143, at=14)
         assert ring.supervisor.outcome == "finished"
 
     def test_an_original_learner_that_starts_slowly_is_left_to_finish(self) -> None:
         ring = Ring(2)
         ring.starting = {1}
-        ring.exit(0, code=0, at=12)
+        ring.exit(0, code=EXIT_COMPLETE, at=12)
         assert not ring.process(1).terminated
 
     def test_a_server_that_comes_back_as_an_actor_learner_finishes_is_left_to_finish(self) -> None:
@@ -100,7 +102,7 @@ class TestSupervisor:
         ring.exit(0, code=1, at=10)
         ring.supervisor.poll(11)
         ring.starting = {0}
-        ring.exit(1, code=0, at=12)
+        ring.exit(1, code=EXIT_COMPLETE, at=12)
         assert not ring.process(0).terminated
 
     def test_the_message_says_that_the_others_wait_for_a_crashed_server(self) -> None:
@@ -154,9 +156,9 @@ class TestSupervisor:
 
     def test_min_learners_is_ignored_after_the_first_finish(self) -> None:
         ring = Ring(minLearners=3)
-        ring.exit(0, code=0, at=10)
+        ring.exit(0, code=EXIT_COMPLETE, at=10)
         ring.exit(1, code=1, at=11)
-        ring.exit(2, code=0, at=12)
+        ring.exit(2, code=EXIT_COMPLETE, at=12)
         assert ring.supervisor.outcome == "finished"
 
     def test_when_all_are_given_up_the_run_has_failed(self) -> None:
@@ -169,9 +171,9 @@ class TestSupervisor:
     def test_exit_code_2_after_the_first_finish_is_not_a_usage_error(self) -> None:
         """A learner that finished earlier may have damaged checkpoints and no peer left, but its model is saved."""
         ring = Ring()
-        ring.exit(0, code=0, at=1)
+        ring.exit(0, code=EXIT_COMPLETE, at=1)
         ring.exit(1, code=2, at=2)
-        ring.exit(2, code=0, at=3)
+        ring.exit(2, code=EXIT_COMPLETE, at=3)
         assert (ring.supervisor.outcome, ring.supervisor.usage_error) == ("finished", None)
 
     def test_a_usage_error_stops_all_learners_without_restarts(self) -> None:
@@ -186,15 +188,24 @@ class TestSupervisor:
         assert ring.supervisor.outcome == "failed"
         assert [len(processes) for processes in ring.processes.values()] == [1, 1, 1]
 
-    def test_exit_code_2_after_a_restart_is_a_crash(self) -> None:
+    @pytest.mark.parametrize("options", [{"num_learners": 1}, {"algorithm": "A2C"}, {"minLearners": 3}])
+    def test_a_usage_error_that_outlasts_the_restarts_ends_the_run_as_one(self, options: dict[str, Any]) -> None:
+        ring = Ring(**options)
+        ring.supervisor.has_trained = True
+        for at in (10, 20, 30):
+            assert ring.supervisor.usage_error is None
+            ring.exit(0, code=2, at=at)
+            ring.supervisor.poll(at + 5)
+        assert (ring.supervisor.usage_error, len(ring.processes[0])) == ("the last line", 3)
+
+    def test_exit_code_2_after_training_is_a_crash(self) -> None:
         ring = Ring()
-        ring.exit(1, code=-9, at=10)
-        ring.supervisor.poll(15)
+        ring.supervisor.has_trained = True
         ring.exit(1, code=2, at=20)
         ring.supervisor.poll(25)
         assert ring.supervisor.usage_error is None
         assert not ring.process(0).terminated
-        assert [len(processes) for processes in ring.processes.values()] == [1, 3, 1]
+        assert [len(processes) for processes in ring.processes.values()] == [1, 2, 1]
 
     def test_stopping_waits_and_then_kills(self) -> None:
         ring = Ring(2)
@@ -224,7 +235,7 @@ class TestSupervisor:
     def test_ranks_that_leave_the_plan_get_time_then_sigterm_then_sigkill(self) -> None:
         ring = Ring(3)
         ring.apply_plan(1, at=100)
-        ring.exit(1, code=0, at=101)
+        ring.exit(1, code=EXIT_COMPLETE, at=101)
         assert ring.phases() == {0: "running", 2: "leaving"}
         ring.supervisor.poll(129)
         assert not ring.process(2).terminated
@@ -241,7 +252,7 @@ class TestSupervisor:
         ring.apply_plan(1, at=100)
         ring.apply_plan(2, at=101)
         assert len(ring.processes[1]) == 1
-        ring.exit(1, code=0, at=102)
+        ring.exit(1, code=EXIT_COMPLETE, at=102)
         assert len(ring.processes[1]) == 2
         assert ring.phases() == {0: "running", 1: "running"}
 

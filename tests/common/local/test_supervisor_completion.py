@@ -5,13 +5,14 @@ from __future__ import annotations
 from gala.formats import worker_status
 from gala.local import status
 from gala.local.status import PolledStatus
+from gala.processes.supervisor import EXIT_COMPLETE
 from supervised_ring import Ring
 
 
 class TestEnd:
     def test_after_the_first_finish_crashes_are_not_restarted_and_stragglers_are_stopped(self) -> None:
         ring = Ring(3)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         ring.exit(1, code=1, at=101)
         assert ring.phases()[1] == "given up"
         ring.supervisor.poll(219)
@@ -24,7 +25,7 @@ class TestEnd:
     def test_the_first_finish_cancels_pending_restarts(self) -> None:
         ring = Ring(2)
         ring.exit(1, code=1, at=99.5)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         assert ring.supervisor.outcome == "finished"
         ring.supervisor.poll(200)
         assert len(ring.processes[1]) == 1
@@ -38,7 +39,7 @@ class TestEnd:
         ring.supervisor.poll(103)
         ring.apply_plan(3, at=110, total_steps=2000, ends_at=1500)
         for rank in range(3):
-            ring.exit(rank, code=0, at=112)
+            ring.exit(rank, code=EXIT_COMPLETE, at=112)
         assert [len(ring.processes[rank]) for rank in range(3)] == [2, 1, 1]
         assert ring.supervisor.outcome == "finished"
 
@@ -54,7 +55,7 @@ class TestEnd:
     def test_raising_the_total_restarts_finished_learners_and_clears_the_straggler_timeout(self) -> None:
         ring = Ring(4)
         ring.exit(3, code=1, at=99.5)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         ring.exit(1, code=1, at=101)
         assert ring.phases() == {0: "finished", 1: "given up", 2: "running", 3: "given up"}
         ring.apply_plan(4, at=110, total_steps=2000)
@@ -64,13 +65,13 @@ class TestEnd:
         ring.exit(1, code=1, at=301)
         assert ring.phases()[1] == "backing off"
         for rank in (0, 2, 3):
-            ring.exit(rank, code=0, at=302)
+            ring.exit(rank, code=EXIT_COMPLETE, at=302)
         assert ring.supervisor.outcome == "finished"
 
     def test_removing_an_early_end_restarts_finished_learners(self) -> None:
         ring = Ring(2)
         ring.apply_plan(2, at=10, ends_at=300)
-        ring.exit(0, code=0, at=11)
+        ring.exit(0, code=EXIT_COMPLETE, at=11)
         ring.apply_plan(2, at=12)
         assert ring.phases() == {0: "running", 1: "running"}
         assert len(ring.processes[0]) == 2
@@ -85,7 +86,7 @@ class TestEnd:
 
     def test_a_learner_added_after_the_first_finish_starts_only_if_the_total_is_raised(self) -> None:
         ring = Ring(2)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         ring.apply_plan(3, at=101)
         assert ring.phases() == {0: "finished", 1: "running", 2: "given up"}
         assert "learner 2 was added after the run finished and is not started" in ring.messages
@@ -95,21 +96,21 @@ class TestEnd:
     def test_a_learner_that_missed_the_raised_total_restarts_however_late_it_exits(self) -> None:
         ring = Ring(2)
         ring.apply_plan(2, at=100, total_steps=2000)
-        ring.exit(0, code=0, at=400)
+        ring.exit(0, code=EXIT_COMPLETE, at=400)
         assert ring.phases() == {0: "running", 1: "running"}
-        ring.exit(0, code=0, at=402)
+        ring.exit(0, code=EXIT_COMPLETE, at=402)
         assert ring.phases()[0] == "finished", "its second process had the new total"
 
     def test_a_learner_that_reached_the_raised_total_has_finished(self) -> None:
         ring = Ring(2)
         ring.apply_plan(2, at=100, total_steps=2000)
         ring.reported_totals = {0: 2000, 1: 2000}
-        ring.exit(0, code=0, at=101)
+        ring.exit(0, code=EXIT_COMPLETE, at=101)
         assert ring.phases()[0] == "finished"
 
     def test_a_straggler_that_was_just_stopped_starts_again_with_larger_total_steps(self) -> None:
         ring = Ring(2)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         ring.supervisor.poll(220)
         assert ring.process(1).terminated
         ring.apply_plan(2, at=221, total_steps=2000)
@@ -118,7 +119,7 @@ class TestEnd:
 
     def test_a_suspension_clears_the_straggler_timeout(self) -> None:
         ring = Ring(2)
-        ring.exit(0, code=0, at=100)
+        ring.exit(0, code=EXIT_COMPLETE, at=100)
         ring.supervisor.stop(101)
         ring.exit(1, code=143, at=102)
         assert ring.supervisor.outcome == "stopped"

@@ -81,6 +81,8 @@ class TestLoop:
             ({"state": "Pending", **QUEUED}, "its queue"),
             ({"state": "Running", **NO_RESULTS}, "its queue"),
             ({"state": "Running", **OVER_QUOTA}, "the quota of namespace default"),
+            ({"state": "Running", "results": {"waitingReason": "Unschedulable"}}, "the cluster"),
+            ({"state": "Running", "refusal": OVER_QUOTA}, "the quota of namespace default"),
         ],
     )
     def test_a_full_cluster_is_not_given_more(

@@ -179,6 +179,7 @@ def test_if_another_pod_takes_the_freed_room_a_further_learner_is_dropped(scene:
             refuse(run, NO_PLACE)
         actions = run.step(after=after)
         assert not queue or actions.requeue_at is not None, "nothing else may happen that would wake the operator"
+        assert run.status["results"].get("waitingReason") == ("SchedulingGated" if queue else None)
         return deleted(actions)
 
     assert gone(60) == ["pong-2"]

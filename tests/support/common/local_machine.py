@@ -16,11 +16,12 @@ import pytest
 
 from gala.local import launcher as launcher_module
 from remote_cluster import Gala
+from simulated_processes import Simulation
 from waiting import eventually
 
 EXIT_TIMEOUT_SECONDS = 60.0
 """The longest that a `gala run` may take to exit. Starting one takes a second of CPU time."""
-FAKE_GALA = Path(__file__).parents[2] / "common" / "local" / "fake_gala.py"
+FAKE_GALA = Path(__file__).with_name("fake_gala.py")
 DOCUMENT = """
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
@@ -36,8 +37,10 @@ spec:
 class Machine:
     """A working directory with a run document, and the launchers and workers started in it."""
 
-    def __init__(self, folder: Path, call: Gala) -> None:
-        """`call` runs a command in this process, with the folder as its working directory."""
+    def __init__(self, folder: Path, call: Gala, simulation: Simulation | None = None) -> None:
+        """`call` runs a command in this process, in the folder. Without a `simulation`, the processes are real."""
+        self._simulation = simulation
+        self.eventually = eventually if simulation is None else simulation.eventually
         self.folder = folder
         self.run = folder / "runs" / "pole"
         self._call = call
@@ -46,6 +49,8 @@ class Machine:
 
     def gala(self, *arguments: str, document: str = "pole.yaml", **options: Any) -> subprocess.Popen[str]:
         """Start `gala run DOCUMENT ARGUMENTS`."""
+        if self._simulation is not None:
+            return self._simulation.gala(["run", document, *arguments], **options)
         options = {"cwd": self.folder, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options}
         launcher = subprocess.Popen([sys.executable, str(FAKE_GALA), "run", document, *arguments], text=True, **options)
         self._launchers.append(launcher)
@@ -79,7 +84,7 @@ class Machine:
         return [note for note in notes if event is None or note["event"] == event]
 
     def wait_for_start(self, *ranks: int, times: int = 1) -> None:
-        eventually(lambda: all(len(self.events(rank, "started")) >= times for rank in ranks))
+        self.eventually(lambda: all(len(self.events(rank, "started")) >= times for rank in ranks))
 
     def pid(self, rank: int) -> int:
         return int(self.events(rank, "started")[-1]["pid"])

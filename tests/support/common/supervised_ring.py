@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from gala.local.supervisor import Supervisor
-from gala.names import CLEAN_EXIT_MESSAGE
 from gala.plan import LearnerPlan, plan
 from gala.processes.supervisor import SupervisorTimeouts
 from local_run import a_run
@@ -28,9 +27,6 @@ class FakeProcess:
 
     def last_line(self) -> str:
         return "the last line"
-
-    def has_said(self, words: str) -> bool:
-        return words == CLEAN_EXIT_MESSAGE and self.code == 0
 
 
 class Ring:

@@ -17,7 +17,7 @@ from waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
 
-FAKE_WORKER = Path(__file__).parents[2] / "common/local/fake_worker.py"
+FAKE_WORKER = Path(__file__).parents[2] / "support/common/fake_worker.py"
 WITH_SIMULATOR = ("sh", "-c", 'sleep 600 & echo "simulator $!"; exec "$@"', "sh", sys.executable, str(FAKE_WORKER))
 """A learner with a child process, which is orphaned when the learner is killed."""
 

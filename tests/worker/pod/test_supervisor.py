@@ -4,6 +4,7 @@ import pytest
 
 from gala.formats.pod_status import LearnerState
 from gala.plan import plan
+from gala.processes.supervisor import EXIT_COMPLETE
 from gala_worker.pod.supervisor import START_SECONDS, UNHEALTHY_SECONDS, PodSupervisor
 from local_run import a_run
 from supervised_ring import FakeProcess
@@ -56,7 +57,7 @@ def test_scaling_starts_and_removes_only_the_pods_ranks():
     assert pod.starts() == {3: 1, 4: 1, 5: 1}
     pod.apply(5)
     assert list(pod.states()) == [3, 4]
-    pod.exit(5, 0)
+    pod.exit(5, EXIT_COMPLETE)
     pod.apply(6)
     assert pod.starts() == {3: 1, 4: 1, 5: 2}
     assert pod.learner(5) == LearnerState(rank=5, state="starting")
@@ -67,7 +68,7 @@ def test_a_rank_that_returns_before_it_has_left_starts_again_without_its_failure
     pod = Pod(inherited_failures={5: 2})
     pod.apply(5)
     pod.apply(6)
-    pod.exit(5, 0)
+    pod.exit(5, EXIT_COMPLETE)
     assert (pod.starts()[5], pod.learner(5)) == (2, LearnerState(rank=5, state="starting"))
 
 
@@ -121,7 +122,9 @@ def test_a_usage_error_is_final_for_that_learner_alone():
     pod.assert_undisturbed(4, 5)
 
 
-@pytest.mark.parametrize(("codes", "expected"), [((0, 0, 0), 0), ((2, 1, 0), 0), ((2, 2, 2), 2), ((2, 1, 2), 1)])
+@pytest.mark.parametrize(
+    ("codes", "expected"), [((EXIT_COMPLETE,) * 3, 0), ((2, 1, EXIT_COMPLETE), 0), ((2, 2, 2), 2), ((2, 1, 2), 1)]
+)
 def test_the_pod_ends_with_its_last_learner(codes, expected):
     pod = Pod()
     pod.apply(6, limit=0)
@@ -155,7 +158,7 @@ def test_a_hung_learner_is_terminated_then_killed_and_counts_as_failed(has_start
 
 def test_the_operator_stops_and_starts_learners_without_a_failure():
     pod = Pod()
-    pod.exit(3, 0)
+    pod.exit(3, EXIT_COMPLETE)
     pod.exit(4, 1)
     for rank in (3, 4, 5):
         pod.supervisor.start_learner(rank, 0)

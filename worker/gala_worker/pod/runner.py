@@ -21,6 +21,7 @@ from gala.errors import GalaError, UsageError
 from gala.formats import pod_status
 from gala.placement import pods
 from gala.plan import LearnerPlan, RunPlan
+from gala.processes.supervisor import build_worker_environment
 from gala.spec.pod.worker import PodTemplate
 from gala.support.cores import threads_per_learner
 from gala_worker.config import WorkerConfig
@@ -138,15 +139,9 @@ class PodRunner:
     def _spawn(self, learner: LearnerPlan) -> PipedProcess:
         """Start a learner. It chooses among the pod's GPUs by its rank."""
         # A share of the full pod, because running learners keep their threads when more are added.
-        threads = str(threads_per_learner(pods.pod_capacity(self._plan.spec), self._config.threads))
+        threads = threads_per_learner(pods.pod_capacity(self._plan.spec), self._config.threads)
         # Counted and not timed, so that the pod's successor has higher ones even if this pod lives on beside it.
-        incarnation = next(self._incarnations)
-        environment = {
-            "OMP_NUM_THREADS": os.environ.get("OMP_NUM_THREADS", threads),  # read by torch as it is imported
-            names.ENV_RANK: str(learner.rank),
-            names.ENV_THREADS: threads,
-            names.ENV_INCARNATION: str(incarnation),
-        }
+        environment = build_worker_environment(learner.rank, threads, next(self._incarnations))
         process = PipedProcess(self._command, environment, self._output, pod_status.log_prefix(learner.rank))
         log.info("started learner %d as process %d (threads: %s)", learner.rank, process.pid, threads)
         return process

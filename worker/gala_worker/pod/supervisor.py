@@ -2,7 +2,7 @@
 
 Unlike the local `Supervisor` it sees only a part of the run, so one learner's end never affects another:
 
-    running --exit 0 after logging its completion--> finished
+    running --EXIT_COMPLETE--> finished
        |  '--exit 2 before any learner has trained--> given up
        '--any other exit, or a hang--> backing off --> running again, or given up until the backoff limit is raised
     any but given up --the operator's stop--> stopped --the operator's start--> running
@@ -14,15 +14,15 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
-from gala import names
 from gala.formats import pod_status
 from gala.formats.pod_status import LearnerState
 from gala.placement import pods
 from gala.plan import LearnerPlan, RunPlan
 from gala.processes.guarded import GuardedProcess
+from gala.processes.restarts import Failures
 from gala.processes.supervisor import (
+    EXIT_COMPLETE,
     EXIT_FINISHED,
-    EXIT_USAGE_ERROR,
     Phase,
     ProcessSupervisor,
     SupervisedLearner,
@@ -102,9 +102,6 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
     """Failure counts from the pod's predecessors. Each is used once, so a rank that leaves and returns starts at 0."""
     inherited_misconfigured: set[int] = field(default_factory=set)
     """Likewise, the ranks that exited with code 2."""
-    has_trained: bool = False
-    """Whether a learner has been ready, here or before this pod. The configuration then works, and exit code 2 may
-    come from a passing outage."""
 
     def apply_plan(self, plan: RunPlan, now: float) -> None:
         """Start the pod's ranks that are new in `plan` or within its backoff limit again, and let the others leave."""
@@ -173,7 +170,7 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
         return learner
 
     def _may_start(self, learner: PodLearner) -> bool:
-        return not learner.is_misconfigured and learner.failures <= self._backoff_limit
+        return not Failures(learner.failures, learner.is_misconfigured).is_final(self._backoff_limit)
 
     def _start_if_allowed(self, learner: PodLearner, now: float) -> None:
         if learner.phase == "given up" and self._may_start(learner):
@@ -194,25 +191,15 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
                 self._start_if_allowed(self._add(learner.plan), now)
         elif self._stopping or learner.is_stop_requested:
             learner.phase = "stopped"
-        elif code == EXIT_FINISHED and not learner.hang and process.has_said(names.CLEAN_EXIT_MESSAGE):
+        elif code == EXIT_COMPLETE and not learner.hang:
             learner.phase = "finished"
         else:
-            self._on_failure(learner, process, code, now)
+            cause = learner.hang or describe_crash(process, code)
+            self._on_failure(learner, EXIT_FINISHED if code == EXIT_COMPLETE else code, cause, now)
+            learner.message = learner.hang or logged_cause(process, code) or cause
 
-    def _on_failure(self, learner: PodLearner, process: GuardedProcess, code: int, now: float) -> None:
-        cause = learner.hang or describe_crash(process, code)
-        if code == EXIT_USAGE_ERROR and not self.has_trained:
-            learner.phase, learner.is_misconfigured = "given up", True
-            learner.failures += 1
-            learner.failed_processes += 1
-            self.report(f"learner {learner.plan.rank} {cause} and is not restarted")
-        else:
-            self._on_crash(learner, cause, now)
-        learner.exit_code = code if code >= 0 else 128 - code
-        learner.message = learner.hang or logged_cause(process, code) or cause
-
-    def _back_off_or_give_up(self, learner: PodLearner, cause: str, now: float) -> None:
-        learner.failures = learner.restarts + 1
+    def _on_failure(self, learner: PodLearner, code: int | None, cause: str, now: float) -> None:
+        learner.failures, learner.is_misconfigured = self._count_failure(learner, code, now)
         learner.failed_processes += 1
-        learner.exit_code, learner.message = None, cause
-        super()._back_off_or_give_up(learner, cause, now)
+        learner.exit_code, learner.message = code if code is None or code >= 0 else 128 - code, cause
+        super()._on_failure(learner, code, cause, now)

@@ -2438,6 +2438,10 @@ spec:
                         type: integer
                         minimum: 1
                         format: int32
+                  waitingReason:
+                    description: Reason why the results pod does not start, such as Unschedulable.
+                    type: string
+                    maxLength: 256
                   host:
                     description: Learner pod that makes the final model when the results pod cannot start.
                     type: string

@@ -15,17 +15,13 @@ from typing import Any, Final
 from gala import names
 from gala.crd.status_schema import LastFailure, LearnerStatus, ResultsStatus, Termination
 from gala.formats import pod_status
+from gala.processes import restarts
 from gala_operator.observed import ObservedPod
 from gala_operator.settings import OperatorSettings
 
-USAGE_EXIT_CODE: Final = 2
-"""A worker's exit code for a configuration error, which a restart cannot fix.
-
-Once a learner of the run has trained, the configuration is known to work. The cause may then be a passing outage of a
-package index or a credential service, so the failure counts like any other.
-"""
+USAGE_EXIT_CODE: Final = restarts.EXIT_USAGE_ERROR
 MISCONFIGURED: Final = "Misconfigured"
-"""Reason of such a failure."""
+"""Reason of a configuration error, which a restart cannot fix."""
 FIRST_RESTART: Final = timedelta(seconds=1)
 """Delay after the first failure. Later ones wait `restart_seconds`, doubling each time."""
 MIN_POD_LIFETIME: Final = timedelta(seconds=10)
@@ -98,17 +94,21 @@ class FailureHistory:
 
     def with_failure(self, pod: ObservedPod, now: datetime, *, has_trained: bool = False) -> FailureHistory:
         """Return the history including this pod's failure. The pod's attempt is a lower bound if the status
-        was lost. For `has_trained` see `USAGE_EXIT_CODE`.
+        was lost. For `has_trained` see `restarts.count_failure`.
         """
         if self.has_counted(pod):
             return self
         # A node's clock may be ahead of ours.
         time = min(pod.finished_at or now, now)
         message = _failure_message(pod.termination_message, pod.exit_code, pod.rank or 0)
-        failure = Failure(pod_uid=pod.uid, reason=_failure_reason(pod, has_trained), message=message, time=time)
         # Only learners are forgiven after a healthy period; every failure of the results pod counts.
-        is_forgiven = pod.rank is not None and pod.ready_duration.total_seconds() >= names.HEALTHY_SECONDS
-        return FailureHistory(failures=1 if is_forgiven else max(self.failures, pod.attempt) + 1, last=failure)
+        was_healthy = pod.rank is not None and pod.ready_duration.total_seconds() >= names.HEALTHY_SECONDS
+        failures, is_misconfigured = restarts.count_failure(
+            max(self.failures, pod.attempt), pod.exit_code, was_healthy=was_healthy, has_trained=has_trained
+        )
+        reason = MISCONFIGURED if is_misconfigured else (pod.termination_reason or "Error")[:MAX_REASON]
+        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=time)
+        return FailureHistory(failures=failures, last=last)
 
     def with_report(
         self, pod: ObservedPod, report: pod_status.LearnerState, now: datetime, *, is_used_up: bool = False
@@ -140,7 +140,7 @@ class FailureHistory:
 
     def is_final(self, limit: int) -> bool:
         """Return whether the pod must not be restarted again."""
-        return self.failures > limit or self.is_misconfigured
+        return restarts.Failures(self.failures, self.is_misconfigured).is_final(limit)
 
     def delay(self, settings: OperatorSettings) -> timedelta:
         """Return the back-off between the last failure and the next attempt."""
@@ -219,12 +219,6 @@ def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
         message=extract_last_line(pod.termination_message).rstrip(". "),
         time=min(pod.finished_at or now, now),
     )
-
-
-def _failure_reason(pod: ObservedPod, has_trained: bool) -> str:
-    if pod.exit_code == USAGE_EXIT_CODE and not has_trained:
-        return MISCONFIGURED
-    return (pod.termination_reason or "Error")[:MAX_REASON]
 
 
 def _failure_message(log: str | None, exit_code: int | None, rank: int) -> str:

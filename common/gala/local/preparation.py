@@ -1,0 +1,91 @@
+"""The first phase of `gala run`: everything before the workers start. If it fails, it is undone."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from gala import names
+from gala.errors import RunError, SimulatorError, UsageError, describe_io_error
+from gala.formats import conventions
+from gala.local.check import check_environment
+from gala.local.session_state import Session
+from gala.run_folder import summaries
+from gala.run_folder.changes import describe_changes
+from gala.support import atomic
+
+
+def prepare(session: Session) -> list[str] | None:
+    """Mark a new run, write `files` and check the environment. Return its warnings, or None after a stop signal.
+
+    Unless it returns warnings, the output folder is left as this command found it. The check follows admission
+    because the environment may allow only one instance, which an active run or an orphaned worker would hold.
+    """
+    previous: dict[Path, bytes | None] = {}
+    try:
+        if not session.admission.resumed:
+            session.write_record("running")  # first, so that the folder is recognised as a run after a kill
+            conventions.mark_new_run(session.directory.path)
+        elif session.record.state in ("running", "suspended"):
+            session.write_record("stopped")  # its launcher was killed; `amend` must not pass changes to this one yet
+        for name, content in session.files.items():
+            path = session.directory.path / name
+            previous[path] = path.read_bytes() if path.exists() else None
+            atomic.make_folder(path.parent)
+            atomic.replace(path, content)
+        warnings = _check_environment(session)
+    except (SimulatorError, UsageError) as error:
+        raise type(error)(f"{error}{_undo_preparation(session, previous)}") from error
+    except OSError as error:
+        raise RunError(describe_io_error("the launcher", error) + _undo_preparation(session, previous)) from error
+    if session.interrupts.received:
+        session.display.log(f"stopped before training began{_undo_preparation(session, previous)}")
+        return None
+    return warnings
+
+
+def _check_environment(session: Session) -> list[str]:
+    if session.run.spec.trainer is not None or not session.commands.check:
+        return []
+    return check_environment(
+        session.run.spec,
+        [*session.commands.check, "--conventions", str(conventions.read(session.directory.path))],
+        {**session.environment, names.ENV_OUTPUT_DIR: str(session.directory.path)},
+        session.interrupts,
+        timeout_seconds=session.timeouts.check,
+        report=session.display.log,
+    )
+
+
+def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -> str:
+    """Restore the files of a resumed or replaced run, or remove a new one. Return a message suffix, or ""."""
+    if session.directory.is_lock_lost():
+        return ""
+    if session.admission.resumed:
+        for path, content in previous.items():
+            if content is None:
+                path.unlink(missing_ok=True)
+            else:
+                atomic.replace(path, content)
+        return ""
+    restored = session.restore_replaced_run()
+    if not restored:
+        session.directory.remove()
+    return restored
+
+
+def announce_start(session: Session) -> None:
+    """Show what is about to train, and what has changed since the last session."""
+    spec = session.run.spec
+    verb = "resumes" if session.admission.resumed else "starts"
+    size = f"{spec.learners} learners"
+    if spec.trainer is None:
+        size += f" x {spec.environment.simulators} simulators"
+    session.display.log(
+        f"{session.run.metadata.name} {verb}: {spec.algorithm} on {spec.environment.id}, {size} on "
+        f"{session.cores} cores, {spec.total_steps:,} steps in total; "
+        f"output goes to {summaries.format_path(session.directory.path)}"
+        + ("" if session.stored is None else f" and {session.stored.uri}")
+    )
+    if session.admission.changes:
+        session.display.log("changed: " + describe_changes(session.admission.changes))

@@ -1,0 +1,268 @@
+"""The settings and the state that the phases of `gala run` share, and their records: run.json and the display."""
+
+from __future__ import annotations
+
+import queue
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from rich.console import Console
+
+from gala import names
+from gala.display import remarks
+from gala.display.console import Display
+from gala.display.table import RunSnapshot
+from gala.errors import RunError
+from gala.local import status
+from gala.local.admission import Admission
+from gala.local.energy import EnergyMeter
+from gala.local.process import WorkerProcess
+from gala.local.status import StatusPoller
+from gala.local.stored_run import StoredRun
+from gala.local.supervisor import Supervisor
+from gala.plan import LearnerPlan
+from gala.processes import trackers
+from gala.processes.ports import PortReservation
+from gala.processes.signals import Interrupts
+from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
+from gala.run_folder import summaries
+from gala.run_folder.rundir import RunDirectory, State
+from gala.spec import GalaRun
+from gala.support.cores import available_cores, threads_per_learner
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Commands:
+    """The programs that the launcher starts. `-P` keeps the working directory from shadowing a module."""
+
+    worker: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker")
+    finalize: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker.finalize")
+    """Receives the run directory as its argument."""
+    check: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker.environments.check")
+    """Reads the spec from stdin, takes --conventions N and writes its result to stdout. Empty for no check."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class LauncherIntervals:
+    """The periods of the launcher's recurring tasks, in seconds."""
+
+    tick: float = 0.1
+    """Between checks of processes and files."""
+    poll: float = 1.0
+    """Between /status requests to a worker, and between redraws of the table."""
+    record: float = 10.0
+    """Between writes of run.json and energy.jsonl. A killed launcher loses at most this much of their totals."""
+    line: float = 10.0
+    """Between plain progress lines."""
+
+
+@dataclass(kw_only=True)
+class Session:
+    """One session of a run, from admission until the launcher exits."""
+
+    run: GalaRun
+    directory: RunDirectory
+    admission: Admission
+    console: Console
+    source: Path | None
+    commands: Commands
+    timeouts: SupervisorTimeouts
+    intervals: LauncherIntervals
+    force: bool = False
+    """Whether the command had --force, so that repeating it would delete this session's results."""
+    generated_name: bool = False
+    """Whether the run's name is random, so that repeating the command would start another run."""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    on_progress: Callable[[RunSnapshot], None] | None = None
+    next_steps: bool = True
+    files: Mapping[str, bytes] = field(default_factory=dict)
+    stored: StoredRun | None = None
+    ports: PortReservation = field(default_factory=PortReservation)
+    poller: StatusPoller = field(default_factory=StatusPoller)
+    interrupts: Interrupts = field(default_factory=Interrupts)
+    _trackers: trackers.Trackers | None = None
+    _tracker_lines: queue.SimpleQueue[str] = field(default_factory=queue.SimpleQueue)
+    note: str = ""
+    failure: str = ""
+    _incarnation: int = 0
+    _warnings: set[str] = field(default_factory=set)
+    """The warnings in the workers' latest statuses."""
+    _remarks: set[str] = field(default_factory=set)
+    """The lines about the network and the notices that have been shown."""
+    notices: dict[str, str] = field(default_factory=dict)
+    suspended: bool = False
+    """Whether the run is suspended or its workers are stopping for a suspension."""
+    directory_released: bool = False
+    """Whether the directory is gone or holds the replaced run again. Nothing more may be written to it."""
+    was_changed: bool = False
+    """Whether the document changed during this session, through an edit or another `gala run`."""
+
+    def __post_init__(self) -> None:
+        self.record = self.admission.record
+        self.record.is_ending = False
+        self.ends_at: int | None = None
+        self.global_steps = self.directory.saved_steps()
+        self.cores = available_cores()
+        self.display = Display(self.console, line_seconds=self.intervals.line)
+        self.supervisor = Supervisor(
+            spawn=self._spawn,
+            report=self.display.log,
+            has_joined=lambda learner: status.has_joined(learner, self.poller.statuses),
+            reported_total_steps=lambda learner: status.reported_total_steps(learner, self.poller.statuses),
+            timeouts=self.timeouts,
+        )
+        self.counted_until = time.monotonic()
+        self._next_poll = self.next_record = float("-inf")
+        self.energy = EnergyMeter(
+            file=self.directory.path / names.ENERGY_FILE,
+            gpus=self.run.spec.worker.gpus > 0,
+            wall_seconds=self.record.wall_seconds,
+        )
+
+    def show_remarks(self, lines: Iterable[str]) -> None:
+        """Show those of the lines that have not been shown yet."""
+        for line in remarks.take_new(lines, self._remarks):
+            self.display.log(line)
+
+    def start_trackers(self) -> None:
+        """Start the processes of `spec.tracking`."""
+        self._trackers = trackers.Trackers(
+            self.run.spec.tracking,
+            [self.directory.path],
+            on_message=lambda line, is_problem: self._tracker_lines.put(line),
+            environment=self.environment,
+            log=self.directory.path / trackers.LOG_FILE,
+        )
+
+    def close_trackers(self, seconds: float, give_up: Callable[[], bool]) -> None:
+        """Let the trackers receive the rest of the run, and its state in run.json."""
+        unsent = self._trackers.close(0 if self.directory_released else seconds, give_up) if self._trackers else []
+        self._show_tracker_lines()
+        for name in () if self.directory_released else unsent:
+            self.display.log(
+                f"{trackers.TITLES[name]} lacks a part of the run; send it later with: "
+                f"python -m gala_worker.tracking {name} {summaries.format_path(self.directory.path)}"
+            )
+
+    def _show_tracker_lines(self) -> None:
+        while not self._tracker_lines.empty():
+            self.display.log(self._tracker_lines.get())
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the session will end regardless of later changes to the document."""
+        supervisor = self.supervisor
+        return bool(self.interrupts.received or self.failure or supervisor.usage_error or supervisor.failure)
+
+    def check_directory(self) -> None:
+        """End the run if its directory was removed or renamed, since the next run of this name would share the path."""
+        if not self.directory.is_lock_lost():
+            return
+        self.directory_released = True
+        if self.stored is not None:
+            self.stored.stop_mirroring()
+        if not self.directory.plan_file.exists():
+            self.supervisor.kill()  # a final checkpoint would recreate the directory with nothing else in it
+        raise RunError(
+            f"{summaries.format_path(self.directory.path / names.LOCK_FILE)} is gone, so the run has ended: "
+            "do not remove or rename the folder of an active run; if it was renamed to NEW, "
+            "gala run NEW/galarun.yaml --name NEW resumes from its last checkpoints"
+        )
+
+    def check_deadline(self, now: float) -> None:
+        """Stop the workers if the run has used up `activeDeadlineSeconds`."""
+        deadline = self.run.spec.run_policy.active_deadline_seconds
+        if deadline is not None and self.record.wall_seconds >= deadline:
+            self.failure = (
+                f"spec.runPolicy.activeDeadlineSeconds: the run has used up its {deadline:,} s; raise it to resume"
+            )
+            self.note = "stopping: the deadline has passed"
+            self.supervisor.stop(now)
+
+    def _spawn(self, learner: LearnerPlan) -> WorkerProcess:
+        # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.
+        self._incarnation = max(self._incarnation + 1, time.time_ns() // 1_000_000)
+        threads = threads_per_learner(self.run.spec.learners, self.cores)
+        environment = {
+            **self.environment,
+            **build_worker_environment(learner.rank, threads, self._incarnation),
+            names.ENV_PLAN_FILE: str(self.directory.plan_file),
+            names.ENV_OUTPUT_DIR: str(self.directory.path),
+        }
+        return WorkerProcess(self.commands.worker, environment, self.directory.learner(learner.rank) / names.LOG_FILE)
+
+    def refresh_display(self, now: float, *, always: bool = False, evaluation: str = "") -> None:
+        """Poll the workers and show the run's state, if that is due."""
+        if now < self._next_poll and not always:
+            return
+        self._next_poll = now + self.intervals.poll
+        learners = self.supervisor.learners.values()
+        self.poller.poll(learner.plan for learner in learners if learner.process is not None)
+        outage = "" if self.stored is None else self.stored.describe_outage()
+        snapshot = status.build_snapshot(
+            self.run,
+            list(learners),
+            self.poller.statuses,
+            self.global_steps,
+            self.ends_at,
+            self.record.wall_seconds,
+            "; ".join(filter(None, (self.note, outage))),
+            now,
+            self.directory.saved_steps,
+        )
+        for polled in self.poller.statuses.values():
+            self.show_remarks(remarks.list_remarks(polled.status, self.notices))
+        self._show_tracker_lines()
+        self.global_steps = snapshot.global_steps
+        warnings = status.collect_warnings(self.poller.statuses)
+        for warning in warnings - self._warnings:
+            self.display.log(warning)
+        self._warnings = warnings
+        if training := [row for row in snapshot.learners if row.state == "training"]:
+            self.directory.discard_replaced()
+            self.supervisor.has_trained |= any(row.steps for row in training)
+        snapshot = replace(snapshot, evaluation=evaluation)
+        self.display.show(snapshot, now=now)
+        if self.on_progress is not None:
+            try:
+                self.on_progress(snapshot)
+            except BaseException:
+                self.record.state = "stopped"  # the caller's way to end a run early, which is not a failure
+                raise
+
+    def count_wall_clock(self, now: float) -> None:
+        """Add the time since the last call to the run's duration, unless the run is idle."""
+        if self.supervisor.pids or self.record.is_ending:
+            self.record.wall_seconds += now - self.counted_until
+        self.counted_until = now
+
+    def write_record(self, state: State) -> None:
+        """Write run.json."""
+        if self.directory_released:
+            return
+        self.record.state = state
+        self.record.worker_pids = self.supervisor.pids
+        self.record.is_stopping = self.is_stopping
+        self.record.energy = self.energy.describe_sources()
+        self.next_record = time.monotonic() + self.intervals.record
+        try:
+            self.directory.write_record(self.record)
+        except OSError as error:
+            # A full disk must not end a healthy run; the write is retried in a few seconds.
+            self.display.log(f"{names.RUN_FILE} cannot be written: {error.strerror}")
+
+    @property
+    def resume_command(self) -> str:
+        """The command that resumes the run, for messages."""
+        is_same = not (self.force or self.generated_name or self.was_changed)
+        return summaries.build_resume_command(self.directory, self.run, is_same=is_same)
+
+    def restore_replaced_run(self) -> str:
+        """Restore the run that --force set aside, if this one never trained. Return a message suffix, or ""."""
+        if self.stored is not None and self.directory.has_replaced():
+            self.stored.stop_mirroring()
+        self.directory_released = self.directory.restore_replaced()
+        return "; the previous run has been restored" if self.directory_released else ""

@@ -1,0 +1,164 @@
+"""The main phase of `gala run`: drives the `Supervisor`, applies edits of galarun.yaml and handles signals."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+from gala import early_end, names
+from gala.formats.worker_status import end_signals
+from gala.local.reload import LiveDocument
+from gala.local.session_state import Session
+from gala.local.supervisor import Outcome
+from gala.plan import RunPlan, plan
+
+
+class WatchLoop:
+    """Keeps the plan and the workers in line with the document, several times a second."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._document = LiveDocument(session.directory, session.display.log)
+        self._epoch = session.admission.epoch
+        self._next_energy = float("-inf")
+        self._is_interrupted = False
+
+    def run(self) -> Outcome:
+        """Start the workers and the trackers, and return when no worker is left. Raises: RunError, OSError."""
+        session = self._session
+        session.counted_until = time.monotonic()
+        session.write_record("running")
+        self._document.write(session.run)
+        first_plan = self._write_plan()
+        if session.stored is not None:
+            session.stored.start_mirroring()
+        self._apply_plan(first_plan)
+        session.start_trackers()
+        while True:
+            session.interrupts.wait(session.intervals.tick)
+            now = time.monotonic()
+            session.check_directory()
+            session.count_wall_clock(now)
+            self._handle_signals(now)
+            if not session.is_stopping:
+                self._reload_document(now)
+                session.check_deadline(now)
+                self._check_early_end()
+                self._check_lease(now)
+            session.supervisor.poll(now)
+            outcome = session.supervisor.outcome
+            if outcome == "finished" and not session.record.is_ending:
+                session.record.is_ending = True  # refuse further changes, then loop once more to apply any pending one
+                session.write_record("running")
+                continue
+            session.refresh_display(now, always=outcome is not None)
+            if now >= self._next_energy or outcome is not None:
+                self._next_energy = now + session.intervals.record
+                session.energy.record(session.record.wall_seconds, counts=not session.suspended)
+            known = (session.supervisor.pids, session.is_stopping)
+            if now >= session.next_record or known != (session.record.worker_pids, session.record.is_stopping):
+                session.write_record(session.record.state)
+            if outcome is not None and not (session.suspended and self._wait_or_resume()):
+                return outcome
+
+    def _handle_signals(self, now: float) -> None:
+        session = self._session
+        if session.interrupts.is_repeated:
+            session.supervisor.kill()
+        elif session.interrupts.received and not (self._is_interrupted or session.failure):
+            self._is_interrupted = True
+            session.note = "stopping: the workers are writing checkpoints; a second Ctrl-C kills them"
+            session.display.log(session.note)
+            session.supervisor.stop(now)
+
+    def _reload_document(self, now: float) -> None:
+        session = self._session
+        run = self._document.read_changed(session.run)
+        if run is None:
+            return
+        before, session.run = session.run, run
+        session.record.is_ending = False
+        if run.spec.run_policy.suspend:
+            session.suspended = True
+            session.note = "suspended; set spec.runPolicy.suspend to false to resume"
+            session.supervisor.stop(now)
+            session.write_record("suspended")
+        elif not session.suspended:
+            try:
+                new_plan = self._write_plan()
+            except OSError as error:
+                session.display.log(
+                    f"{names.PLAN_FILE} cannot be written: {error.strerror}; the run continues unchanged"
+                )
+                session.run = before
+                with contextlib.suppress(OSError):  # restore the file, or a retry would not count as a change
+                    self._document.write(before)
+                return
+            self._apply_plan(new_plan)
+        session.was_changed = True
+
+    def _wait_or_resume(self) -> bool:
+        """Restart the workers of a suspended run if `suspend` was cleared. Return False if the session must end."""
+        session = self._session
+        if session.is_stopping:
+            return False
+        if not session.run.spec.run_policy.suspend:
+            session.suspended = False
+            session.note = ""
+            session.write_record("running")
+            self._apply_plan(self._write_plan())
+        return True
+
+    def _check_lease(self, now: float) -> None:
+        session = self._session
+        if session.stored is not None and session.stored.failure:
+            session.failure = session.stored.failure
+            session.stored.stop_mirroring()
+            session.note = "stopping: another writer has the run's storage"
+            session.supervisor.stop(now)
+
+    def _check_early_end(self) -> None:
+        """End the run once the learners' scores or a callback call for that."""
+        session = self._session
+        spec = session.run.spec
+        if session.suspended or session.ends_at not in (None, spec.run_policy.finish_at_steps):
+            return
+        end = early_end.find_signalled_end(
+            spec, [end_signals(each.status) for each in session.poller.statuses.values()]
+        )
+        if end is None or (session.ends_at is not None and session.ends_at <= end.steps):
+            return
+        try:
+            new_plan = self._write_plan(end.steps)
+        except OSError:  # a full disk is reported elsewhere; the next tick retries
+            return
+        cause = end.describe()
+        if end.stop_at_return is not None:
+            cause = (
+                f"the model at {end.steps:,} steps has a mean return of at least {end.stop_at_return:g} "
+                "(spec.evaluation.stopAtReturn)"
+            )
+        session.display.log(f"{cause[0].lower()}{cause[1:]}: ending the run")
+        self._apply_plan(new_plan)
+
+    def _write_plan(self, ends_at: int | None = None) -> RunPlan:
+        """Write the next plan, keeping an earlier early end unless the spec asks for more.
+
+        Call this before `_apply_plan`, because a worker reads the file when it starts.
+        """
+        session = self._session
+        planned = early_end.find_planned_end(session.run.spec)
+        ends = (ends_at, session.directory.early_end(session.run.spec), None if planned is None else planned.steps)
+        ends_at = min(filter(None, ends), default=None)
+        new_plan = plan(
+            session.run, epoch=self._epoch, uid=session.record.uid, address=session.ports.address, ends_at=ends_at
+        )
+        session.directory.write_plan(new_plan)
+        session.ends_at = ends_at
+        self._epoch += 1
+        return new_plan
+
+    def _apply_plan(self, new_plan: RunPlan) -> None:
+        session = self._session
+        session.supervisor.apply_plan(new_plan, time.monotonic())
+        session.write_record("running")

@@ -1,0 +1,33 @@
+"""The restart rule of `gala run`, a pod's supervisor and the operator. It is pure; each of them has its own delays."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+EXIT_USAGE_ERROR: Final = 2
+"""A worker's exit code for a configuration error."""
+
+
+class Failures(NamedTuple):
+    """A learner's failures, as `runPolicy.backoffLimit` counts them."""
+
+    number: int
+    is_misconfigured: bool
+    """Whether the last one is a configuration error, which a restart cannot fix."""
+
+    def is_final(self, limit: int) -> bool:
+        """Return whether the learner must not be restarted."""
+        return self.is_misconfigured or self.number > limit
+
+
+def count_failure(earlier: int, exit_code: int | None, *, was_healthy: bool, has_trained: bool) -> Failures:
+    """Return a learner's failures after one more.
+
+    Args:
+        earlier: their number so far.
+        exit_code: None if it is unknown, or the process could not be started.
+        was_healthy: the process ran for `names.HEALTHY_SECONDS`, which clears the earlier failures.
+        has_trained: a learner of the run has trained, so the configuration works. Exit code 2 may then come from a
+            passing outage, say of a data server or a package index, and counts like any other.
+    """
+    return Failures(1 if was_healthy else earlier + 1, exit_code == EXIT_USAGE_ERROR and not has_trained)
