@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+import numpy as np
+
 from gala.errors import SimulatorError
 from gala.formats.worker_status import FinishRequest
 from gala_worker.algorithms.base import Algorithm
@@ -108,16 +110,21 @@ class Context:
     def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """Call a method of each of this learner's simulators, through their wrappers, and return the results."""
         simulators = self._get_simulators()
+        self._parts.telemetry.is_task_changed = True
         return () if simulators is None else simulators.call(name, *args, **kwargs)
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
         """Return an attribute of each of this learner's simulators."""
         simulators = self._get_simulators()
-        return () if simulators is None else simulators.get_attr(name)
+        values = () if simulators is None else simulators.get_attr(name)
+        # Anything but a number or a string may be changed in place, or be the result of a method that changes the task.
+        self._parts.telemetry.is_task_changed |= not all(map(np.isscalar, values))
+        return values
 
     def set_attr(self, name: str, value: Any) -> None:
         """Set an attribute of each of this learner's simulators. A list or tuple holds one value for each."""
         if (simulators := self._get_simulators()) is not None:
+            self._parts.telemetry.is_task_changed = True
             simulators.set_attr(name, value)
 
     def snapshot(self) -> Predictor:

@@ -34,6 +34,7 @@ from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.checkpointing.model_file import Model
+from gala_worker.evaluation.agreement import check_final_score
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.outcomes import EvaluationFailed
@@ -100,7 +101,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     with closing(
         EvaluationProcess(plan.spec, threads=threads, endless_steps=endless_steps, fork=can_fork())
     ) as process:
-        notices += _add_scores(card, process, plan, tensors, best, progress)
+        notices += _add_scores(card, process, run_dir, plan, tensors, best, progress)
         card |= write_notices(notices)
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
@@ -110,6 +111,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
 def _add_scores(
     card: dict[str, Any],
     process: EvaluationProcess,
+    run_dir: Path,
     plan: RunPlan,
     tensors: Mapping[str, Tensor],
     best: Model | None,
@@ -148,6 +150,7 @@ def _add_scores(
             results[mode] = result
             card["evaluation"][mode] = result.document()
             notices += (Notice(GENERAL, problem) for problem in result.describe_problems().values())
+    notices += check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)

@@ -15,6 +15,7 @@ from typing import Final
 
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN
 from gala_worker.environments import Episode
+from gala_worker.evaluation.agreement import LastEpisodes
 
 MANY_SIMULATORS: Final = 32
 """Above this number of simulators, the last episodes of all of them are no fair sample."""
@@ -49,11 +50,6 @@ class SimulatorWindow:
         return self._episodes.values()
 
     @property
-    def earlier_returns(self) -> Collection[float]:
-        """The returns of the episodes that each simulator played before its `episodes`."""
-        return self._earlier.values()
-
-    @property
     def turnover(self) -> float:
         """The number of episodes so far, in windows."""
         return self._num_added / self._size
@@ -63,6 +59,17 @@ class SimulatorWindow:
         episodes = list(self.episodes)
         chosen = random.Random(self._num_added).sample(range(len(episodes)), min(len(episodes), EPISODES_IN_MEAN))
         return [episodes[index] for index in sorted(chosen)]
+
+    def summarise(self) -> LastEpisodes | None:
+        """Return what the final score is compared with; None if no episode has ended."""
+        if not (sample := self.sample()):
+            return None
+        return LastEpisodes(
+            returns=[episode.return_ for episode in sample],
+            earlier_return=sum(self._earlier.values()) / len(self._earlier) if self._earlier else None,
+            per_simulator=self.turnover * self._depth,
+            mean_steps=sum(episode.steps for episode in sample) / len(sample),
+        )
 
 
 class EpisodeWindow:

@@ -54,6 +54,8 @@ PPO_FORMAT: Final = 4
 PPO_KEYS: Final = frozenset({"approxKl", "updateKl", "clipFraction", "explainedVariance", "actionStd"})
 NOTICE_KIND_FORMAT: Final = 5
 """The `format` of a `notice` event that has a kind."""
+LAST_EPISODES_FORMAT: Final = 6
+"""The `format` of a record that has `lastEpisodes`. It may also have the keys of formats 2 to 4."""
 
 
 class MetricsWriter:
@@ -149,6 +151,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
+        elif "lastEpisodes" in record:
+            stamped["format"] = LAST_EPISODES_FORMAT
         elif not PPO_KEYS.isdisjoint(record):
             stamped["format"] = PPO_FORMAT
         elif not USAGE_KEYS.isdisjoint(record):

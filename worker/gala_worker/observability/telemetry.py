@@ -21,6 +21,7 @@ from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
 from gala_worker.environments import Episode
+from gala_worker.evaluation import agreement
 from gala_worker.evaluation.outcomes import summarise_info
 from gala_worker.flat import Schema
 from gala_worker.observability.episode_window import EpisodeWindow
@@ -87,6 +88,8 @@ class Telemetry:
         self.finish_request: FinishRequest | None = None
         self.measures: dict[str, float] = {}
         """The latest numbers that the callbacks have logged."""
+        self.is_task_changed = False
+        """Whether a callback may have changed the simulators, so that evaluations play another task."""
         self.network: dict[str, Any] | None = None
         """See `describe_network`."""
         self.notices: tuple[Notice, ...] = ()
@@ -198,6 +201,9 @@ class Telemetry:
             record |= self.update.record()
         if self.measures:
             record["measures"] = record.get("measures", {}) | self.measures
+        last = self.window.by_simulator.summarise() if self.state == "finished" else None
+        if last is not None and last.mean_steps and not self.is_task_changed:
+            record[agreement.RECORD_KEY] = last.to_json()
         return record
 
     def _measure_rate(self, steps: int) -> None:

@@ -1,0 +1,148 @@
+"""The check that the final model's sampled score agrees with the last training episodes.
+
+Both measure the same policy on the same task, so a difference points to a fault in the stored model or in the
+evaluation. Training episodes are older than the model, however, and both samples may be small. The check therefore
+fails only if the difference is larger than the training's spread and its recent trend, and is no matter of chance.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from gala import names
+from gala.formats.notices import Notice
+from gala.plan import RunPlan
+from gala.run_folder.rundir import read_last_train_record
+from gala.support.safe_json import at, number
+from gala_worker.evaluation.episodes import EvaluationResult
+
+KIND: Final = "ScoreDiffersFromTraining"
+RECORD_KEY: Final = "lastEpisodes"
+"""The key of `LastEpisodes` in the last `train` record of a learner that has finished."""
+
+MAX_P_VALUE: Final = 1e-4
+MIN_RELATIVE_GAP: Final = 0.1
+"""The smallest difference that counts, as a fraction of the larger mean. It decides if the returns have no spread."""
+TREND_FACTOR: Final = 3.0
+"""The multiple of the training's last change by which the final model may continue it."""
+MIN_EPISODES_PER_SIMULATOR: Final = 2
+"""Before that, the episodes that have ended are mostly the short ones."""
+MIN_EPISODES_FOR_A_TREND: Final = 5
+MIN_UPDATES_FOR_A_TREND: Final = 20
+"""A training with fewer episodes per simulator, or fewer updates, may have improved by any amount at its end."""
+MAX_UPDATES_PER_EPISODE: Final = 10
+"""Longer episodes average over many policies, whose scores can swing widely from one update to the next. The final
+model may then be better than all of them, and as bad as any but the worst `OUTLIER_SHARE`."""
+OUTLIER_SHARE: Final = 0.02
+
+
+class LastEpisodes(NamedTuple):
+    """A learner's last training episodes."""
+
+    returns: Sequence[float]
+    """Up to 100, oldest first, to which all simulators contribute equally."""
+    earlier_return: float | None
+    """The mean return of as many episodes before them; None if there were none."""
+    per_simulator: float
+    """The mean number of episodes that a simulator has ended since the learner's process started."""
+    mean_steps: float
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of `RECORD_KEY`."""
+        return {
+            "returns": list(self.returns),
+            "earlierReturn": self.earlier_return,
+            "perSimulator": self.per_simulator,
+            "meanSteps": self.mean_steps,
+        }
+
+    @classmethod
+    def from_record(cls, record: Mapping[str, Any]) -> LastEpisodes | None:
+        """Read a `train` record; None if it has no episodes, or a return that is not finite."""
+        found = at(record, RECORD_KEY, "returns")
+        returns = [value for value in map(number, found) if value is not None] if isinstance(found, list) else []
+        if not returns or returns != found:
+            return None
+        earlier, count, steps = (
+            number(record, RECORD_KEY, key) for key in ("earlierReturn", "perSimulator", "meanSteps")
+        )
+        return cls(returns, earlier, count or 0.0, steps or 0.0)
+
+
+def check_final_score(
+    run_dir: Path, plan: RunPlan, averaged: Sequence[int], result: EvaluationResult | None
+) -> list[Notice]:
+    """Return a notice if the final model's sampled `result` disagrees with the training. `averaged` are its ranks."""
+    spec = plan.spec
+    if result is None or result.cut_episodes or spec.evaluation_environment.kwargs != spec.environment.kwargs:
+        return []
+    ranks = [rank for rank in plan.ranks if rank in averaged or rank not in plan.stateful_ranks]
+    records = [read_last_train_record(run_dir / names.learner_directory(rank) / names.METRICS_FILE) for rank in ranks]
+    learners = [found for found in map(LastEpisodes.from_record, records) if found is not None]
+    if not disagrees(learners, result, spec.hyperparameters.rollout_length):
+        return []
+    training = _pool(each.returns for each in learners)
+    causes = [
+        "the network keeps state outside its stored tensors, or acts differently in evaluation mode",
+        "the environment keeps state, such as statistics or a curriculum, or depends on its seed or index",
+        *(["a callback changes the task"] if spec.callbacks else []),
+        *(["the learners had drifted apart before they were averaged"] if len(averaged) > 1 else []),
+        "or the last updates changed the policy",
+    ]
+    message = (
+        f"the final model's sampled score is {result.mean_return:.4g} ± {result.std_return:.2g} over "
+        f"{len(result.returns):,} episodes, but the last {len(training):,} training episodes scored "
+        f"{training.mean():.4g} ± {training.std():.2g}; likely causes: {'; '.join(causes)}"
+    )
+    return [Notice(KIND, message)]
+
+
+def disagrees(learners: Sequence[LastEpisodes], result: EvaluationResult, rollout_length: int) -> bool:
+    """Return whether the evaluation's `result` cannot come from the policy that played the learners' episodes."""
+    played = min((each.per_simulator for each in learners), default=0.0)
+    if played < MIN_EPISODES_PER_SIMULATOR or not math.isfinite(result.mean_return):
+        return False
+    sign = 1.0 if result.mean_return > _pool(each.returns for each in learners).mean() else -1.0
+    earlier = [sign * each.earlier_return for each in learners if each.earlier_return is not None]
+    steps = max(each.mean_steps for each in learners)
+    are_long = max(steps, result.mean_episode_steps or 0.0) > MAX_UPDATES_PER_EPISODE * rollout_length
+    is_short = played < MIN_EPISODES_FOR_A_TREND or played * steps < MIN_UPDATES_FOR_A_TREND * rollout_length
+    if sign > 0 and (are_long or is_short or not earlier):
+        return False
+    # With the sign, the evaluation is above the training.
+    final, training = sign * np.array(result.returns), sign * _pool(each.returns for each in learners)
+    newest = sign * _pool(each.returns[-math.ceil(len(each.returns) / 4) :] for each in learners)
+    score, level = float(final.mean()), float(training.mean())
+    trend = max(0.0, float(newest.mean()) - level, level - float(np.mean(earlier or [level])))
+    spread = max(float(training.std()), MIN_RELATIVE_GAP * max(abs(score), abs(level)))
+    if are_long:
+        spread = max(spread, float(np.quantile(training, 1 - OUTLIER_SHARE)) - level)
+    if score - level <= spread + TREND_FACTOR * trend:
+        return False
+    middle = (score + level) / 2
+    return _test_exactly(final > middle, training > middle) < MAX_P_VALUE
+
+
+def _pool(parts: Iterable[Sequence[float]]) -> Any:
+    return np.concatenate([np.asarray(part, np.float64) for part in parts])
+
+
+def _test_exactly(first: Any, second: Any) -> float:
+    """Return the p-value of Fisher's one-sided exact test that the flags `first` are true more often than `second`.
+
+    It assumes no distribution of the returns, which often have two values, or rare large ones.
+    """
+    hits, total, size = int(first.sum()), int(first.sum() + second.sum()), len(first) + len(second)
+    return sum(
+        math.exp(_log_choose(total, k) + _log_choose(size - total, len(first) - k) - _log_choose(size, len(first)))
+        for k in range(hits, min(total, len(first)) + 1)
+    )
+
+
+def _log_choose(n: int, k: int) -> float:
+    return math.lgamma(n + 1) - math.lgamma(k + 1) - math.lgamma(n - k + 1)
