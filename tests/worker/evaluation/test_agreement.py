@@ -10,7 +10,6 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from scipy.stats import fisher_exact
 
 from gala.formats.notices import read_notices
 from gala.plan import Address, plan
@@ -83,10 +82,12 @@ def test_samples_of_one_distribution_agree(draw: Callable[..., Any]) -> None:
     assert not any(fires(draw(rng, num), draw(rng, 10)) for num in (10, 100) for _ in range(200))
 
 
-@pytest.mark.parametrize(("first", "second"), [((7, 3), (0, 100)), ((2, 8), (5, 95)), ((900, 3000), (10, 90))])
-def test_the_exact_test_is_fishers(first, second) -> None:
+@pytest.mark.parametrize(
+    ("first", "second", "expected"), [((4, 0), (0, 4), 1 / 70), ((3, 1), (1, 3), 17 / 70), ((0, 4), (3, 97), 1)]
+)
+def test_the_exact_test_is_fishers(first, second, expected) -> None:
     flags = [np.repeat([True, False], counts) for counts in (first, second)]
-    assert agreement._test_exactly(*flags) == pytest.approx(fisher_exact([first, second], "greater").pvalue)
+    assert agreement._test_exactly(*flags) == pytest.approx(expected)
 
 
 def train_and_finalize(folder: Path, kwargs: dict[str, Any], **fields: Any) -> dict[str, str]:

@@ -80,7 +80,8 @@ def test_time_shares_are_measured_and_give_a_record_format_3(learner):
     shares = worker_status.time_shares(train)
     assert min(shares.simulators, shares.acting, shares.learning) > 0
     assert sum(shares) <= 1.002  # each is rounded
-    assert (train["format"], worker_status.time_shares(status), status["gpuUtilization"]) == (3, shares, None)
+    assert (worker_status.time_shares(status), status["gpuUtilization"]) == (shares, None)
+    assert [record["format"] for record in records if record["kind"] == "train"][-2:] == [3, 6]  # 6: `lastEpisodes`
 
 
 def test_status_keys_are_documented(learner):
