@@ -24,7 +24,7 @@ export PYTHONSAFEPATH := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 help: ## print this list
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## */\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## */\t/' | expand -t 22
 
 $(BIN)/python:
 	@test -n "$(PYTHON)" || { echo "GALA needs Python 3.11 or newer: apt-get install python3 python3-venv"; exit 2; }
@@ -50,24 +50,30 @@ install: $(VENV)/installed-run ## install GALA and its training dependencies int
 
 install-dev: $(VENV)/installed-dev ## also install the test dependencies
 
+install-integrations: $(VENV)/installed-integrations ## also install the large packages that the slow tests use
+
 run: $(VENV)/installed-run ## train: a ring of actor-learners learns FILE (default examples/quickstart.yaml)
 	$(BIN)/gala run $(FILE)
 	@echo 'for the commands above in this shell:  source $(VENV)/bin/activate'
 
-LOCAL_TESTS = $(BIN)/python -m pytest --numprocesses $(TEST_JOBS) --dist loadfile --no-loadscope-reorder --ignore tests/cluster
-# The local tests that `make test` leaves to `make test-rest`.
-REST := conda or slow
+PYTEST = $(BIN)/python -m pytest --no-loadscope-reorder $(PYTEST_OPTIONS)
+LOCAL_TESTS = $(PYTEST) --numprocesses $(TEST_JOBS) --dist loadfile --ignore tests/cluster
 # Libraries keep caches and settings in the home directory, so `make test` gives them one inside the checkout.
 TEST_HOME := $(abspath $(VENV)/home)
 IN_TEST_HOME := env $(foreach kind,CACHE CONFIG DATA STATE,-u XDG_$(kind)_HOME) -u MPLCONFIGDIR -u HF_HOME HOME="$(TEST_HOME)"
 
-test: check ## install, check, and run the tests that are quick and need neither root nor conda
-	@mkdir -p "$(TEST_HOME)"
-	$(IN_TEST_HOME) $(LOCAL_TESTS) -m "not ($(REST))"
+test: $(VENV)/installed-dev ## install, and run check beside test-quick; needs neither root nor conda
+	@$(MAKE) --no-print-directory --jobs 2 --keep-going check test-quick
 
-test-rest: $(VENV)/installed-integrations ## run all other tests: the slow ones, those with conda's servers, and test-cluster
-	$(LOCAL_TESTS) -m "$(REST)"
-	$(MAKE) test-cluster
+test-quick: $(VENV)/installed-dev ## run the quick tests and the smoke tests
+	@mkdir -p "$(TEST_HOME)"
+	$(IN_TEST_HOME) $(LOCAL_TESTS) --part=quick
+
+test-slow: $(VENV)/installed-integrations ## run the other tests that need no Kubernetes node
+	$(LOCAL_TESTS) --part=slow
+
+test-rest: ## run all tests that test leaves out: test-slow and then test-cluster
+	@$(MAKE) --no-print-directory --jobs 1 --keep-going test-slow test-cluster
 
 test-all: test ## run test and then test-rest
 	$(MAKE) test-rest
@@ -131,9 +137,9 @@ deploy: ## install the operator's chart with these images
 	@$(NODE)/deploy.sh
 
 test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, which are installed and started for them
-	GALA_CLUSTER_TESTS=1 $(BIN)/python -m pytest --numprocesses $(CLUSTER_JOBS) --dist loadgroup --no-loadscope-reorder tests/cluster
+	GALA_CLUSTER_TESTS=1 $(PYTEST) --numprocesses $(CLUSTER_JOBS) --dist loadgroup tests/cluster
 
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev run test test-rest test-all test-local check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations run test test-quick test-slow test-rest test-all test-local check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

@@ -22,7 +22,8 @@ RUNS = {
     "a2f1c27c": ("momentum", "ppo", "a3c", "stored", "notebook"),
     "387e7f80": ("outer", "synchronous", "frozen", "stored"),
 }
-each_run = pytest.mark.parametrize(("release", "name"), [(release, name) for release in RUNS for name in RUNS[release]])
+CASES = [(release, name) for release in RUNS for name in RUNS[release]]
+each_run = pytest.mark.parametrize(("release", "name"), CASES)
 
 
 @pytest.fixture
@@ -93,9 +94,10 @@ def test_a_run_in_storage_format_2_is_assembled_from_the_segments_of_both_sessio
     assert {file: Path("downloaded", file).read_bytes() for file in files} == expected
 
 
-@each_run
+@pytest.mark.parametrize(
+    ("release", "name"), [pytest.param(*case, marks=[pytest.mark.smoke] if case == CASES[-1] else []) for case in CASES]
+)
 @pytest.mark.processes
-@pytest.mark.timeout(180)
 def test_the_run_trains_on_from_its_checkpoint(run, name):
     card, records, plan = read_json(run / "final/card.json"), read_records(run), read_json(run / "plan.json")
     tensors = load_checkpoint(run, card["schema"]).tensors

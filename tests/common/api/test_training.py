@@ -82,6 +82,7 @@ def test_a_notebook_trains_its_own_class_is_interrupted_and_resumes(execute, tmp
     assert run.metrics[-1]["globalSteps"] == run.steps >= total
 
 
+@pytest.mark.smoke
 def test_a_script_needs_no_guard_and_its_run_outlives_it(tmp_path, monkeypatch):
     script = tmp_path / "train.py"
     script.write_text(

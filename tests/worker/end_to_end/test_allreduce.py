@@ -48,6 +48,7 @@ def wait_for_updates(run: LiveRun, rank: int, updates: int = 20) -> None:
     run.until(lambda: run.status(rank).get("updates", 0) > begin + updates, f"rank {rank} makes updates", 90)
 
 
+@pytest.mark.smoke
 def test_a_run_survives_a_killed_and_a_frozen_rank_and_ends_with_identical_models(
     live_run: Callable[..., LiveRun],
 ) -> None:

@@ -32,6 +32,7 @@ def document(name: str, environment: dict[str, Any] | None, **spec: Any) -> dict
 
 @pytest.mark.learning
 @pytest.mark.fresh_interpreters
+@pytest.mark.smoke
 def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) -> None:
     run = live_run(
         yaml.safe_load((EXAMPLES / "cartpole.yaml").read_text()), "--set", "spec.evaluation.stopAtReturn=475"
@@ -52,6 +53,7 @@ def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) 
     assert "gala evaluate" in run.log.read_text()
 
 
+@pytest.mark.smoke
 def test_an_environment_that_cannot_be_made_is_one_line_and_exit_code_2(live_run: Callable[..., LiveRun]) -> None:
     run = live_run(document("mistake", {"id": "ALE/Pnog-v5"}))
     assert run.process.wait(120) == 2
@@ -120,6 +122,7 @@ gymnasium.register("Corridor-v0", Corridor, max_episode_steps=20)
     assert model["trunk.body.0.weight"].shape == (24, 1)
 
 
+@pytest.mark.smoke
 def test_the_documented_trainer_trains_by_gossip(
     live_run: Callable[..., LiveRun], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

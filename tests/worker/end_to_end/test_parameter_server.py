@@ -68,6 +68,7 @@ def connected(run: LiveRun) -> bool:
     return sorted(run.status(0).get("inPeers", [])) == [1, 2]
 
 
+@pytest.mark.smoke
 def test_a_killed_actor_returns_and_the_others_do_not_wait_for_it(server_run: LiveRun) -> None:
     before, steps = server_run.status(1), server_run.status(0)["globalSteps"]
     os.kill(server_run.pid(1), signal.SIGKILL)

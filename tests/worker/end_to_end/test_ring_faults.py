@@ -76,6 +76,7 @@ class PauseMonitor:
         self._run.until(lambda: (self.poll(), condition())[1], what, seconds)
 
 
+@pytest.mark.smoke
 def test_a_killed_learner_rejoins_with_the_rings_state_and_blocks_no_peer(ring: LiveRun) -> None:
     ring.until(lambda: has_edges(ring, WHOLE), "the ring is whole")
     before = ring.status(2)
@@ -176,6 +177,7 @@ def test_noise_on_the_gossip_port_does_not_disturb_the_ring(ring: LiveRun) -> No
     assert monitor.longest_pause < PEER_TIMEOUT_SECONDS + SLACK_SECONDS
 
 
+@pytest.mark.smoke
 def test_a_stopped_run_resumes_at_its_step(ring: LiveRun) -> None:
     """Last in this file: it ends the ring."""
     steps = {rank: ring.status(rank)["steps"] for rank in RANKS}
