@@ -19,8 +19,6 @@ from gala.errors import UsageError
 from gala.remote import fetch, watch
 from gala.remote.client import RemoteCluster
 
-pytestmark = pytest.mark.timeout(240, func_only=True)
-
 VOLUME = {"volume": {"size": "1Gi"}}
 EVICTED = "The final model is lost: pod pole-results was evicted, and the run has no volume."
 

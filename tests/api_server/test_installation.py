@@ -12,8 +12,6 @@ CHART = PROJECT / "charts/gala-operator"
 CRD = f"{CRDS}/galaruns.gala.dev"
 EXAMPLE = yaml.safe_load((PROJECT / "examples/cluster/cartpole.yaml").read_text())
 
-pytestmark = pytest.mark.timeout(300)
-
 
 @pytest.fixture(scope="module", params=[OLDEST_KUBERNETES, NEWEST_KUBERNETES])
 def separate_server(request, start_api_server):

@@ -1,11 +1,7 @@
 """`gala.submit` against a real API server, in an environment with only the `[cluster]` extra."""
 
-import pytest
-
 from bare_environment import create_environment, run_script
 from synthetic_run import SyntheticRun
-
-pytestmark = pytest.mark.timeout(240, func_only=True)
 
 SCRIPT = """
 import importlib.util, gala

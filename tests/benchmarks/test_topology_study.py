@@ -124,7 +124,6 @@ def test_time_to_consensus_is_when_the_radius_stays_small(model):
     np.testing.assert_array_equal(trajectory.time_to(0.1), [3.0, np.nan])
 
 
-@pytest.mark.timeout(240)  # matplotlib, on a busy machine
 def test_the_study_runs_from_end_to_end_at_toy_size(model, tmp_path, monkeypatch, capsys):
     study = importlib.import_module("topology_study")
     options = ["--sizes", "4", "--updates", "12", "--seeds", "2", "--output", str(tmp_path)]

@@ -52,7 +52,6 @@ def test_proposed_parameters_give_a_valid_run(search: ModuleType) -> None:
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(180)
 def test_a_run_that_falls_behind_is_stopped(search: ModuleType, tmp_path: Path) -> None:
     file = tmp_path / "endless.yaml"
     file.write_text(

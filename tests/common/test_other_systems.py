@@ -108,7 +108,6 @@ def test_windows_validates_a_project_and_prints_the_manifests_that_linux_prints(
     assert list(yaml.safe_load_all(out))[-1]["spec"]["environment"] == environment
 
 
-@pytest.mark.timeout(180)
 def test_windows_submits_and_follows_a_run_until_ctrl_c(cluster: FakeCluster, file: str) -> None:
     run(*GALA, "submit", file)
     assert "pole" in run(*GALA, "status")[0]

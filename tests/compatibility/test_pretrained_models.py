@@ -31,7 +31,6 @@ def train_from(name, *overrides):
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("name", ["bounds", "stack"])
 def test_the_new_run_has_the_models_network_and_scaling(name):
     done = train_from(name)
@@ -46,7 +45,6 @@ def test_the_new_run_has_the_models_network_and_scaling(name):
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(180)
 def test_other_action_bounds_are_refused_with_both_named():
     done = train_from("bounds", "spec.environment.kwargs.bound=2")
     output = " ".join((done.stdout + done.stderr).split())

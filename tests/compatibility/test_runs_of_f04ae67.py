@@ -67,7 +67,6 @@ def test_evaluation_gives_the_stored_scores(run, name):
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(180)
 def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     stored_state, stored_records = read_json(run / "run.json"), read_records(run)
     total_steps = STORED_STEPS[name] + 400

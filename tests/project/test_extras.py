@@ -4,7 +4,7 @@ import pytest
 
 from bare_environment import create_environment, run_script
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 GAME = '''
 import gymnasium, numpy as np

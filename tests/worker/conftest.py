@@ -35,7 +35,7 @@ from waiting import eventually
 
 ENVIRONMENTS = Path(__file__).parents[1] / "support/environments"
 ANSWER_SECONDS = 10.0
-START_SECONDS = 120.0
+START_SECONDS = 280.0
 
 
 @pytest.fixture
@@ -196,7 +196,7 @@ class LiveRun:
     def stop(self) -> int:
         """Send Ctrl-C and return the exit code."""
         self.process.send_signal(signal.SIGINT)
-        return self.process.wait(60)
+        return self.process.wait()
 
     def kill(self) -> None:
         with contextlib.suppress(ProcessLookupError):

@@ -61,7 +61,7 @@ def test_ctrl_c_while_torch_is_imported_ends_it_without_a_traceback(run: Run, tm
         assert playing.stdout is not None
         assert playing.stdout.readline() == "importing\n"
         playing.send_signal(signal.SIGINT)
-        _, message = playing.communicate(timeout=60)
+        _, message = playing.communicate()
     assert (playing.returncode, message) == (130, "")
 
 

@@ -28,7 +28,7 @@ from gala_worker.model import make_policy
 from gala_worker.model.onnx_export import make_onnx, to_bytes
 from toy_environments import Spaces
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread", "nets"), pytest.mark.timeout(240)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread", "nets")
 
 VECTOR = spaces.Box(-1.0, 1.0, (5,), np.float32)
 DEPTH = spaces.Box(0.0, 50.0, (36, 38), np.float32)

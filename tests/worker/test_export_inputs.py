@@ -16,7 +16,7 @@ from gala_worker.model import make_policy
 from gala_worker.model.onnx_export import make_onnx, to_bytes
 from network_cases import Items, train
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 
 
 @pytest.mark.learning

@@ -356,7 +356,7 @@ gymnasium.register("Litter-v0", Litter)
     plan = tmp_path / "plan.json"
     plan.write_text(plan.read_text().replace("CartPole-v1", "litter:Litter-v0"))
     command = [sys.executable, "-m", "gala_worker.finalize", str(tmp_path)]
-    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=55, check=False)
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=280, check=False)
     assert (ended.returncode, ended.stderr) == (0, "")
 
 

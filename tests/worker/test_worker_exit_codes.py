@@ -69,5 +69,5 @@ __main__.main()
 """
     environment = {**os.environ, "GALA_RANK": "0", "GALA_PLAN_FILE": "plan.json", "GALA_OUTPUT_DIR": "out"}
     command = [sys.executable, "-P", "-c", program]
-    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=50, check=True)
+    ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert ended.stdout.split() == [str(-signal.SIGTERM)]

@@ -9,7 +9,7 @@ from jupyter_client.manager import start_new_kernel
 
 import gala
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 ENVIRONMENT = """
 import gala, gymnasium, numpy as np

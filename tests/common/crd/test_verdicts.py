@@ -146,7 +146,6 @@ def update(namespace: ApiNamespace, old: dict[str, Any], new: dict[str, Any]) ->
     return errors(namespace.server.request("PUT", path, {**as_kubectl_sends(new), "metadata": metadata}, dryRun="All"))
 
 
-@pytest.mark.timeout(240)  # a machine that runs the whole suite in parallel is slow
 @pytest.mark.parametrize("part", DOCUMENTS)
 def test_python_and_the_api_server_accept_and_refuse_the_same_documents(namespace: ApiNamespace, part: str) -> None:
     verdicts: dict[str, bool] = {}

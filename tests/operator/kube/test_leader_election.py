@@ -1,6 +1,7 @@
 """Leader election: a single leader, a quick handover, and no leadership without renewal."""
 
 import asyncio
+import selectors
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -13,11 +14,25 @@ from gala_operator.kube.leader_election import LEASE_NAME, LeaderElector
 LEASE_SECONDS = 0.6
 
 
+class VirtualTime(selectors.DefaultSelector):
+    """Advances a clock instead of waiting, so that a busy machine cannot make a lease expire."""
+
+    now = 0.0
+
+    def select(self, timeout: float | None = None) -> list[Any]:
+        self.now += timeout or 0.0
+        return super().select(0)
+
+
 def run(scenario: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(asyncio.wait_for(scenario(), 30))
+    clock = VirtualTime()
+    with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(clock)) as runner:
+        runner.get_loop().time = lambda: clock.now
+        runner.run(asyncio.wait_for(scenario(), 30))
 
 
 def elector(cluster: FakeCluster, identity: str, **settings: Any) -> LeaderElector:
+    settings.setdefault("clock", asyncio.get_running_loop().time)
     return LeaderElector(cluster, namespace="gala", identity=identity, lease_seconds=LEASE_SECONDS, **settings)
 
 

@@ -15,7 +15,7 @@ from gala_worker.transport.grpc.transport import GrpcTransport
 from ports import hold_port
 
 TIMEOUT = 1.0
-WAIT_SECONDS = 20.0
+WAIT_SECONDS = 60.0
 """The timeout for a test's condition, generous enough for a busy machine."""
 GOSSIP = {"peerTimeoutSeconds": TIMEOUT}
 

@@ -296,7 +296,6 @@ def test_a_folder_that_cannot_be_written_is_a_checkpoint_error(tmp_path: Path) -
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(240)
 def test_a_kill_at_any_moment_costs_no_finished_checkpoint(tmp_path: Path) -> None:
     moments = random.Random(1)
     saver = tmp_path / "saver.py"

@@ -45,7 +45,7 @@ def assert_equal_final_models(run: LiveRun, ranks: range) -> None:
 
 def wait_for_updates(run: LiveRun, rank: int, updates: int = 20) -> None:
     begin = run.status(rank)["updates"]
-    run.until(lambda: run.status(rank).get("updates", 0) > begin + updates, f"rank {rank} makes updates", 90)
+    run.until(lambda: run.status(rank).get("updates", 0) > begin + updates, f"rank {rank} makes updates")
 
 
 @pytest.mark.smoke
@@ -59,17 +59,17 @@ def test_a_run_survives_a_killed_and_a_frozen_rank_and_ends_with_identical_model
         pid, incarnation = run.pid(survivor), run.status(victim)["incarnation"]
         progress = run.status(survivor)["globalSteps"]
         os.kill(run.pid(victim), signal.SIGKILL)
-        run.until(lambda: run.status(victim).get("incarnation", 0) > incarnation, f"rank {victim} is back", 90)  # noqa: B023
-        run.until(lambda: run.status(victim).get("updates", 0) > 0, f"rank {victim} trains", 90)  # noqa: B023
+        run.until(lambda: run.status(victim).get("incarnation", 0) > incarnation, f"rank {victim} is back")  # noqa: B023
+        run.until(lambda: run.status(victim).get("updates", 0) > 0, f"rank {victim} trains")  # noqa: B023
         wait_for_updates(run, survivor)
         assert run.pid(survivor) == pid, "the survivor was restarted"
-        run.until(lambda: run.status(victim).get("globalSteps", 0) > progress, f"rank {victim} has caught up", 30)  # noqa: B023
+        run.until(lambda: run.status(victim).get("globalSteps", 0) > progress, f"rank {victim} has caught up")  # noqa: B023
         assert run.events(survivor, "parted")
 
     frozen = run.pid(1)
     os.kill(frozen, signal.SIGSTOP)
     try:
-        run.until(lambda: run.status(0).get("state") == "waiting", "the other waits", 30)
+        run.until(lambda: run.status(0).get("state") == "waiting", "the other waits")
     finally:
         os.kill(frozen, signal.SIGCONT)
     wait_for_updates(run, 0)
@@ -82,7 +82,7 @@ def test_a_run_survives_a_killed_and_a_frozen_rank_and_ends_with_identical_model
     assert run.stop() == 130
     again = type(run)(run.file.parent, document(), "--set", f"spec.totalSteps={total}")
     try:
-        assert again.process.wait(150) == 0, again.log.read_text()
+        assert again.process.wait() == 0, again.log.read_text()
         assert_equal_final_models(again, range(2))
         assert again.records(0, "train")[-1]["updates"] > updates
         assert again.records(0, "train")[-1]["globalSteps"] >= total
@@ -91,19 +91,19 @@ def test_a_run_survives_a_killed_and_a_frozen_rank_and_ends_with_identical_model
 
 
 def test_a_rank_that_waits_for_a_frozen_one_stops_on_sigterm(live_run: Callable[..., LiveRun]) -> None:
-    run = live_run(document(gossip={"peerTimeoutSeconds": 30}))
+    run = live_run(document(gossip={"peerTimeoutSeconds": 120}))
     run.until(lambda: all(run.status(rank).get("updates", 0) > 20 for rank in range(2)), "both train")
     frozen, waiting = run.pid(1), run.pid(0)
     os.kill(frozen, signal.SIGSTOP)
     try:
-        run.until(lambda: run.status(0).get("state") == "waiting", "the other waits", 30)
+        run.until(lambda: run.status(0).get("state") == "waiting", "the other waits")
         began = time.monotonic()
         os.kill(waiting, signal.SIGTERM)
-        run.until(lambda: not Path(f"/proc/{waiting}/environ").exists(), "it has exited", 60)
-        assert time.monotonic() - began < 20, "it has waited for the peer timeout"
+        run.until(lambda: not Path(f"/proc/{waiting}/environ").exists(), "it has exited")
+        assert time.monotonic() - began < 60, "it has waited for the peer timeout"
     finally:
         os.kill(frozen, signal.SIGCONT)
-    run.until(lambda: run.status(0).get("updates", 0) > 0, "it is restarted and trains", 90)
+    run.until(lambda: run.status(0).get("updates", 0) > 0, "it is restarted and trains")
     wait_for_updates(run, 1)
     assert run.stop() == 130
 

@@ -15,7 +15,7 @@ from gala.report.read import read_run
 if TYPE_CHECKING:
     from conftest import LiveRun
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 
 def document(name: str, **spec: Any) -> dict[str, Any]:
@@ -38,7 +38,7 @@ def document(name: str, **spec: Any) -> dict[str, Any]:
 def test_synchronous_learners_stay_below_both_bounds_at_every_point(live_run: Callable[..., LiveRun]) -> None:
     # More learners than in-peers, so that they must also wait for ranks that they have no edge to.
     run = live_run(document("lockstep", learners=4, totalSteps=4800, gossip={"maxStaleness": 0}))
-    assert run.process.wait(200) == 0, run.log.read_text()
+    assert run.process.wait() == 0, run.log.read_text()
     ball = compute_epsilon_ball(read_run(run.directory))
     assert ball is not None
     assert len(ball.versions) >= 10
@@ -58,7 +58,7 @@ def test_asynchronous_learners_stay_below_the_bound_of_the_measured_delays(live_
     # Long enough that all three are at work for most of it, however far apart a busy machine starts them.
     paced = {"id": "slow_pole:SlowPole-v0", "simulators": 4}
     run = live_run(document("free", environment=paced, totalSteps=20_000, topology={"type": "Exponential"}))
-    assert run.process.wait(200) == 0, run.log.read_text()
+    assert run.process.wait() == 0, run.log.read_text()
     ball = compute_epsilon_ball(read_run(run.directory))
     assert ball is not None
     assert len(ball.versions) > 0

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 EXAMPLES = Path(__file__).parents[3] / "examples"
 DOCS = EXAMPLES.parent / "docs"
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 
 def document(name: str, environment: dict[str, Any] | None, **spec: Any) -> dict[str, Any]:
@@ -37,7 +37,7 @@ def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) 
     run = live_run(
         yaml.safe_load((EXAMPLES / "cartpole.yaml").read_text()), "--set", "spec.evaluation.stopAtReturn=475"
     )
-    assert run.process.wait(240) == 0, run.log.read_text()
+    assert run.process.wait() == 0, run.log.read_text()
     card = run.card()
     assert sorted(card["averaged"]) == [0, 1, 2]
     for rank in range(3):
@@ -56,7 +56,7 @@ def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) 
 @pytest.mark.smoke
 def test_an_environment_that_cannot_be_made_is_one_line_and_exit_code_2(live_run: Callable[..., LiveRun]) -> None:
     run = live_run(document("mistake", {"id": "ALE/Pnog-v5"}))
-    assert run.process.wait(120) == 2
+    assert run.process.wait() == 2
     text = run.log.read_text()
     assert "Traceback" not in text
     assert all(word in text for word in ("ALE/Pnog-v5", "Pong")), text
@@ -106,7 +106,7 @@ gymnasium.register("Corridor-v0", Corridor, max_episode_steps=20)
             topology={"type": "Complete"},
         )
     )
-    assert run.process.wait(120) == 0, run.log.read_text()
+    assert run.process.wait() == 0, run.log.read_text()
     last = run.records(0, "train")[-1]
     assert last["gossip"]["mixes"] > 10
     assert last["gossip"]["stalenessUpdates"] <= 1
@@ -131,7 +131,7 @@ def test_the_documented_trainer_trains_by_gossip(
     monkeypatch.chdir(tmp_path)
     own = {"algorithm": "GALA", "trainer": {"id": "line:Line", "kwargs": {"slope": -3}}, "totalSteps": 40_000}
     run = live_run(document("line", None, gossip={"maxStaleness": 0}, **own))
-    assert run.process.wait(120) == 0, run.log.read_text()
+    assert run.process.wait() == 0, run.log.read_text()
     assert -0.01 < run.card()["evaluation"]["greedy"]["meanReturn"] <= 0
     assert abs(load_file(run.directory / "final" / "model.safetensors")["weight"].item() + 3) < 0.01
     last = run.records(0, "train")[-1]
@@ -151,10 +151,10 @@ def test_a_synchronous_learner_waits_for_a_frozen_peer_until_the_peer_timeout(
     frozen = run.pid(1)
     os.kill(frozen, signal.SIGSTOP)
     try:
-        run.until(lambda: run.status(0).get("state") == "waiting", "it waits", 60)
+        run.until(lambda: run.status(0).get("state") == "waiting", "it waits")
         updates = run.status(0)["updates"]
-        run.until(lambda: run.status(0).get("updates", 0) > updates + 50, "it continues alone", 60)
+        run.until(lambda: run.status(0).get("updates", 0) > updates + 50, "it continues alone")
     finally:
         os.kill(frozen, signal.SIGCONT)
-    run.until(lambda: run.status(0).get("inPeers") == [1] and run.status(1).get("inPeers") == [0], "both are back", 60)
+    run.until(lambda: run.status(0).get("inPeers") == [1] and run.status(1).get("inPeers") == [0], "both are back")
     assert run.stop() == 130

@@ -7,7 +7,7 @@ import torch
 import gala
 from network_cases import Gated, Steer, play
 
-pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
 @pytest.mark.parametrize("algorithm", ["A3C", "IMPALA"])

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 
 def example(algorithm: str) -> dict[str, Any]:
@@ -60,7 +60,7 @@ def endless() -> dict[str, Any]:
 def server_run(live_run: Callable[..., LiveRun]) -> LiveRun:
     """An endless A3C run with a server and two actor-learners. `test_impala` covers IMPALA's recovery."""
     run = live_run(endless())
-    run.until(lambda: connected(run) and run.status(0).get("globalSteps", 0) > 1000, "all three train", 200)
+    run.until(lambda: connected(run) and run.status(0).get("globalSteps", 0) > 1000, "all three train")
     return run
 
 
@@ -107,7 +107,7 @@ def test_a_stopped_run_resumes_at_the_servers_step_and_finishes_on_all_ranks(ser
     document = yaml.safe_load(server_run.file.read_text())
     again = type(server_run)(server_run.file.parent, document, "--set", f"spec.totalSteps={steps + 500}")
     try:
-        assert again.process.wait(200) == 0, again.log.read_text()
+        assert again.process.wait() == 0, again.log.read_text()
         assert again.events(0, "resumed")[-1]["globalSteps"] == steps
         for rank in range(3):
             assert again.events(rank, "finished")[-1]["globalSteps"] >= steps + 500

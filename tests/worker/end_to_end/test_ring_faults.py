@@ -20,7 +20,7 @@ from run_documents import PEER_TIMEOUT_SECONDS, lasting
 if TYPE_CHECKING:
     from conftest import LiveRun
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.processes
 
 # One poll of /status, and what a busy machine adds: a pause that the ring causes would last the peer timeout or more.
 SLACK_SECONDS = 2.0
@@ -37,7 +37,7 @@ def document() -> dict[str, Any]:
 def ring(live_run: Callable[..., LiveRun]) -> LiveRun:
     """Four learners that have learnt something and do not end by themselves."""
     run = live_run(document())
-    run.until(lambda: all((run.status(r).get("meanReturn") or 0) > 15 for r in RANKS), "all four learn", 150)
+    run.until(lambda: all((run.status(r).get("meanReturn") or 0) > 15 for r in RANKS), "all four learn")
     return run
 
 
@@ -72,7 +72,7 @@ class PauseMonitor:
                 self.longest_pause = max(self.longest_pause, asked - since)
             assert status.get("incarnation", self.incarnations[rank]) == self.incarnations[rank], "it was restarted"
 
-    def until(self, condition: Callable[[], object], what: str, seconds: float = 90.0) -> None:
+    def until(self, condition: Callable[[], object], what: str, seconds: float = 280.0) -> None:
         self._run.until(lambda: (self.poll(), condition())[1], what, seconds)
 
 

@@ -48,7 +48,6 @@ def test_a_scene_is_evaluated_again_and_again_without_another(monkeypatch) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 def test_the_check_of_evaluation_kwargs_needs_no_second_scene(monkeypatch) -> None:
     monkeypatch.setattr(Echo, "is_taken", False)
     with pytest.raises(SimulatorError, match=r"^spec.evaluation.kwargs: .*unexpected keyword argument 'colour'"):

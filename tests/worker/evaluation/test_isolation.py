@@ -218,7 +218,7 @@ def test_the_evaluation_dies_with_its_parent(tmp_path):
     parent = multiprocessing.get_context("fork").Process(target=finalize.finalize, args=(tmp_path,))
     parent.start()
     try:
-        eventually(lambda: pids.exists() and pids.read_text(), 60)
+        eventually(lambda: pids.exists() and pids.read_text())
         assert not is_gone()
     finally:
         parent.kill()

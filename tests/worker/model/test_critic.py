@@ -24,7 +24,7 @@ from gala_worker.model.actor import extract_actor
 from gala_worker.model.batch import forward_batch
 from network_cases import BIT, Hidden, model_of, play, train
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 VECTOR = spaces.Box(-5, 5, (3,))
 CAMERA = spaces.Box(0, 255, (36, 37, 3), np.uint8)

@@ -17,7 +17,7 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from network_cases import Items, events, play, train
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 IMAGE = spaces.Box(0, 255, (12, 10, 3), np.uint8)
 ACTIONS = spaces.Discrete(2)

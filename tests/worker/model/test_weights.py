@@ -16,7 +16,7 @@ from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from network_cases import BIT, Bit, events, frozen, play, train
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 INPUTS = torch.tensor([[0.0], [1.0], [30.0]])
 PLAIN = {"normalizeObservations": False}

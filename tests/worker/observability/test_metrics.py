@@ -276,7 +276,7 @@ def test_metrics_import_no_tensorflow_even_where_it_is_installed(tmp_path: Path)
         "file.close()\n"
         "assert 'tensorflow' not in sys.modules and 'torch' not in sys.modules\n"
     )
-    subprocess.run([sys.executable, "-P", "-c", code, str(tmp_path)], check=True, timeout=50)
+    subprocess.run([sys.executable, "-P", "-c", code, str(tmp_path)], check=True)
 
 
 def samples(writer: MetricsWriter) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:

@@ -105,7 +105,7 @@ with exit_on_hang(LearnerHeartbeat(0.05), poll_seconds=0.05):
 
 
 def test_a_hung_process_exits_and_prints_its_stack() -> None:
-    ended = subprocess.run([sys.executable, "-c", HANGING], capture_output=True, text=True, timeout=50, check=False)
+    ended = subprocess.run([sys.executable, "-c", HANGING], capture_output=True, text=True, check=False)
     assert ended.returncode == 1
     assert "step_into_the_maze" in ended.stderr
     assert "while starting" in ended.stderr.splitlines()[-1]
@@ -113,7 +113,7 @@ def test_a_hung_process_exits_and_prints_its_stack() -> None:
 
 def test_a_hung_process_exits_even_if_stderr_is_full() -> None:
     with Path("/dev/full").open("w") as full:
-        assert subprocess.run([sys.executable, "-c", HANGING], stderr=full, timeout=50, check=False).returncode == 1
+        assert subprocess.run([sys.executable, "-c", HANGING], stderr=full, check=False).returncode == 1
 
 
 def test_invalid_requests_are_refused_and_the_server_keeps_running() -> None:

@@ -121,7 +121,7 @@ def test_a_host_collects_with_the_token_and_a_results_pod_copies_its_result(run,
     host, results = run.learners[0], HostedResults(run.plan, run.learners[0].directory.parent, access)
     host.server.hold(Downloads(host.directory), host.released.set, results)
     results.start()
-    eventually(lambda: results.is_serving, 50)
+    eventually(lambda: results.is_serving)
     (copy := tmp_path / "copy").mkdir()
     with pytest.raises(RunError, match="HTTP 401"):
         asyncio.run(copy_result(host.address.http, copy, timeouts=QUICK))

@@ -19,8 +19,6 @@ from gala.plan import Address
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.system.loop_thread import LoopThread
 
-pytestmark = pytest.mark.timeout(120)
-
 
 @pytest.fixture
 def run(tmp_path: Path) -> Iterator[Run]:

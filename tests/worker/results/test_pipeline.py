@@ -33,8 +33,6 @@ from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.system.access import Access
 from gala_worker.system.loop_thread import LoopThread
 
-pytestmark = pytest.mark.timeout(120)
-
 
 @pytest.fixture
 def run(tmp_path: Path) -> Iterator[Run]:
@@ -230,7 +228,7 @@ def test_an_unwritable_folder_is_reported_at_once(run: Run) -> None:
         run.gather()
 
 
-def until(condition: Callable[[], Any], process: subprocess.Popen[bytes], seconds: float = 90.0) -> Any:
+def until(condition: Callable[[], Any], process: subprocess.Popen[bytes], seconds: float = 280.0) -> Any:
     deadline = time.monotonic() + seconds
     while True:
         with suppress(OSError, ValueError):
@@ -269,7 +267,7 @@ def test_the_process_serves_its_status_and_a_usable_archive_until_sigterm(
             archive.extractall(fetched)
     finally:
         process.send_signal(signal.SIGTERM)
-        code = process.wait(20)
+        code = process.wait()
     assert code == 0
     assert evaluate.main([str(fetched), "--episodes", "2", "--sampled", "--json"]) == 0
     printed = json.loads(capsys.readouterr().out)

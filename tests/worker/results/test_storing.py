@@ -25,7 +25,7 @@ from storage_link import open_link
 from stored_runs import store_folder
 from waiting import eventually
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 SECONDS = 120
 
 

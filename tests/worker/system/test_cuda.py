@@ -23,7 +23,7 @@ from gala_worker.testing.network import MemoryNetwork
 from gala_worker.training.agent import Agent
 from gpu_process import on_gpu
 
-pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes"), pytest.mark.timeout(200)]
+pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 
 T, B = 3, 4
 IMAGES = gymnasium.spaces.Box(0, 255, (4, 84, 84), np.uint8)

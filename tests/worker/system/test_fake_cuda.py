@@ -9,7 +9,7 @@ import torch
 
 from gpu_process import on_fake_gpu
 
-pytestmark = [pytest.mark.usefixtures("gpu_processes"), pytest.mark.timeout(200)]
+pytestmark = pytest.mark.usefixtures("gpu_processes")
 
 
 def ones(*shape):

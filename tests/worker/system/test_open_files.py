@@ -51,5 +51,5 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 """
     environment = {name: value for name, value in os.environ.items() if not name.startswith("GALA_")}
     command = [sys.executable, "-P", "-c", program]
-    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=50, check=True)
+    ended = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
     assert ended.stdout.split() == [str(hard)]

@@ -31,7 +31,6 @@ def test_sampled_evaluations_are_independent_of_an_environment_that_seeds_torch(
 
 @pytest.mark.gpu
 @pytest.mark.slow
-@pytest.mark.timeout(200)
 @pytest.mark.usefixtures("gpu_processes")
 @on_gpu
 def test_each_learner_keeps_the_cuda_seed_of_its_simulators():

@@ -57,7 +57,6 @@ def test_other_signals_and_programs_that_reserve_none_are_left_alone(received):
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(200)
 def test_an_evaluation_outlives_ctrl_c(tmp_path):
     kwargs = {"number": int(signal.SIGINT), "marker": str(tmp_path / "sent")}
     spec = make_spec({"id": "intrusive_environments:Launcher", "kwargs": kwargs}, evaluation={"episodes": 1})
@@ -70,7 +69,6 @@ def test_an_evaluation_outlives_ctrl_c(tmp_path):
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(200)
 @pytest.mark.parametrize("number", STOP_SIGNALS)
 def test_a_stopped_learner_saves_its_last_update(number, tmp_path, monkeypatch):
     harness = WorkerHarness(tmp_path, monkeypatch)

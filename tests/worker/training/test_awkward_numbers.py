@@ -20,7 +20,7 @@ from plain_path import plain_path
 from ranks import Agent
 from worker_harness import WorkerHarness
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 
 class Bonus(gymnasium.Env):

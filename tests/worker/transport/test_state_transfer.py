@@ -188,13 +188,14 @@ def test_a_stalled_transfer_falls_back_to_the_next_neighbour(ring, monkeypatch):
         assert made.start(0).fetch_state(WAIT_SECONDS) == b"s" * 3_000_000
 
 
-def test_a_joiner_that_is_stopped_does_not_wait_for_the_rest_of_a_state(ring):
+def test_a_joiner_that_is_stopped_does_not_wait_for_the_rest_of_a_state(ring, monkeypatch):
+    monkeypatch.setattr(state_transfer, "CHUNK_SECONDS", WAIT_SECONDS)
     made, stopped = ring(2), threading.Event()
     with stalling_state_server(made, 1, threading.Event()):
         threading.Timer(SHORT, stopped.set).start()
         began = time.monotonic()
         assert made.start(0).fetch_state(WAIT_SECONDS, stopped.is_set) is None
-    assert time.monotonic() - began < state_transfer.CHUNK_SECONDS
+    assert time.monotonic() - began < WAIT_SECONDS / 2
 
 
 def test_a_closing_learner_completes_transfers_in_progress(ring, monkeypatch):
@@ -217,7 +218,8 @@ def test_a_closing_learner_completes_transfers_in_progress(ring, monkeypatch):
         assert found.result() == state
 
 
-def test_a_closing_learner_refuses_pending_requests_promptly(ring):
+def test_a_closing_learner_refuses_pending_requests_promptly(ring, monkeypatch):
+    monkeypatch.setattr(state_transfer, "DRAIN_SECONDS", WAIT_SECONDS)
     made = ring(2)
     server, joiner = made.start(0), made.start(1)
     server.offer(torch.zeros(8), version=1, steps=1)

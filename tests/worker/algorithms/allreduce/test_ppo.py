@@ -23,8 +23,6 @@ from synchronous_ranks import (
     run_concurrently,
 )
 
-pytestmark = pytest.mark.timeout(200)
-
 
 @pytest.fixture
 def ranks(loop_thread: LoopThread, tmp_path: Path) -> Iterator[Callable[..., Synchronous]]:
