@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import importlib
 import os
 from pathlib import Path
 from typing import Any, Protocol
@@ -61,11 +60,12 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -
     if not isinstance(path, str | os.PathLike) or not os.fspath(path):
         raise UsageError(f"gala.load: path must be a run's folder or a model file, got {path!r:.80}")
     require_extra("worker", "gala.load")
-    prediction = importlib.import_module("gala_worker.prediction")
+    from gala_worker.prediction import load_predictor  # the one import of the worker that .importlinter allows
+
     is_stored = storage.is_uri(path)
     with storage.copy_for_loading(str(path), best=best) if is_stored else contextlib.nullcontext(Path(path)) as local:
         try:
-            model: Model = prediction.load_predictor(local, env, best=best, environment=build_import_environment())
+            model: Model = load_predictor(local, env, best=best, environment=build_import_environment())
         except CheckpointError as error:  # the user knows a stored run by its URI
             if is_stored:
                 raise CheckpointError(str(error).replace(str(local), str(path))) from error
