@@ -1,7 +1,7 @@
 """Rollouts hold the simulators' transitions and the policy's outputs."""
 
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 
 import gymnasium
 import numpy as np
@@ -9,14 +9,17 @@ import numpy.typing as npt
 import pytest
 import torch
 
+from batched_environments import describe, make_collector
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
-from gala_worker.environments import Transition
+from gala_worker.algorithms.updates.returns import compute_targets
+from gala_worker.environments import Transition, make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.rewards import ReturnStatistics, RewardNormalisation
 from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
+from gpu_process import on_gpu
 from plain_path import plain_path
 
 T, B, D = 4, 3, 5
@@ -219,3 +222,38 @@ def test_the_hyperparameters_reach_the_loss(changed: dict[str, float]) -> None:
     flat, rollout = FlatState(policy), collector.collect()
     losses = [A2C(policy, flat, Hyperparameters(**hyper)).gradient(rollout).total.item() for hyper in ({}, changed)]
     assert losses[0] != losses[1]
+
+
+def check_time_limits(final: str, recurrent: bool, device: str) -> None:
+    """Compare the returns of each simulator's first episode with those of the critic's own value at its end."""
+    with closing(make_simulators(describe("batched_environments:Clocks", final=final, device=device), 3)) as simulators:
+        settings = Policy(recurrent=recurrent, normalize_observations=False)
+        policy = make_policy(simulators.observation_space, simulators.action_space, settings, seed=1).to(device)
+        rollout = make_collector(simulators, policy, 5, discount=0.5).collect()
+    returns = compute_targets(rollout.rewards, rollout.values, rollout.terminated, rollout.truncated, discount=0.5)[0]
+    state, values = None, []
+    for time in range(5):
+        with torch.no_grad():
+            _, value, state = policy(torch.full((1, 1), float(time), device=device), state)
+        values.append(float(value))
+    assert len(set(values)) == 5
+    for row, length in enumerate((2, 3, 4)):
+        assert float(returns[length - 1, row]) == pytest.approx(
+            1 + 0.5 * values[length - (not final)], abs=1e-3 if device == "cuda" else 1e-5
+        )
+    assert rollout.num_steps == 15
+
+
+@pytest.mark.parametrize("recurrent", [False, True])
+@pytest.mark.parametrize("final", ["final_obs", ""])
+def test_a_time_limit_is_bootstrapped_from_the_last_observation_that_is_known(final, recurrent, caplog) -> None:
+    check_time_limits(final, recurrent, "cpu")
+    assert caplog.text.count("gives no info['final_obs']") == (not final)
+
+
+@pytest.mark.gpu
+@pytest.mark.usefixtures("gpu_processes")
+@on_gpu
+def test_time_limits_are_bootstrapped_on_a_gpu() -> None:
+    check_time_limits("final_obs", True, "cuda")
+    check_time_limits("", False, "cuda")

@@ -16,7 +16,6 @@ from batched_environments import Echo, describe, make_collector, make_spec, trai
 from gala import names
 from gala.errors import SimulatorError
 from gala.spec import Policy
-from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_run
 from gala_worker.evaluation.evaluators import make_evaluator
@@ -92,40 +91,6 @@ def test_numbers_are_read_from_a_scenes_tensors() -> None:
         short = {"log/Reward/all": 7, "terms/time/sum": 3, "terms/time/mean": 1.5}
         long = short | {"terms/time/sum": 6, "terms/time/mean": 2}
         assert [episode.info for episode in simulators.pop_episodes()] == [short, long, short]
-
-
-def check_time_limits(final: str, recurrent: bool, device: str) -> None:
-    """Compare the returns of each simulator's first episode with those of the critic's own value at its end."""
-    with closing(make_simulators(describe(CLOCKS, final=final, device=device), 3)) as simulators:
-        settings = Policy(recurrent=recurrent, normalize_observations=False)
-        policy = make_policy(simulators.observation_space, simulators.action_space, settings, seed=1).to(device)
-        rollout = make_collector(simulators, policy, 5, discount=0.5).collect()
-    returns = compute_targets(rollout.rewards, rollout.values, rollout.terminated, rollout.truncated, discount=0.5)[0]
-    state, values = None, []
-    for time in range(5):
-        with torch.no_grad():
-            _, value, state = policy(torch.full((1, 1), float(time), device=device), state)
-        values.append(float(value))
-    assert len(set(values)) == 5
-    for row, length in enumerate((2, 3, 4)):
-        assert float(returns[length - 1, row]) == pytest.approx(
-            1 + 0.5 * values[length - (not final)], abs=1e-3 if device == "cuda" else 1e-5
-        )
-    assert rollout.num_steps == 15
-
-
-@pytest.mark.parametrize("recurrent", [False, True])
-@pytest.mark.parametrize("final", ["final_obs", ""])
-def test_a_time_limit_is_bootstrapped_from_the_last_observation_that_is_known(final, recurrent, caplog) -> None:
-    check_time_limits(final, recurrent, "cpu")
-    assert caplog.text.count("gives no info['final_obs']") == (not final)
-
-
-@pytest.mark.gpu
-@on_gpu
-def test_time_limits_are_bootstrapped_on_a_gpu() -> None:
-    check_time_limits("final_obs", True, "cuda")
-    check_time_limits("", False, "cuda")
 
 
 @pytest.mark.gpu
