@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -75,6 +75,15 @@ class Schema:
         return sum(self.sizes)
 
 
+class UserModule(nn.Module):
+    """A module around a user's code, which may move a packed tensor out of the vector with `tensor.data = ...`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.reattach: Callable[[], None] | None = None
+        """To be called after the user's code: `FlatState.reattach`, once the module is packed."""
+
+
 class FlatState:
     """A module's parameters, then its gossiped float buffers, as one float32 vector.
 
@@ -83,7 +92,7 @@ class FlatState:
         trainable: `[P]`, the first P elements, which the optimiser updates.
         gradient: `[P]`, the result of `differentiate`, in the order of `trainable`.
         trainable_names: the names of the parameters in `trainable`.
-        num_frozen: the number of parameters' elements that are outside `vector`.
+        num_frozen: the number of parameters' elements that are outside `trainable`.
     """
 
     def __init__(
@@ -91,7 +100,8 @@ class FlatState:
     ) -> None:
         """Move the parameters of `module` into the vector. Views of its tensors taken earlier become stale.
 
-        The tensors that the module's attribute `frozen_tensors` names, if it has one, are only stored.
+        The tensors that the module's attribute `frozen_tensors` names, if it has one, are only stored. Those of them
+        in `sent_tensors` follow the buffers in the vector, and are not trained either.
 
         Args:
             exclude_frozen: neither pack nor store parameters with `requires_grad=False`.
@@ -107,6 +117,11 @@ class FlatState:
         }
         buffers = dict(module.named_buffers())
         chosen: dict[str, Tensor] = {**parameters, **{name: buffers[name] for name in gossiped_buffers}}
+        sent: frozenset[str] = getattr(module, "sent_tensors", frozenset())
+        chosen |= {name: each for name, each in (*module.named_parameters(), *buffers.items()) if name in sent}
+        self._thawed: frozenset[str] = getattr(module, "thawed_tensors", frozenset())
+        self._is_whole = not frozen
+        """Whether `vector` is the stored vector."""
         for name, tensor in chosen.items():
             if tensor.dtype is not torch.float32:
                 raise TypeError(f"{name} is {tensor.dtype}: only float32 can be packed")
@@ -116,7 +131,7 @@ class FlatState:
         self._stored = _list_stored(module, chosen, frozen) if frozen else chosen
         self._frozen_parameters = {name: each for name, each in module.named_parameters() if name in frozen}
         shapes = tuple(tuple(tensor.shape) for tensor in self._stored.values())
-        self.schema = Schema(tuple(self._stored), shapes, description, frozen=frozen)
+        self.schema = Schema(tuple(self._stored), shapes, description, frozen=frozen - sent)
         self.num_frozen = sum(each.numel() for each in self._frozen_parameters.values())
         self.trainable_names = tuple(parameters)
         num_trainable = sum(p.numel() for p in parameters.values())
@@ -126,14 +141,40 @@ class FlatState:
         self.trainable = self.vector[:num_trainable]
         self.gradient = torch.zeros_like(self.trainable)
         self._parameters = tuple(parameters.values())
+        wrappers = [each for each in module.modules() if isinstance(each, UserModule)]
+        exposed = {id(tensor) for each in wrappers for tensor in (*each.parameters(), *each.buffers())}
+        self._exposed: list[tuple[str, Tensor, Tensor]] = []
+        """The name, the tensor and the place in `vector` of everything that a user's code can reach."""
         offset = 0
         with torch.no_grad():
-            for tensor in chosen.values():
+            for name, tensor in chosen.items():
                 span = slice(offset, offset + tensor.numel())
                 offset = span.stop
                 view = self.vector[span].view(tensor.shape)
                 view.copy_(tensor)
                 tensor.data = view
+                if id(tensor) in exposed:
+                    self._exposed.append((name, tensor, view))
+        for wrapper in wrappers:
+            wrapper.reattach = self.reattach
+
+    def reattach(self) -> None:
+        """Copy the values that a user's code has assigned with `tensor.data = ...` into the vector, and repack them.
+
+        Raises:
+            SimulatorError: they have another shape or dtype.
+        """
+        # Copies, because two tensors may have swapped places.
+        moved = [
+            (*each, each[1].detach().clone()) for each in self._exposed if each[1].data_ptr() != each[2].data_ptr()
+        ]
+        for name, tensor, view, values in moved:
+            if (values.shape, values.dtype) != (view.shape, view.dtype):
+                raise SimulatorError(
+                    f"spec.policy.network: {name} has become {values.dtype} {list(values.shape)}, but learners store "
+                    f"and average it as {view.dtype} {list(view.shape)}; assign only values of that type and shape"
+                )
+            tensor.data = view.copy_(values)
 
     def differentiate(self, loss: Tensor) -> None:
         """Store the gradient of the scalar `loss` in `gradient`, with zeros for unused and frozen parameters.
@@ -143,13 +184,15 @@ class FlatState:
         """
         if name := next((name for name, each in self._frozen_parameters.items() if each.requires_grad), None):
             raise SimulatorError(
-                f"spec.policy.network: {name} was frozen when the network was built, so it cannot be trained later; "
-                "leave requires_grad on, and call that part under torch.no_grad() while it should not learn"
+                f"spec.policy.network: {name} was frozen when the network was built, and a constructor or a library "
+                "has unfrozen it; do that in a function of your own, or leave requires_grad on and call that part "
+                "under torch.no_grad() while it should not learn"
             )
         trainable = [p for p in self._parameters if p.requires_grad]
         parts = iter(torch.autograd.grad(loss, trainable, allow_unused=True, materialize_grads=True))
         each = [next(parts) if p.requires_grad else torch.zeros_like(p) for p in self._parameters]
         torch.cat([part.flatten() for part in each], out=self.gradient)
+        self.reattach()
 
     def gradient_of(self, parameter: Tensor) -> Tensor:
         """Return the view of `gradient` that belongs to a packed parameter, in the parameter's shape.
@@ -175,25 +218,31 @@ class FlatState:
 
     def gather(self) -> Tensor:
         """Return the stored vector. Without frozen tensors it is `vector` itself; otherwise a copy on the CPU."""
-        if not self.schema.frozen:
+        self.reattach()
+        if self._is_whole:
             return self.vector
         return torch.cat([tensor.detach().to("cpu", torch.float32).flatten() for tensor in self._stored.values()])
 
     def scatter(self, stored: Tensor) -> None:
         """Copy a stored vector into the module."""
-        if not self.schema.frozen:
+        self.reattach()
+        if self._is_whole:
             self.vector.copy_(stored)
             return
         for tensor, part in zip(self._stored.values(), torch.split(stored, self.schema.sizes), strict=True):
             tensor.detach().copy_(part.view(tensor.shape))
 
-    def drop_frozen(self, state: Tensor) -> Tensor:
-        """Cut an optimiser's state to `[P]` if it covers the frozen parameters too, as in older checkpoints."""
+    def fit_optimizer_state(self, state: Tensor) -> Tensor:
+        """Convert an optimiser's state to `[P]` if it covers the frozen parameters too, or lacks the thawed ones.
+
+        Older checkpoints have such states.
+        """
         sizes = {name: each.numel() for name, each in self._stored.items() if isinstance(each, nn.Parameter)}
-        if not self._frozen_parameters or state.shape != (sum(sizes.values()),):
-            return state
-        parts = dict(zip(sizes, torch.split(state, [*sizes.values()]), strict=True))
-        return torch.cat([parts[name] for name in self.trainable_names])
+        for covered in (list(sizes), [name for name in self.trainable_names if name not in self._thawed]):
+            if state.shape != self.trainable.shape and state.shape == (sum(sizes[name] for name in covered),):
+                parts = dict(zip(covered, torch.split(state, [sizes[name] for name in covered]), strict=True))
+                return torch.cat([parts.get(name, state.new_zeros(sizes[name])) for name in self.trainable_names])
+        return state
 
     def load(self, tensors: Mapping[str, Tensor]) -> None:
         """Copy `tensors`, which must match the schema, into the module."""

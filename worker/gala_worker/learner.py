@@ -45,6 +45,8 @@ from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.endless_episodes import EndlessEpisodes
+from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
+from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.skipped_updates import SkippedUpdates
 from gala_worker.transport.grpc.tls import MutualTls
 
@@ -95,6 +97,8 @@ class Learner:
         """The action RNG; replaced by the collector's on ranks that act."""
         self._endless: EndlessEpisodes | None = None
         """None unless this rank has simulators without a time limit."""
+        self._checks: NetworkChecks | None = None
+        """None unless this rank acts with a policy."""
         self._next_record = 0.0
         self._algorithm = agent.make_algorithm(
             Setup(
@@ -206,6 +210,8 @@ class Learner:
         )
         if self._collector is not None:
             self._generator = self._collector.generator
+            if isinstance(self._agent, Agent):
+                self._checks = self._agent.make_checks(self._collector, self.monitor.notices)
             if self._plan.spec.callbacks:
                 self._collector.after_rollout = self._after_rollout
             if self._collector.max_episode_steps is None:
@@ -269,6 +275,8 @@ class Learner:
             self.monitor.telemetry.on_update(update, episodes, counters)
             if has_callbacks and update is not None:
                 self._callbacks.after_update(episodes)
+            if self._checks:
+                self._checks.after_update()
             algorithm.answer_state_requests()
             counters.wall_seconds = self.monitor.wall_seconds()
             if self._checkpoints:
@@ -286,6 +294,9 @@ class Learner:
     def _finish(self) -> None:
         """Write a checkpoint and, if the run is complete, the final model."""
         is_complete = self.is_complete
+        if self._checks and is_complete:
+            with self.monitor.heartbeat.paused("checking the model", seconds=2.0 * TIMEOUT_SECONDS + 60.0):
+                self._checks.finish(give_up=self._stop.is_set)
         self.monitor.telemetry.state = "finished" if is_complete else "stopping"
         with self.monitor.heartbeat.paused("saving", seconds=60.0 + DISK_FULL_SECONDS):
             if self._checkpoints and is_complete:

@@ -155,6 +155,30 @@ def test_a_network_that_unfreezes_itself_is_trained_and_sent_whole(monkeypatch):
     assert (has_gradient[0], has_gradient[-1]) == (False, True)
 
 
+class Standardised(nn.Module):
+    """A running normaliser whose statistics are frozen parameters, before a frozen layer with Dropout."""
+
+    def __init__(self, space):
+        super().__init__()
+        self.mean = nn.Parameter(torch.zeros(1), requires_grad=False)
+        self.backbone = nn.Sequential(nn.Linear(1, 4), nn.Dropout(0.5)).requires_grad_(False)
+
+    def forward(self, inputs):
+        if self.training:
+            self.mean.data.lerp_(inputs.mean(0), 0.5)
+        return self.backbone(inputs - self.mean)
+
+
+def test_frozen_parts_are_in_evaluation_mode_unless_they_keep_statistics(monkeypatch):
+    monkeypatch.setattr("network_cases.Standardised", Standardised, raising=False)
+    policy, flat = build("network_cases:Standardised")
+    body = policy.trunk.body
+    assert (body.training, body.backbone.training, body.backbone[1].training) == (True, False, False)
+    assert body.mean.item() == 0
+    policy(torch.ones(2, 1))
+    assert flat.vector[-1].item() == flat.tensors()["trunk.body.mean"].item() == pytest.approx(0.5)
+
+
 def test_a_checkpoint_whose_optimiser_leaves_out_frozen_parameters_has_format_6(tmp_path):
     state = capture(build("network_cases:frozen")[1], {}, Counters())
     assert json.loads((checkpoint.save(tmp_path, state) / "state.json").read_text())["format"] == "gala-checkpoint/6"

@@ -169,7 +169,9 @@ def _read(
     """
     stored = torch.empty(flat.schema.num_stored, dtype=torch.float32, device="meta")
     _check_tensor(checkpoint.tensors.get(VECTOR), VECTOR, stored)
-    found = {name: flat.drop_frozen(tensor) for name, tensor in checkpoint.tensors.items() if name in optimizer_state}
+    found = {
+        name: flat.fit_optimizer_state(tensor) for name, tensor in checkpoint.tensors.items() if name in optimizer_state
+    }
     pairs = [(tensor, _check_tensor(found.get(name), name, tensor)) for name, tensor in optimizer_state.items()]
     return pairs, _parse_counters(checkpoint.counters)
 

@@ -108,13 +108,13 @@ class ActorCritic(nn.Module):
         self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
         gaussian = isinstance(actions, DiagonalGaussian)
         self.log_std = nn.Parameter(torch.full((actions.num_outputs,), initial_log_std)) if gaussian else None
-        self.frozen_tensors = frozenset(
-            f"{prefix}.{name}"
-            for prefix, module in self.named_children()
-            if isinstance(module, CustomTrunk)
-            for name in module.frozen_tensors
-        )
-        """The names of the parameters and buffers that are neither trained nor sent; see `FlatState`."""
+        custom = [(prefix, module) for prefix, module in self.named_children() if isinstance(module, CustomTrunk)]
+        self.frozen_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.frozen_tensors)
+        """The names of the parameters and buffers that are not trained, nor as a rule sent; see `FlatState`."""
+        self.sent_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.sent_tensors)
+        """The `frozen_tensors` that are sent all the same, because they differ between learners."""
+        self.thawed_tensors: frozenset[str] = frozenset()
+        """The parameters that are frozen for now but no `frozen_tensors`, because the run's code may unfreeze them."""
 
     def forward(self, observations: Tensor, state: Tensor | None = None, starts: Tensor | None = None) -> PolicyOutput:
         """Run the policy for one step of every simulator.
@@ -290,10 +290,12 @@ def make_policy(
     *,
     seed: int,
     conventions: int = 2,
+    adjust: Callable[[ActorCritic], None] = lambda policy: None,
 ) -> ActorCritic:
     """Build the policy for the spaces of one simulator. Equal seeds give equal parameters.
 
-    Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to.
+    Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to. `adjust`
+    may change which tensors are frozen, before the policy is described.
 
     Raises:
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
@@ -340,7 +342,9 @@ def make_policy(
         )
 
     model, network = _build_seeded(build, seed), actor.network
-    num_frozen = sum(each.numel() for name, each in model.named_parameters() if name in model.frozen_tensors)
+    adjust(model)
+    unsent = model.frozen_tensors - model.sent_tensors
+    num_frozen = sum(each.numel() for name, each in model.named_parameters() if name in unsent)
     model.summary = summarise_network(
         network,
         sum(parameter.numel() for parameter in model.parameters()),

@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
 from typing import Final
 
 import numpy as np
@@ -21,10 +23,13 @@ from gala_worker.environments import Simulators, make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
-from gala_worker.model import make_policy
+from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
 from gala_worker.system.device import choose_compute_type, choose_threads
+from gala_worker.training.fresh_policy import Blueprint
+from gala_worker.training.frozen_tensors import classify_frozen_tensors
+from gala_worker.training.network_checks import NetworkChecks
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
@@ -53,10 +58,10 @@ class Agent:
             raw=bool(plan.spec.policy.raw_observations),
         )
         spaces = self._simulators.observation_space, self._simulators.action_space
+        self._blueprint = Blueprint(plan.spec, *spaces, plan.seed, Path.cwd())
+        self._checks_model = me.rank == plan.ranks[-plan.num_acting]
         try:
-            policy = make_policy(*spaces, plan.spec.policy, seed=plan.seed, conventions=environment.conventions).to(
-                device
-            )
+            policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint)).to(device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
             self.close()
@@ -146,6 +151,11 @@ class Agent:
             max_reward=algorithm.max_reward,
             between_steps=between_steps,
         )
+
+    def make_checks(self, collector: Collector, notices: Notices) -> NetworkChecks:
+        """Create the checks of the network. Only the first rank that acts checks the stored model."""
+        blueprint = self._blueprint if self._checks_model else None
+        return NetworkChecks(self._acting.policy, self.flat, collector, notices, blueprint)
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""

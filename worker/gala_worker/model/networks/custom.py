@@ -16,7 +16,8 @@ from torch import Tensor, nn
 
 from gala.errors import SimulatorError, describe_exception
 from gala_worker.environments.spaces.packing import RawSpace
-from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics
+from gala_worker.flat import UserModule
+from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, set_evaluation_mode
 from gala_worker.model.networks.inputs import nest, unpack_raw
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.model.summary import describe_custom_inputs
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 _FIELD = "spec.policy.network"
 
 
-class CustomTrunk(nn.Module):
+class CustomTrunk(UserModule):
     """Wraps a user's module that maps observations [B, ...] to features [B, H].
 
     uint8 inputs are scaled to [0, 1], unless they are raw.
@@ -90,6 +91,11 @@ class CustomTrunk(nn.Module):
         written = {name for name, _ in _read_versions(body).items() - versions.items()}
         self.frozen_tensors = frozenset(f"body.{name}" for name in find_frozen_tensors(body, written))
         self.num_features = features.shape[1]
+        # Zeros would leave a running mean as it is.
+        other = trial if self._raw is not None or reader is not None else trial + 1
+        changing = set_evaluation_mode(body, lambda: self(other))
+        self.sent_tensors = self.frozen_tensors & {f"body.{name}" for name in changing}
+        """Those that are written through `.data`, which torch does not count."""
 
     @property
     def is_raw(self) -> bool:
@@ -110,19 +116,21 @@ class CustomTrunk(nn.Module):
         else:
             inputs = self._reader.split_by_name(observations)
         try:
-            features: Tensor = self.body(inputs)
+            return self._call_body(inputs)
         except IndexError as error:
             if not self.explanation:
                 raise
             raise SimulatorError(f"{self.explanation}; it has failed with {describe_exception(error)}") from error
-        return features
 
     def forward_raw(self, entries: Sequence[Tensor]) -> Tensor:
         """Map the entries [B, ...] of raw observations, in the order of their space, to features [B, H]."""
         assert self._raw is not None
-        features: Tensor = self.body(
-            nest(zip((each.keys for each in self._raw.entries.values()), entries, strict=True))
-        )
+        return self._call_body(nest(zip((each.keys for each in self._raw.entries.values()), entries, strict=True)))
+
+    def _call_body(self, inputs: object) -> Tensor:
+        features: Tensor = self.body(inputs)
+        if self.reattach is not None and not torch.compiler.is_exporting():
+            self.reattach()
         return features
 
 
@@ -161,12 +169,16 @@ def _read_versions(module: nn.Module) -> dict[str, int]:
 
 @contextmanager
 def _seed_like_torch() -> Iterator[None]:
-    """Seed Python's and NumPy's global RNGs inside the context: frozen tensors must be equal in all processes."""
+    """Seed Python's and NumPy's RNGs inside the context: frozen tensors must be equal in all processes."""
     before = random.getstate(), np.random.get_state()
     random.seed(torch.initial_seed())
     np.random.seed(torch.initial_seed() % 2**32)
+    # `default_rng()` without a seed takes its entropy from this function.
+    entropy = vars(np.random.bit_generator)
+    original, entropy["randbits"] = entropy["randbits"], random.Random(torch.initial_seed()).getrandbits
     try:
         yield
     finally:
+        entropy["randbits"] = original
         random.setstate(before[0])
         np.random.set_state(before[1])

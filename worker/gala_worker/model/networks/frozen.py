@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import dis
-import inspect
 import itertools
-from collections.abc import Collection
+from collections.abc import Callable, Collection
+from contextlib import suppress
 
 import torch
-from torch import nn
+from torch import Tensor, nn
+
+from gala_worker.model.networks.unfreezing import unfreezes_in_forward
 
 
 def fix_batch_statistics(network: nn.Module) -> None:
@@ -43,7 +44,7 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
     fixed = (module for module in network.modules() if _is_frozen(module) or _tracks_statistics(module))
     constant = {id(buffer) for module in fixed for buffer in module.buffers()}
     constant |= {id(parameter) for parameter in network.parameters() if not parameter.requires_grad}
-    if _may_unfreeze(network):
+    if unfreezes_in_forward(network):
         constant -= set(map(id, network.parameters()))
     frozen = set()
     for name, tensor in itertools.chain(network.named_parameters(), network.named_buffers()):
@@ -58,24 +59,45 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
     return frozenset(frozen)
 
 
-def _may_unfreeze(network: nn.Module) -> bool:
-    """Return whether `requires_grad` is set in a `forward` of the network, or in a method or function that it names."""
-    pending = [(type(module), type(module).forward) for module in network.modules()]
-    seen = set()
-    while pending:
-        kind, function = pending.pop()
-        if not inspect.isfunction(function := inspect.unwrap(function)) or function in seen:
-            continue
-        seen.add(function)
-        if str(function.__module__).partition(".")[0] == "torch":
-            continue
-        for each in dis.get_instructions(function):
-            if each.argval == "requires_grad_" or (each.opname, each.argval) == ("STORE_ATTR", "requires_grad"):
-                return True
-        for name in function.__code__.co_names:
-            named = inspect.getattr_static(kind, name, None), function.__globals__.get(name)
-            pending += [(kind, each) for each in named if inspect.isfunction(each)]
-    return False
+def set_evaluation_mode(network: nn.Module, run: Callable[[], object]) -> set[str]:
+    """Put the frozen modules into evaluation mode, which switches off their Dropout.
+
+    A module whose tensors change while it trains, such as a running normaliser with frozen parameters, keeps its mode.
+
+    Args:
+        run: makes a forward pass. Its effects on the network's tensors and on torch's RNG are undone.
+
+    Returns:
+        The names of the frozen modules' float32 tensors that the pass has changed.
+    """
+    frozen = [module for module in network.modules() if _is_frozen(module)]
+    if not (training := {each for module in frozen for each in module.modules() if each.training}):
+        return set()
+    tensors = {id(each): each for module in frozen for each in _list_tensors(module) if each.layout is torch.strided}
+    before = {key: (each._version, each.data, each.detach().clone()) for key, each in tensors.items()}
+    others = [(each, each.detach().clone()) for each in network.buffers() if id(each) not in tensors]
+    # The trial batch has passed already; this one is only made up of other values.
+    with torch.random.fork_rng(devices=[]), torch.no_grad(), suppress(Exception):
+        run()
+    changed = set()
+    for key, (version, data, values) in before.items():
+        tensor = tensors[key]
+        is_rewritten = (tensor._version, tensor.data_ptr()) != (version, data.data_ptr())
+        if is_rewritten or not ((tensor == values) | values.isnan()).all():
+            changed.add(key)
+            others.append((tensor, values))
+    for tensor, values in others:
+        tensor.data = values
+    for module in training:
+        module.training = any(id(each) in changed for each in _list_tensors(module))
+    named = itertools.chain(network.named_parameters(), network.named_buffers())
+    return {
+        name for name, each in named if id(each) in changed and each.dtype is torch.float32 and each.isfinite().all()
+    }
+
+
+def _list_tensors(module: nn.Module) -> list[Tensor]:
+    return [*module.parameters(), *module.buffers()]
 
 
 def _is_frozen(module: nn.Module) -> bool:

@@ -1,0 +1,164 @@
+"""Two checks of a learner's network on recent observations. A violation is a notice, and does not stop the run.
+
+1. A batch as learning runs it gives the action probabilities that acting gave. Otherwise PPO's ratios, the importance
+   weights of IMPALA and every policy gradient are wrong.
+2. The stored model, loaded into a newly built policy, gives the live network's outputs.
+
+Both sides of a comparison run between two updates, in float32 and from the same parameters and buffers, so neither
+gossip nor running statistics nor the run's precision come into it.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+import torch
+from torch import Tensor
+
+from gala.errors import describe_exception
+from gala_worker.flat import FlatState
+from gala_worker.model import ActorCritic
+from gala_worker.model.distributions import MASKED_LOGIT, ActionDistribution
+from gala_worker.observability.notices import Notices
+from gala_worker.rollout import Collector
+from gala_worker.training.fresh_policy import Blueprint, compute_stored_outputs
+
+log = logging.getLogger(__name__)
+
+PROBABILITIES_DIFFER: Final = "ActionProbabilitiesDiffer"
+STORED_MODEL_DIFFERS: Final = "StoredModelDiffers"
+"""The kinds of the two notices."""
+MAX_KL: Final = 1e-3
+"""The mean KL divergence that is tolerated, in nats: a tenth of the usual step of a PPO update."""
+MAX_RELATIVE_ERROR: Final = 0.02
+"""The tolerated error of the policy head's outputs, whatever the divergence: a narrow Gaussian magnifies rounding, and
+a network may compute in bfloat16 or TF32 by itself."""
+MAX_ROWS: Final = 32
+"""Observations that are kept of one step."""
+MIN_ROWS: Final = 16
+"""Observations to compare on. With fewer simulators, those of earlier checks are added."""
+SAMPLES: Final = 16
+"""Actions for each observation from which the divergence is estimated."""
+INTERVAL_SECONDS: Final = 60.0
+"""The longest interval of the first check, which also runs whenever the number of updates has doubled. The second
+runs once after this time, so that a long run is told early, and at the end."""
+
+
+class Difference(NamedTuple):
+    """The difference between two outputs of a policy."""
+
+    kl: float
+    relative_error: float
+
+    @property
+    def is_significant(self) -> bool:
+        """Whether it is more than rounding, and changes the actions."""
+        return self.kl > MAX_KL and self.relative_error > MAX_RELATIVE_ERROR
+
+    def __str__(self) -> str:
+        return f"a KL divergence of {self.kl:.2g}, and outputs that differ by {self.relative_error:.0%}"
+
+
+def compare_outputs(actions: ActionDistribution, expected: Tensor, found: Tensor) -> Difference:
+    """Compare action parameters [N, A'] on the CPU. Rows that are not finite, as at an episode's end, are left out."""
+    rows = expected.isfinite().all(1) & found.isfinite().all(1)
+    if not rows.any():
+        return Difference(0.0, 0.0)
+    expected, found = (each[rows].repeat(SAMPLES, 1) for each in (expected, found))
+    chosen = actions.sample(expected, torch.Generator().manual_seed(0))
+    log_ratio = (actions.log_prob(found, chosen) - actions.log_prob(expected, chosen)).double().clamp(max=10.0)
+    heads = [each[:, : actions.num_outputs].double() for each in (expected, found)]
+    one, other = (head.masked_fill(head <= MASKED_LOGIT / 2, 0.0) for head in heads)
+    error = (one - other).norm() / torch.maximum(one.norm(), other.norm()).clamp(min=1e-12)
+    return Difference(float((log_ratio.expm1() - log_ratio).mean()), float(error))
+
+
+class NetworkChecks:
+    """Runs the checks when they are due. Owned by the learner thread."""
+
+    def __init__(
+        self, policy: ActorCritic, flat: FlatState, collector: Collector, notices: Notices, blueprint: Blueprint | None
+    ) -> None:
+        """Prepare the checks. Without `blueprint` the stored model is not checked: one learner of a run does that."""
+        self._policy, self._flat, self._collector, self._notices = policy, flat, collector, notices
+        self._blueprint = blueprint
+        self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(collector.observations))))
+        self._updates, self._due_updates = 0, 1
+        self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
+        self._loading: threading.Thread | None = None
+
+    def after_update(self) -> None:
+        """Count an update, or an actor's rollout, and run the checks that are due."""
+        self._updates += 1
+        now = time.monotonic()
+        if self._updates >= self._due_updates or now >= self._due_time:
+            self._due_updates, self._due_time = 2 * self._updates, now + INTERVAL_SECONDS
+            self._check(with_stored_model=now >= self._stored_due_time)
+
+    def finish(self, give_up: Callable[[], bool]) -> None:
+        """Run both checks on the last parameters, and wait for them unless `give_up` returns true."""
+        self._wait(give_up)
+        self._check(with_stored_model=True)
+        self._wait(give_up)
+
+    def _wait(self, give_up: Callable[[], bool]) -> None:
+        while self._loading is not None and self._loading.is_alive() and not give_up():
+            self._loading.join(0.1)
+
+    def _check(self, *, with_stored_model: bool) -> None:
+        self._batches.append(self._collector.observations[:MAX_ROWS].clone())
+        observations, device = torch.cat([*self._batches]), self._policy.device
+        self._flat.reattach()
+        before = self._flat.vector.clone()
+
+        def run(batch: Tensor, *, learning: bool) -> Tensor:
+            try:
+                with torch.set_grad_enabled(learning):
+                    return self._policy.forward(batch.clone()).parameters.detach().cpu()
+            finally:
+                self._flat.vector.copy_(before)  # a forward pass may update running statistics
+
+        try:
+            with torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
+                acting = torch.cat([run(batch, learning=False) for batch in self._batches])
+                learning = run(observations, learning=True)
+        except Exception as error:  # a user's network may take only the batch sizes that training has
+            log.info("the checks of the network are skipped: %s", describe_exception(error))
+            return
+        if (difference := compare_outputs(self._policy.actions, acting, learning)).is_significant:
+            self._notices.add(
+                f"spec.policy.network: the network gives other action probabilities when learning than when acting "
+                f"({difference}, with equal parameters), so its gradients and approxKl are wrong. Likely causes: "
+                "Dropout or other noise, statistics of the batch, or state kept between calls; remove them, or call "
+                "eval() on that part",
+                kind=PROBABILITIES_DIFFER,
+            )
+        if with_stored_model and (blueprint := self._blueprint) is not None:
+            self._stored_due_time = math.inf
+            question = partial(compute_stored_outputs, self._flat.tensors(), observations.cpu())
+            check = partial(self._check_stored_model, blueprint, question, acting)
+            if blueprint.custom_networks:
+                self._loading = threading.Thread(target=check, name="model check", daemon=True)
+                self._loading.start()
+            else:
+                check()  # it seeds this process's RNG for a moment
+
+    def _check_stored_model(
+        self, blueprint: Blueprint, question: Callable[[ActorCritic], Tensor], live: Tensor
+    ) -> None:
+        stored = blueprint.ask(question)
+        if stored is not None and (difference := compare_outputs(self._policy.actions, live, stored)).is_significant:
+            self._notices.add(
+                f"spec.policy.network: the stored model, loaded afresh, acts differently from the network that was "
+                f"trained ({difference}), so its score may be far lower. Likely causes: state or unseeded random "
+                "numbers in plain attributes or global variables, which register_buffer would store; a buffer that is "
+                "replaced instead of updated in place; or layers such as Dropout that change with eval()",
+                kind=STORED_MODEL_DIFFERS,
+            )
