@@ -58,7 +58,7 @@ class BatchCentred(nn.Module):
 
 def dropout(space, frozen=False):
     backbone = nn.Sequential(nn.Linear(1, 32), nn.ReLU(), nn.Dropout(0.3), nn.Linear(32, 32))
-    return nn.Sequential(backbone.requires_grad_(not frozen), nn.LayerNorm(32))
+    return nn.Sequential(backbone.requires_grad_(False) if frozen else backbone, nn.LayerNorm(32))
 
 
 class RandomFeatures(nn.Module):

@@ -43,19 +43,35 @@ def unfreezes_in_forward(network: nn.Module) -> bool:
 def unfreezes_elsewhere(roots: Iterable[object], factories: Sequence[object]) -> bool:
     """Return whether the user's code that is reachable from `roots`, modules or their members, may set `requires_grad`.
 
-    Setting it to `False` does not count, nor do the bodies of the network's `factories` and of constructors, which have
-    run already. Installed packages count only if they hold a factory.
+    Setting it to `False` does not count. Nor does code that has run already: the network's `factories`, constructors,
+    and the helpers that only these call. Installed packages count only if they hold a factory.
     """
+    built: list[CodeType] = []
+    later: list[CodeType] = []
     for function in _list_functions(roots, {_get_package(factory) for factory in factories}):
-        has_run = function.__name__ == "__init__" or any(function is each for each in factories)
-        pending = _list_nested(function.__code__) if has_run else [function.__code__]
-        if has_run:  # but its comprehensions have run, too
-            pending = [code for code in pending if not code.co_name.endswith(("comp>", "genexpr>"))]
+        pending = [(function.__code__, function.__name__ == "__init__" or any(function is f for f in factories))]
         while pending:
-            if _may_enable_gradients(code := pending.pop()):
-                return True
-            pending += _list_nested(code)
-    return False
+            code, has_run = pending.pop()
+            (built if has_run else later).append(code)
+            pending += [(each, has_run and each.co_name.endswith(("comp>", "genexpr>"))) for each in _list_nested(code)]
+    steps = [each for code in built for each in dis.get_instructions(code) if each.opcode in dis.hasname]
+    helpers = {each.argval for each in steps if _is_callee(each)}
+    helpers -= {each.argval for each in steps if not _is_callee(each)}
+    helpers -= {name for code in later for name in code.co_names}
+
+    return any(_may_enable_gradients(code) and not _is_helper(code, helpers) for code in later)
+
+
+def _is_helper(code: CodeType, helpers: set[str]) -> bool:
+    """Return whether `code` is one of `helpers`. A public method is none, since a library may call it."""
+    owner, _, name = code.co_qualname.removesuffix(".<locals>.<listcomp>").rpartition(".")
+    return name in helpers and (not owner or name.startswith("_"))
+
+
+def _is_callee(step: dis.Instruction) -> bool:
+    """Return whether an instruction loads a name in order to call it, which the lowest bit of its argument says."""
+    has_flag = step.opname == "LOAD_GLOBAL" or (step.opname == "LOAD_ATTR" and sys.version_info >= (3, 12))
+    return step.opname == "LOAD_METHOD" or (has_flag and bool((step.arg or 0) & 1))
 
 
 def _list_nested(code: CodeType) -> list[CodeType]:
