@@ -1571,8 +1571,8 @@ spec:
                             minLength: 1
                             pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                           runtimeClassName:
-                            description: RuntimeClass of the pods, such as nvidia. If learners have GPUs, the results pod
-                              does not use it.
+                            description: RuntimeClass of the pods, such as nvidia. In a run with GPUs, a pod without one does
+                              not use it.
                             type: string
                             maxLength: 253
                             minLength: 1
@@ -1959,6 +1959,10 @@ spec:
                     type: integer
                     minimum: 1
                     maximum: 100
+                  gpu:
+                    description: In a cluster, whether the final model is evaluated in a pod with a GPU. Unset = if a learner
+                      finds that its environment uses one, or one of the environment's kwargs names cuda.
+                    type: boolean
                   kwargs:
                     description: Keyword arguments for the environment in evaluations, such as other data than in training.
                       Each replaces the one of the same name in environment.kwargs. The spaces must stay the same.
@@ -2443,7 +2447,7 @@ spec:
                     type: string
                     maxLength: 256
                   host:
-                    description: Learner pod that makes the final model when the results pod cannot start.
+                    description: Learner pod that makes the final model in place of the results pod.
                     type: string
                     maxLength: 253
                   hostRank:

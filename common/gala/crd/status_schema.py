@@ -192,7 +192,7 @@ class ResultsStatus(Record):
     waiting_reason: str | None = field(
         "Reason why the results pod does not start, such as Unschedulable.", maxLength=256
     )
-    host: str | None = field("Learner pod that makes the final model when the results pod cannot start.", maxLength=253)
+    host: str | None = field("Learner pod that makes the final model in place of the results pod.", maxLength=253)
     host_rank: Count32 | None = field("That learner's rank, if learners share pods.")
     storing: Switch | None = field("Whether the final model is made, and waits to be stored.")
     host_release_time: Time | None = field("Time from which that learner pod is no longer needed.")

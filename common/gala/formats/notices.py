@@ -20,6 +20,8 @@ KINDS: Final = "noticeKinds"
 EVENT_KIND: Final = "noticeKind"
 """The key of a `notice` event for its kind; absent if that is `GENERAL`."""
 GENERAL: Final = "General"
+ENVIRONMENT_ON_GPU: Final = "EnvironmentOnGPU"
+"""The kind of notice on which the operator gives the final evaluation a GPU."""
 MAX_NOTICES: Final = 16
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64

@@ -6,6 +6,8 @@ never moves to another pod, because `worker.learnersPerPod` is immutable.
 
 from __future__ import annotations
 
+import re
+
 from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.spec import RunSpec
@@ -45,6 +47,13 @@ def http_port(spec: RunSpec, rank: int) -> int:
 def uses_gpu(spec: RunSpec, rank: int) -> bool:
     """Return whether a rank is meant to compute on a GPU."""
     return spec.worker.gpus > 0 and ALGORITHMS[spec.algorithm].role(rank) not in (spec.worker.cpu_roles or ())
+
+
+def evaluates_on_gpu(spec: RunSpec, *, is_reported: bool) -> bool:
+    """Return whether the final evaluation needs a GPU. `is_reported`: a learner's environment uses one."""
+    kwargs = spec.evaluation_environment.kwargs.values()
+    is_named = any(isinstance(value, str) and re.fullmatch(r"(\w+_)?cuda(:\d+)?", value) for value in kwargs)
+    return spec.worker.gpus > 0 and (is_reported or is_named if spec.evaluation.gpu is None else spec.evaluation.gpu)
 
 
 def pod_gpus(spec: RunSpec, rank: int) -> int:

@@ -15,6 +15,7 @@ from gala.spec.base import (
     Number,
     Return,
     Section,
+    Switch,
 )
 
 DEFAULT_EVALUATION_SHARE: Final = 0.1
@@ -49,6 +50,11 @@ class Evaluation(Section):
         default=None,
         description="The run ends before totalSteps once this many evaluations in a row have not beaten the best mean"
         " greedy return so far. Unset = a run that has stopped improving trains on.",
+    )
+    gpu: Switch | None = Field(
+        default=None,
+        description="In a cluster, whether the final model is evaluated in a pod with a GPU. Unset = if a learner finds"
+        " that its environment uses one, or one of the environment's kwargs names cuda.",
     )
     kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
         default=None,

@@ -95,14 +95,19 @@ def build_results_pod(
     claim: str | None = None,
     copy_from: str | None = None,
     lost_ranks: Sequence[int] = (),
+    with_gpu: bool = False,
 ) -> Manifest:
-    """Build the pod that collects, averages, evaluates and serves the learners' final models. It requests no GPU.
+    """Build the pod that collects, averages, evaluates and serves the learners' final models.
 
     For `small_requests` and `reduced_limits` see `overlay.build_results_resources`. To serve an existing model, the pod
-    mounts `claim`, or copies the result from the address `copy_from`. It does not wait for `lost_ranks`.
+    mounts `claim`, or copies the result from the address `copy_from`. It does not wait for `lost_ranks`. Only
+    `with_gpu` does it request a GPU, and then a learner's resources too, since it holds a whole scene.
     """
     worker, is_stored = _size_worker(run.spec, 0, settings), run.spec.storage is not None
     volume = run.spec.checkpoint.volume if claim is None else CheckpointVolume.model_validate({"claimName": claim})
+    if with_gpu and not worker.resource_claims:  # claims decide the number themselves
+        worker = worker.model_copy(update={"gpus": 1})
+    small = overlay.build_results_resources(worker, small_requests=small_requests, reduced_limits=reduced_limits)
     if copy_from is not None or (is_stored and volume is not None and volume.claim_name is None):
         volume = None
     variant = _PodVariant(
@@ -120,8 +125,8 @@ def build_results_pod(
         },
         # Kubernetes shows the loss of a node only on its ready pods, so the pod that makes the model is ready at once.
         readiness_path="/healthz" if claim is None and copy_from is None else "/readyz",
-        gpus=0,
-        resources=overlay.build_results_resources(worker, small_requests=small_requests, reduced_limits=reduced_limits),
+        gpus=worker.gpus if with_gpu else 0,
+        resources=overlay.build_resources(worker) if with_gpu else small,
         scheduling=overlay.build_results_scheduling(worker),
     )
     return _build_pod(run, owner, plan, settings, variant)

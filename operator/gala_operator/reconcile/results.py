@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from gala import names
 from gala.crd.status_schema import FinalModel, RequestedSize, ResultsStatus, RunStatus
-from gala.formats import pod_status, worker_status
+from gala.formats import notices, pod_status, worker_status
+from gala.placement import pods
 from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, WorkerRequest, plan_deletions
@@ -122,7 +123,8 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         and not ctx.losses.is_lost(ctx.pod_name(learner.rank))
         and (learner.ready or (_keeps_checkpoints(ctx, learner) and _has_not_started(ctx, learner)))
     ]
-    finish = _assess_host(ctx, since, pod, finished) or _assess_results_pod(ctx, since, pod)
+    is_due = not active or ctx.now >= since + STRAGGLER_TIMEOUT
+    finish = _assess_host(ctx, since, pod, finished, is_due=is_due) or _assess_results_pod(ctx, since, pod)
     short = bool(finished) and all(_falls_short(ctx, learner) for learner in finished)
     can_resume = all(_keeps_checkpoints(ctx, learner) for learner in finished) or any(
         _is_training(ctx, learner) for learner in stateful
@@ -134,7 +136,7 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         message = RESUMING_MESSAGE if finish.problem is None else finish.message
         finish = replace(finish, host=None, host_rank=None, finalize=(), is_storing=False, size=None)
         return replace(finish, message=message, create=(), delete=delete, requests=stops)
-    if pod is None and finish.host is None and active and ctx.now < since + STRAGGLER_TIMEOUT:
+    if pod is None and finish.host is None and not is_due:
         return FinishState(
             since=since,
             message=f"{len(finished)} of {len(stateful)} learners have finished; {active[0].name} has not yet.",
@@ -166,14 +168,28 @@ def _has_lost_its_sources(ctx: ReconcileContext, pod: ObservedPod, stateful: Seq
     )
 
 
+def _needs_gpu(ctx: ReconcileContext) -> bool:
+    kinds = [notice.kind for progress in ctx.observed.progress.values() for notice in progress.notices]
+    is_reported = notices.ENVIRONMENT_ON_GPU in (*kinds, *(ctx.recorded.notice_kinds or ()))
+    return pods.evaluates_on_gpu(ctx.spec, is_reported=is_reported)
+
+
 def _assess_host(
-    ctx: ReconcileContext, since: datetime, pod: ObservedPod | None, finished: Sequence[LearnerAssessment]
+    ctx: ReconcileContext,
+    since: datetime,
+    pod: ObservedPod | None,
+    finished: Sequence[LearnerAssessment],
+    *,
+    is_due: bool,
 ) -> FinishState | None:
     """Have a finished learner make the final model if the results pod cannot start; else return None.
 
     This needs no room beyond what the run had while it trained. The choice is written to the status before the learner
-    is asked, so that only one learner does the work.
+    is asked, so that only one learner does the work. Without storage the results pod serves until the run is deleted,
+    and must not hold a GPU that long. A learner then does an evaluation that needs one, once the model `is_due`.
     """
+    needs_gpu = _needs_gpu(ctx)
+    is_preferred = needs_gpu and ctx.spec.storage is None
     recorded = ctx.recorded.results
     history, chosen = FailureHistory.from_status(recorded), (recorded.host, recorded.host_rank)
     # After a restart of the operator the host has no progress until it is polled.
@@ -187,13 +203,15 @@ def _assess_host(
         ),
         None,
     )
-    if host is None and _cannot_start(ctx, pod):
-        host = next((learner for learner in finished if _hosted_results(learner)), None)
+    if host is None and (_cannot_start(ctx, pod) or (is_preferred and is_due and pod is None)):
+        suited = [learner for learner in finished if not needs_gpu or pods.uses_gpu(ctx.spec, learner.rank)]
+        host = next((learner for learner in suited if _hosted_results(learner)), None)
     if host is None or host.pod is None:
         return None
+    cause = "its evaluation needs a GPU" if is_preferred else "the results pod cannot start"
     finish = FinishState(
         since=since,
-        message=f"{MAKING_MESSAGE} in {host.name}, because the results pod cannot start.",
+        message=f"{MAKING_MESSAGE} in {host.name}, because {cause}.",
         history=history,
         host=host.pod.name,
         host_rank=host.rank if ctx.is_shared else None,
@@ -364,6 +382,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             created=ctx.losses.start_time(names.results_name(ctx.run.name), now),
             settings=ctx.settings,
             lost_ranks=[rank for rank in ctx.plan.ranks if ctx.losses.is_lost(ctx.pod_name(rank))],
+            with_gpu=_needs_gpu(ctx),
             **chosen._asdict(),
         )
         free = not ctx.is_name_taken(names.results_name(ctx.run.name))

@@ -196,7 +196,7 @@ class PodSpec(Section):
     )
     runtime_class_name: ObjectName | None = Field(
         default=None,
-        description="RuntimeClass of the pods, such as nvidia. If learners have GPUs, the results pod does not use it.",
+        description="RuntimeClass of the pods, such as nvidia. In a run with GPUs, a pod without one does not use it.",
     )
     termination_grace_period_seconds: Annotated[Integer, Field(ge=1, le=3600)] = Field(
         default=60, description="Seconds after SIGTERM for a learner to save a checkpoint and leave the ring."
