@@ -227,6 +227,7 @@ def s3(shared_s3_server, monkeypatch):
     """The running S3 server, with its variables in the environment and an empty prefix as its `uri`."""
     shared_s3_server.start()
     shared_s3_server.choose_prefix()
+    monkeypatch.setattr("gala.storage.backend.pacing.INTERVAL_SECONDS", 0.0)  # this server has no such limit
     for name, value in shared_s3_server.environment.items():
         monkeypatch.setenv(name, value)
     return shared_s3_server

@@ -163,7 +163,7 @@ def test_force_deletes_the_old_run_only_for_a_good_new_one(submit, namespace, s3
     old = get_run(namespace)["metadata"]
     for fields in ({}, {"storage": {"uri": "s3://no-such-bucket"}}):
         assert submit("--force", noise=LARGE, **fields)[0] == 2
-    assert submit("--force", "--no-code")[0] == 2
+    assert submit("--force", "--no-code", code={"requirements": ["numpy<2"]})[0] == 2
 
     rule = {"expression": "object.spec.seed != 13", "message": "unlucky seed"}
     match = {"apiGroups": ["gala.dev"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["galaruns"]}

@@ -106,8 +106,7 @@ class StoredRun:
             directory.write_record(RunRecord(uid=self.uid, state="stopped", start_time=time.time()))
         elif record.state == "finished":  # its launcher may have been killed during the last uploads
             with contextlib.closing(self._make_mirror(self._mirror.keep)) as mirror:
-                mirror.finish()
-                mirror.flush(STOP_SECONDS)
+                mirror.flush(STOP_SECONDS, with_copies=True)
 
     def start_mirroring(self) -> None:
         """Start the uploads. Raises: as the constructor."""
@@ -137,9 +136,8 @@ class StoredRun:
 
         Returns False as soon as `should_stop` returns True. Raises: SupersededError.
         """
-        self._mirror.finish()
         try:
-            return self._mirror.flush(should_stop=should_stop)
+            return self._mirror.flush(should_stop=should_stop, with_copies=True)
         finally:
             self.stop_mirroring()
 
@@ -147,14 +145,19 @@ class StoredRun:
         """Try to store the folder of a run that has stopped or failed, and report if that does not succeed."""
         if not self._is_mirroring:
             return
+        deadline = time.monotonic() + STOP_SECONDS
         try:
             is_stored = self._mirror.flush(STOP_SECONDS, should_stop=should_stop)
+            left = deadline - time.monotonic()
+            is_copied = is_stored and self._mirror.flush(left, should_stop=should_stop, with_copies=True)
         except SupersededError as error:
             self._report(str(error))
             return
         self._report_warnings()
         if not is_stored:
             self._report(f"the latest files are not in {self.uri} yet; resuming the run from this folder stores them")
+        elif not is_copied:
+            self._report(f"{self.uri} can be resumed, but not all files are at their own paths; gala fetch gets them")
 
     def _report_warnings(self) -> None:
         while self._warnings:

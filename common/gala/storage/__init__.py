@@ -2,7 +2,7 @@
 
 A writer calls `acquire`, which checks the storage and the run's identity and returns the `Lease`; then `restore`; and
 then keeps a `Mirror` running. A reader calls `download_run` or `download_model`, or lists `RunFiles`, without a
-lease. Only the files of `layout.is_public` can be read from a `Store` by their paths.
+lease. Only the files of `layout.is_public` are always at their own paths; for the others, see `copying`.
 
 All calls block and are thread-safe. obstore is imported by the first request.
 """
@@ -14,10 +14,10 @@ from gala.storage.format.claims import Claim, read_claim
 from gala.storage.format.listing import RunFiles
 from gala.storage.reader.download import download_model, download_run
 from gala.storage.reader.reading import copy_for_evaluation, copy_for_loading, copy_for_report
+from gala.storage.writer.copying import copy_to_own_paths
 from gala.storage.writer.lease import Lease, LeaseTimes, acquire
 from gala.storage.writer.mirror import Mirror, MirrorIntervals, MirrorStatus
 from gala.storage.writer.restoring import restore
-from gala.storage.writer.writing import copy_histories
 
 __all__ = [
     "Claim",
@@ -36,7 +36,7 @@ __all__ = [
     "copy_for_evaluation",
     "copy_for_loading",
     "copy_for_report",
-    "copy_histories",
+    "copy_to_own_paths",
     "download_model",
     "download_run",
     "is_uri",

@@ -126,8 +126,43 @@ def test_a_byte_is_uploaded_twice_at_most_across_resumes_and_once_more_at_the_en
     assert (stored.read(path), stored.read(path, 21_950, 22_450)) == (history, history[21_950:22_450])
     assert len(lease.store.list(versions.VERSIONS)) == 3  # two merged segments, and a loose one
     with take_lease(bucket_uri, member="results") as lease:
-        storage.copy_histories(lease)
+        storage.copy_to_own_paths(lease, keep=1)
     assert lease.store.read(path) == read_run_file(lease.store, path) == history
+
+
+def test_copies_are_renewed_only_when_outdated_and_go_with_their_checkpoints(lease, folder, monkeypatch):
+    def store(**options):
+        copied.clear()
+        store_folder(lease, folder, **options)
+        return sorted(lease.store.list("learner-0"))
+
+    copied, replace = [], lease.replace
+    monkeypatch.setattr(lease, "replace", lambda path, content: copied.append(path) or replace(path, content))
+    first, second, third = (layout.files_of(f"learner-0/checkpoints/step-{steps:012d}") for steps in (1, 2, 3))
+    others = ["learner-0/metrics.jsonl", "learner-0/log.txt"]
+    for steps in (1, 2):
+        write_checkpoint(folder, steps, b"old")
+    (folder / "metrics.jsonl").write_bytes(b"a\n")
+    (folder / "log.txt").touch()
+    assert store() == []
+    assert store(finish=True) == sorted(copied)
+    assert copied == second + others + first
+    assert (store(finish=True), copied) == (sorted(first + second + others), [])
+
+    write_checkpoint(folder, 2, b"new")
+    store(finish=True)
+    assert (copied, lease.store.read(second[0])) == (second, b"new")
+    write_checkpoint(folder, 3)
+    assert (store(), stored_steps(lease.store)) == (sorted(second + others), [3, 2])
+    assert store(finish=True) == sorted(second + third + others)
+
+
+def test_a_temporary_folder_that_cannot_be_used_costs_only_the_copies(lease, folder, monkeypatch, caplog):
+    monkeypatch.setattr("tempfile.tempdir", str(folder / "missing"))
+    write_checkpoint(folder, 1)
+    store_folder(lease, folder, finish=True)
+    assert (stored_steps(lease.store), lease.store.list("learner-0")) == ([1], {})
+    assert "gala fetch" in caplog.text
 
 
 def test_a_reader_follows_a_merge_of_the_segments_that_it_has_listed(lease, folder, monkeypatch):

@@ -33,11 +33,11 @@ def acquire(store, report):
     return storage.acquire(store, name="maze", spec=run.spec, uid="u", writer="w", member="launcher", report=report)
 
 
-def test_processes_that_start_together_make_seven_requests_each_and_leave_nothing(store, proxy):
+def test_processes_that_start_together_make_nine_requests_each_and_leave_nothing(store, proxy):
     said = []
     with ThreadPoolExecutor(4) as pool:  # a process and its replacement have the same name
         list(pool.map(lambda number: probe(store, f"learner-{number % 2}", said.append), range(4)))
-    assert len(proxy.requests) == 4 * 7
+    assert len(proxy.requests) == 4 * 9
     assert (said, store.list()) == ([], {})
 
 

@@ -9,6 +9,7 @@ import pytest
 from gala import storage
 from gala.errors import SupersededError
 from gala.storage.backend.store import PART_BYTES, Store
+from gala.storage.format import layout
 from gala.storage.writer import writing
 from gala.storage.writer.restoring import refuse_separate_history
 from stored_runs import read_run_files, store_folder, take_lease, write_checkpoint
@@ -73,6 +74,8 @@ def race(uri, folder, monkeypatch, *, successor, pause_at, kinds=("list", "read"
         assert after["learner-0/metrics.jsonl"] == metrics
         plain = [old.store.read(path) for path in (FINAL, "final/card.json", "learner-0/metrics.jsonl")]
         assert plain == [b"B 2", b"B 2", metrics]
+        for path in layout.files_of("learner-0/checkpoints/step-000000000002"):
+            assert old.store.read(path) == (folder / "b" / path).read_bytes()
     return bool(seen)
 
 

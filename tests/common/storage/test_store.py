@@ -9,6 +9,7 @@ import s3_server
 from gala import storage
 from gala.storage.backend import credentials
 from gala.storage.backend.store import PART_BYTES
+from gala.storage.backend.uri import parse_uri
 
 
 @pytest.fixture(params=["file", *(pytest.param(scheme, marks=pytest.mark.conda) for scheme in ("s3", "az"))])
@@ -103,7 +104,7 @@ def test_a_closed_port_is_an_outage(monkeypatch):
 def test_without_credentials_a_switched_off_metadata_service_is_refused(scheme, switch, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(storage.StorageRefusedError, match=f"no credentials.*{switch}.*secretName"):
-        credentials.check_credentials(storage.uri.parse_uri(f"{scheme}://bucket"))
+        credentials.check_credentials(parse_uri(f"{scheme}://bucket"))
 
 
 @pytest.mark.parametrize(

@@ -43,9 +43,7 @@ def mirror_of(lease, folder, **options):
 
 def store_folder(lease, folder, *, finish=False, **options):
     with mirror_of(lease, folder, **options) as mirror:
-        if finish:
-            mirror.finish()
-        assert mirror.flush()
+        assert mirror.flush(with_copies=finish)
 
 
 def list_run_files(store):

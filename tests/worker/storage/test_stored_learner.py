@@ -118,6 +118,10 @@ def test_a_stopped_learner_has_stored_its_files_and_a_new_pod_goes_on_from_them(
     assert pods.stored_checkpoints() == [40, 50]
     assert read_run_file(pods.store, "learner-0/log.txt") == b"from the first pod\nfrom the second pod\n"
     assert len(storage.RunFiles(pods.store, "learner-0/tensorboard").files) == 2
+    files = storage.RunFiles(pods.store, "learner-0")  # all are at their own paths too, and no pruned checkpoint is
+    assert {path: pods.store.read(path) for path in pods.store.list("learner-0")} == {
+        path: files.read(path) for path in list(files.files)
+    }
     assert storage.RunFiles(pods.store).sessions.open == {}
     storage.download_run(pods.store.uri, tmp_path / "laptop", checkpoints="newest")
     directory = RunDirectory(tmp_path / "laptop")

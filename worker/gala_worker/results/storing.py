@@ -94,7 +94,7 @@ class ResultsStorage:
         silent = self._wait_for_learners(lost_ranks)
         for rank in sorted({*silent, *lost_ranks}):  # their processes may live on, and must not write to an ended run
             self._retry(partial(self._connect().dismiss, names.learner_directory(rank)))
-        self._retry(lambda: storage.copy_histories(self._connect()))
+        self._retry(lambda: storage.copy_to_own_paths(self._connect(), keep=self._plan.spec.checkpoint.keep))
         self._retry(self._write_stored_defaults)
         self._upload(RECORD_FILES)
 

@@ -161,6 +161,8 @@ class LearnerStorage:
     def flush(self, give_up: Callable[[], bool], *, is_last: bool = False) -> bool:
         """Wait until the files on disk are stored, or until `give_up()`, which is polled. Return whether they are.
 
+        The learner must have stopped training: the files are then also copied to their own paths, if time permits.
+
         Args:
             is_last: the learner has finished. /status then shows the flush, for which the results pod waits.
 
@@ -172,6 +174,8 @@ class LearnerStorage:
                 return False
             time.sleep(POLL_SECONDS)  # the storage thread is connecting
         is_stored = self._mirror.flush(should_stop=give_up)
+        if is_stored and not self._mirror.flush(should_stop=give_up, with_copies=True):
+            log.warning("this learner's files are stored, but not all are at their own paths; gala fetch gets them")
         if is_stored and is_last:
             with self._writing_run_files:
                 self._is_flushed = True

@@ -49,8 +49,19 @@ def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
     Raises: StorageError, SupersededError.
     """
     store = lease.store
-    stored = read_json(store, names.PLAN_FILE)
-    if stored.get("runUid") == plan.run_uid and (count(stored, "epoch") or 0) >= plan.epoch:
+
+    def has_plan() -> bool:
+        stored = read_json(store, names.PLAN_FILE)
+        return stored.get("runUid") == plan.run_uid and (count(stored, "epoch") or 0) >= plan.epoch
+
+    def has_record() -> bool:
+        stored = read_json(store, names.RUN_FILE)
+        return (stored.get("uid"), stored.get("state")) == (plan.run_uid, "running")
+
+    def store_text(path: str, content: str) -> None:
+        lease.replace(path, content.encode(), unless=lambda: store.read(path) == content.encode())
+
+    if has_plan():
         return
     before = read_json(store, names.RUN_FILE)
     record = RunRecord(
@@ -60,10 +71,11 @@ def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
         wall_seconds=number(before, "wallSeconds") or 0.0,
     )
     store_code(store, run_dir)
-    lease.replace(names.SPEC_FILE, loader.dump(make_document(plan).document()).encode())
-    lease.replace(names.CONVENTIONS_FILE, conventions.to_json(plan.spec.environment.conventions).encode())
-    lease.replace(names.RUN_FILE, record.to_json().encode())
-    lease.replace(names.PLAN_FILE, plan.to_json().encode())  # last, since it marks the others as stored
+    # All learners come here at their start, and a key takes one write a second, so none repeats another's.
+    store_text(names.SPEC_FILE, loader.dump(make_document(plan).document()))
+    store_text(names.CONVENTIONS_FILE, conventions.to_json(plan.spec.environment.conventions))
+    lease.replace(names.RUN_FILE, record.to_json().encode(), unless=has_record)
+    lease.replace(names.PLAN_FILE, plan.to_json().encode(), unless=has_plan)  # last: it marks the others as stored
 
 
 def keep_stored_defaults(store: Store, plan: RunPlan, unset: Collection[str]) -> RunPlan:

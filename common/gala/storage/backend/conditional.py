@@ -13,6 +13,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Final
 
+from gala.storage.backend import pacing
 from gala.storage.backend.errors import RequestRefusedError
 from gala.storage.backend.store import LONG_TIMEOUT, PART_BYTES, SHORT_TIMEOUT, SMALL_BYTES, Store
 
@@ -24,38 +25,55 @@ MAX_BYTES: Final = 4 * 2**30
 class ConditionalStore(Store):
     """A `Store` that can replace an object conditionally."""
 
-    _has_conditions = True
+    has_conditions = True
+    """Whether the server obeys `If-Match`. If not, it is not sent."""
+    _strips_quotes = False
+    """Ceph RGW and DigitalOcean Spaces give an ETag in quotes, but accept it in `If-Match` only without them."""
 
-    def try_conditions(self, empty: str) -> bool:
-        """Find out, on an empty object of the caller's, whether the server knows `If-Match`. If not, it is not sent."""
-        if self.location.scheme == "s3":  # the other providers all do
-            trial = ConditionalStore(self.location)
-            trial._proven = self._proven - {"create"}  # else a refusal would count as an outage
-            try:
-                self._has_conditions = not trial._put_if(empty, b"", {"e_tag": f'"{uuid.uuid4().hex}"'})
-            except RequestRefusedError:
-                self._has_conditions = False
-        return self._has_conditions
+    def try_conditions(self, path: str, content: bytes) -> None:
+        """Find out how an S3 server takes `If-Match`, by rewriting an object of the caller's with its `content`."""
+        trial = ConditionalStore(self.location)
+        trial._proven = self._proven - {"create"}  # else a refusal would count as an outage
+        self.has_conditions = False
+        with contextlib.suppress(RequestRefusedError):
+            for quote in ('"', ""):
+                self._strips_quotes = not quote
+                if trial._put_if(path, content, {"e_tag": f"{quote}{uuid.uuid4().hex}{quote}"}):
+                    return  # it ignores the condition
+                if trial._put_if(path, content, self._read_condition(path)):
+                    self.has_conditions = True
+                    return
 
-    def try_replace(self, path: str, content: bytes, confirm: Callable[[], object]) -> bool:
+    def try_replace(self, path: str, content: bytes | memoryview, confirm: Callable[[], object]) -> bool:
         """Call `confirm`, which may raise, and then write an object, unless another caller has written it since.
 
         Returns: whether it was written.
         """
         if self.location.scheme == "file":
             return self._rename_over(path, content, confirm)
-        if not self._has_conditions or len(content) > MAX_BYTES:
+        pacing.wait_for_turn(uri := f"{self.uri}/{path}")  # now, so that the write closely follows `confirm`
+        if not self.has_conditions or len(content) > MAX_BYTES:
             confirm()
             self.write(path, content)
             return True
-        mode: str | dict[str, Any] = "create"
-        with contextlib.suppress(FileNotFoundError):
-            found = self._send("read", lambda: self._client().head(self._key(path)), may_be_missing=True)
-            mode = {key: found[key] for key in ("e_tag", "version") if found[key] is not None}
+        condition = self._read_condition(path)
         confirm()
-        return self._put_if(path, content, mode)
+        if not (is_written := self._put_if(path, content, condition)):
+            pacing.note_write(uri)  # that of the other caller
+        return is_written
 
-    def _put_if(self, path: str, content: bytes, mode: str | dict[str, Any]) -> bool:
+    def _read_condition(self, path: str) -> str | dict[str, Any]:
+        """Return obstore's mode for a write that succeeds only while the object is as it is now."""
+        try:
+            found = self._send("read", lambda: self._client().head(self._key(path)), may_be_missing=True)
+        except FileNotFoundError:
+            return "create"
+        condition = {key: found[key] for key in ("e_tag", "version") if found[key] is not None}
+        if self._strips_quotes and "e_tag" in condition:
+            condition["e_tag"] = condition["e_tag"].strip('"')
+        return condition
+
+    def _put_if(self, path: str, content: bytes | memoryview, mode: str | dict[str, Any]) -> bool:
         def put() -> bool:
             from obstore.exceptions import AlreadyExistsError, PreconditionError
 
@@ -65,9 +83,9 @@ class ConditionalStore(Store):
                 return False
             return True
 
-        return self._send("create", put)
+        return self._change("create", path, put)
 
-    def _rename_over(self, path: str, content: bytes, confirm: Callable[[], object]) -> bool:
+    def _rename_over(self, path: str, content: bytes | memoryview, confirm: Callable[[], object]) -> bool:
         folder = f"{STAGED}/{hashlib.sha256(path.encode()).hexdigest()[:16]}"  # so that no search for `path` finds it
         staged = f"{folder}/{uuid.uuid4().hex}"
         self.write(staged, content)

@@ -43,6 +43,7 @@ class Cause(enum.Enum):
     """The reason for a failed request."""
 
     OUTAGE = enum.auto()
+    THROTTLED = enum.auto()
     CREDENTIALS_OUTAGE = enum.auto()
     """The service that issues credentials is unreachable or failing."""
     SETTINGS = enum.auto()
@@ -187,7 +188,8 @@ def _diagnose_storage(location: Location, failure: _Failure) -> Diagnosis:
         why = f"no response from {failure.server}" if failure.server else summarise(failure.text)
         return Diagnosis(Cause.OUTAGE, f"{location} is unreachable: {why}{_describe_tls(failure)}")
     if failure.is_passing or status in (409, 416):
-        return Diagnosis(Cause.OUTAGE, f"{location} is failing: the server responds with {answer}")
+        cause = Cause.THROTTLED if status == 429 else Cause.OUTAGE
+        return Diagnosis(cause, f"{location} is failing: the server responds with {answer}")
     if _KMS.search(failure.text):
         return Diagnosis(
             Cause.REFUSED,

@@ -21,6 +21,10 @@ class StorageError(GalaError):
     """The storage is unreachable or failing; a retry may help."""
 
 
+class ThrottledError(StorageError):
+    """The storage has not carried out the request, because it gets too many."""
+
+
 class DeleteDeniedError(StorageError):
     """The storage responds, but does not permit or implement a deletion. A run can go on without it."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import random
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -14,9 +15,15 @@ from pathlib import Path
 from typing import IO, Any, Final, Literal, TypeVar
 
 from gala.errors import GalaError, describe_installation
-from gala.storage.backend import credentials, errors, libraries
+from gala.storage.backend import credentials, errors, libraries, pacing
 from gala.storage.backend.diagnosis import Cause, Diagnosis, SourceError, diagnose, diagnose_source, summarise
-from gala.storage.backend.errors import DeleteDeniedError, RequestRefusedError, StorageError, StorageRefusedError
+from gala.storage.backend.errors import (
+    DeleteDeniedError,
+    RequestRefusedError,
+    StorageError,
+    StorageRefusedError,
+    ThrottledError,
+)
 from gala.storage.backend.uri import Location, parse_uri
 
 log = logging.getLogger(__name__)
@@ -30,6 +37,8 @@ LONG_TIMEOUT: Final = timedelta(seconds=180)
 """For one part of an upload, which allows for an uplink of 0.5 Mbit/s."""
 RETRIES: Final = 3
 """obstore's own, within seconds. It is the callers that outlast an outage."""
+THROTTLED_RETRIES: Final = 3
+"""For a change that is answered with 429, as when another process has just written the same key."""
 CREDENTIALS_SECONDS: Final = 20.0
 """A first request waits this long for a failing source of credentials. On a new pod, GKE's needs several seconds."""
 
@@ -60,7 +69,7 @@ def open_store(uri: str) -> Store:
 
 
 class Store:
-    """The files under one URI, by relative paths with slashes. A write is atomic.
+    """The files under one URI, by relative paths with slashes. A write is atomic, and waits for its turn (`pacing`).
 
     Every method raises StorageError for an outage and StorageRefusedError for wrong credentials or a missing bucket.
     Once a kind of request has succeeded in this process, its refusal is a StorageError too, with the same message:
@@ -124,14 +133,14 @@ class Store:
             partial.unlink(missing_ok=True)
         return True
 
-    def write(self, path: str, content: bytes) -> None:
+    def write(self, path: str, content: bytes | memoryview) -> None:
         """Create or replace a file."""
         timeout = SHORT_TIMEOUT if len(content) <= SMALL_BYTES else LONG_TIMEOUT
-        self._send("write", lambda: self._put(path, content, timeout))
+        self._change("write", path, lambda: self._put(path, content, timeout))
 
     def replace(self, path: str, content: bytes) -> None:
         """Write a small file that is known to exist. That can need another permission than writing a new one."""
-        self._send("replace", lambda: self._put(path, content, SHORT_TIMEOUT))
+        self._change("replace", path, lambda: self._put(path, content, SHORT_TIMEOUT))
 
     def create(self, path: str, content: bytes) -> bool:
         """Write a small file unless it exists, and return whether it was written. Of several callers, one succeeds."""
@@ -145,7 +154,7 @@ class Store:
                 return False
             return True
 
-        return self._send("create", put)
+        return self._change("create", path, put)
 
     def upload(self, path: str, source: Path) -> None:
         """Store a local file, up to the size that it has now."""
@@ -161,12 +170,12 @@ class Store:
         if size <= PART_BYTES:
             self.write(path, b"".join(read_parts()))
         else:
-            self._send("write", lambda: self._put(path, read_parts(), LONG_TIMEOUT))
+            self._change("write", path, lambda: self._put(path, read_parts(), LONG_TIMEOUT))
 
     def delete(self, path: str) -> None:
         """Delete a file if it exists. Raises: DeleteDeniedError if that is not permitted or not implemented."""
         with contextlib.suppress(FileNotFoundError):
-            self._send("delete", lambda: self._client().delete(self._key(path)), may_be_missing=True)
+            self._change("delete", path, lambda: self._client().delete(self._key(path)))
         if self.location.scheme == "file" and (folder := Path("/", self._key(path)).parent).name.startswith("step-"):
             with contextlib.suppress(OSError):  # an empty folder would look like a checkpoint
                 folder.rmdir()
@@ -174,7 +183,7 @@ class Store:
     def _key(self, path: str) -> str:
         return f"{self.location.path}/{path}".strip("/")
 
-    def _put(self, path: str, content: bytes | Iterator[bytes], timeout: timedelta) -> None:
+    def _put(self, path: str, content: bytes | memoryview | Iterator[bytes], timeout: timedelta) -> None:
         self._client(timeout).put(self._key(path), content, chunk_size=PART_BYTES, max_concurrency=2)
 
     def _client(self, timeout: timedelta = SHORT_TIMEOUT) -> Any:
@@ -185,6 +194,25 @@ class Store:
         if source is not None:
             source()  # here, because obstore would turn its error into text
         return client
+
+    def _change(self, kind: _Kind, path: str, request: Callable[[], object]) -> bool:
+        """Make a request that changes a file. Return False if the request does, because its condition has failed."""
+        uri, retries = f"{self.uri}/{path}", THROTTLED_RETRIES
+        while True:
+            if kind != "delete" or self.location.scheme == "gs":  # only GCS counts a deletion as a write
+                pacing.wait_for_turn(uri)
+            try:
+                is_done = self._send(kind, request, may_be_missing=kind == "delete") is not False
+            except ThrottledError:
+                pacing.note_write(uri, random.SystemRandom().uniform(1, 2))  # processes that collide must part
+                if not retries:
+                    raise
+                retries -= 1
+                pacing.wait_for_turn(uri)
+            else:
+                if is_done and kind != "delete":
+                    pacing.note_write(uri)
+                return is_done
 
     def _send(self, kind: _Kind, request: Callable[[], _Result], *, may_be_missing: bool = False) -> _Result:
         """Make a request, and translate obstore's errors. With `may_be_missing`, that can be FileNotFoundError."""
@@ -216,6 +244,8 @@ class Store:
             time.sleep(errors.backoff_seconds(failures))
 
     def _choose_error(self, kind: _Kind, found: Diagnosis) -> GalaError:
+        if found.cause is Cause.THROTTLED:
+            return ThrottledError(found.message)
         if found.cause in (Cause.OUTAGE, Cause.CREDENTIALS_OUTAGE):
             return StorageError(found.message)
         if found.cause is Cause.SETTINGS:  # any request that has succeeded proves them

@@ -66,7 +66,9 @@ class Lease:
     Every method that makes a request raises StorageError and StorageRefusedError as `Store` does.
     """
 
-    def __init__(self, store: Store, claim: Claim, session: Session, times: LeaseTimes) -> None:
+    def __init__(
+        self, store: Store, conditional: ConditionalStore, claim: Claim, session: Session, times: LeaseTimes
+    ) -> None:
         self.store = store
         self.claim = claim
         self.session = session
@@ -77,7 +79,7 @@ class Lease:
         self.loss = ""
         """Says who has superseded this process; empty until it has found out."""
         self._times = times
-        self._conditional = ConditionalStore(store.location)
+        self._conditional = conditional
         self._serial = 0
         """That of the last write that has returned."""
         self._knock: StoredFile | None = None
@@ -120,10 +122,16 @@ class Lease:
             finally:
                 self._serial += 1  # a request that failed may still have taken effect
 
-    def replace(self, path: str, content: bytes) -> None:
-        """Write a file at its own path, but never over that of a successor. Raises: SupersededError."""
+    def replace(self, path: str, content: bytes | memoryview, *, unless: Callable[[], bool] = lambda: False) -> None:
+        """Write a file at its own path, but never over that of a successor.
+
+        Args:
+            unless: asked before each attempt whether another process has made the write unnecessary.
+
+        Raises: SupersededError.
+        """
         for conflicts in range(MAX_CONFLICTS):
-            if self._conditional.try_replace(path, content, self.confirm):
+            if unless() or self._conditional.try_replace(path, content, self.confirm):
                 return
             time.sleep(backoff_seconds(conflicts) / 10)
         raise StorageError(f"{self.store.uri}/{path} cannot be replaced, because it keeps changing")
@@ -139,16 +147,11 @@ class Lease:
             record_end(self.store, successor, 0)
             self._end_predecessors(successor)
 
-    def begin(self, report: Callable[[str], object]) -> None:
+    def begin(self) -> None:
         """Announce the session, end those that it supersedes, and start renewing. Raises: SupersededError."""
         self._knock = self.store.stat(KNOCK)
         self.confirm()  # writes the first heartbeat
         self._end_predecessors(self.session)
-        if not self._conditional.try_conditions(self.session.heartbeat):
-            report(
-                f"warning: the server of {self.store.uri} does not support If-Match, so a writer that has lost the run "
-                "could still overwrite its final model; upgrade the server"
-            )
         threading.Thread(target=self._keep_renewing, name="storage-lease", daemon=True).start()
 
     def release(self) -> None:
@@ -245,7 +248,7 @@ def acquire(
         SupersededError: a newer incarnation of this member has started.
     """
     times = times or LeaseTimes()
-    probe(store, member, report)
+    conditional = probe(store, member, report)
     claim = read_claim(store)
     while claim is None or claim.writer != writer or claim.uids[-1] != uid or list_differences(claim, spec):
         generation = 0 if claim is None else claim.generation
@@ -277,8 +280,8 @@ def acquire(
         # In place, because a new generation would end this run's pods that still have the earlier release.
         claim = dataclasses.replace(claim, format=FORMAT)
         store.write(claim_path(claim.generation), claim.to_json())
-    lease = Lease(store, claim, _name_session(store, claim, member, incarnation), times)
-    lease.begin(report)
+    lease = Lease(store, conditional, claim, _name_session(store, claim, member, incarnation), times)
+    lease.begin()
     return lease
 
 

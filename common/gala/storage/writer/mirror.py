@@ -23,8 +23,9 @@ from gala.errors import GalaError, SupersededError, describe_exception
 from gala.formats import diagnostics
 from gala.storage.backend.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.format import layout
+from gala.storage.writer.copying import copy_to_own_paths
 from gala.storage.writer.lease import Lease
-from gala.storage.writer.writing import FileWriter, copy_histories, find_end_of_lines
+from gala.storage.writer.writing import FileWriter, find_end_of_lines
 
 log = logging.getLogger(__name__)
 
@@ -115,8 +116,10 @@ class Mirror:
         """The monotonic time before which a growing file is not uploaded again."""
         # Guarded by the condition.
         self._changed = threading.Condition()
-        self._is_woken = self._is_closed = self._has_finished = False
+        self._is_woken = self._is_closed = False
         self._flushes_requested = self._flushes_done = 0
+        self._last_with_copies = 0
+        """The number of the latest flush that has asked for copies."""
         self._lost: SupersededError | None = None
 
     def start(self) -> None:
@@ -134,10 +137,18 @@ class Mirror:
             self._is_woken = self._status.healthy  # an outage keeps its back-off
             self._changed.notify_all()
 
-    def flush(self, timeout_seconds: float | None = None, *, should_stop: Callable[[], bool] = lambda: False) -> bool:
+    def flush(
+        self,
+        timeout_seconds: float | None = None,
+        *,
+        should_stop: Callable[[], bool] = lambda: False,
+        with_copies: bool = False,
+    ) -> bool:
         """Wait until everything that is in the folder now is stored. Return False after the timeout or `should_stop`.
 
-        `should_stop` is called several times a second.
+        Args:
+            should_stop: called several times a second.
+            with_copies: also copy the stored files to their own paths (`copying`), because training has ended.
 
         Raises: SupersededError.
         """
@@ -146,6 +157,8 @@ class Mirror:
         with self._changed:
             self._is_woken = self._status.healthy or self._flushes_requested == self._flushes_done
             self._flushes_requested = request = self._flushes_requested + 1
+            if with_copies:
+                self._last_with_copies = request
             self._changed.notify_all()
         while True:
             with self._changed:
@@ -158,11 +171,6 @@ class Mirror:
             if self._is_closed or time.monotonic() >= deadline or should_stop():
                 return False
 
-    def finish(self) -> None:
-        """Make every later flush also copy the run's histories to their own paths; see `copy_histories`."""
-        with self._changed:
-            self._has_finished = True
-
     def close(self) -> None:
         """Stop without a flush. An upload that has begun may still end, but no other begins."""
         with self._changed:
@@ -174,8 +182,9 @@ class Mirror:
         while not self._is_closed:
             with self._changed:
                 request, self._is_woken = self._flushes_requested, False
+                with_copies = self._last_with_copies > self._flushes_done
             try:
-                is_whole = self._synchronise(is_flush=request > self._flushes_done)
+                is_whole = self._synchronise(is_flush=request > self._flushes_done, with_copies=with_copies)
             except Exception as error:  # whatever it is, the status must show it and the next pass may succeed
                 message = str(error) if isinstance(error, GalaError) else describe_exception(error)
                 self._status = replace(self._status, healthy=False, message=message)
@@ -196,7 +205,7 @@ class Mirror:
                     self._changed.notify_all()
                 self._changed.wait_for(lambda: self._is_woken or self._is_closed, seconds)
 
-    def _synchronise(self, *, is_flush: bool) -> bool:
+    def _synchronise(self, *, is_flush: bool, with_copies: bool) -> bool:
         """Make one pass. Return False if a checkpoint vanished before its upload, so that a newer one is waiting."""
         local = self._scan()
         self._count_pending(local)
@@ -228,9 +237,10 @@ class Mirror:
                 writer.remove(path)
             del self._uploaded[path]
         self._count_pending(local)
-        if is_flush and self._has_finished:
-            copy_histories(self._lease)
         self._clean(writer)
+        if with_copies:
+            self._writer = None  # it does not know the copies, which must be deleted with their checkpoints
+            copy_to_own_paths(self._lease, self._prefix.rstrip("/"), keep=self.keep)
         if is_flush:
             self._lease.confirm()
         return is_whole

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import logging
 import os
 from collections.abc import Callable, Iterable
 from typing import IO, Final
@@ -14,8 +13,6 @@ from gala.storage.format.listing import RunFiles
 from gala.storage.format.versions import NO_SESSION, Kind, Piece, RunFile
 from gala.storage.writer.lease import Lease
 
-log = logging.getLogger(__name__)
-
 MAX_LOOSE_SEGMENTS: Final = 256
 """This many are merged into one, which is never merged again. At one in 15 s, that leaves 23 objects a day."""
 LARGE_SEGMENT_BYTES: Final = 2**19
@@ -24,8 +21,6 @@ MAX_SEGMENT_BYTES: Final = 64 * 2**20
 """Writers and readers hold a few segments in memory."""
 MAX_DELETIONS: Final = 64
 """The most that one call of `clean` deletes, so that uploads never wait long."""
-MAX_COPY_BYTES: Final = 256 * 2**20
-"""The limit of `copy_histories`, which holds a file in memory."""
 MAX_LINE_BYTES: Final = 2**20
 
 
@@ -41,6 +36,8 @@ class FileWriter:
         self.stored = RunFiles(lease.store, folder)
         """Kept up to date with this object's writes."""
         self._obsolete: set[str] = set()
+        self._copies: set[str] = set()
+        """The objects at their files' own paths that newer pieces hide. They stay for users' programs (`copying`)."""
         self._discard(self.stored.unused)
 
     def size(self, path: str) -> int | None:
@@ -79,6 +76,8 @@ class FileWriter:
         """Give up a file. Readers see it until `clean` has deleted it."""
         if (file := self.stored.files.pop(path, None)) is not None:
             self._discard(file.pieces)
+            if path in self._copies:
+                self._obsolete.add(path)
 
     @property
     def has_obsolete(self) -> bool:
@@ -87,7 +86,9 @@ class FileWriter:
     def clean(self) -> bool:
         """Delete some of the objects that no file needs. Return False if the storage responds, but does not delete."""
         self._lease.confirm()  # the writes that have made them obsolete count
-        for key in sorted(self._obsolete, key=lambda key: (not layout.checkpoint_of(key), key))[:MAX_DELETIONS]:
+        # Checkpoints first, and of these the copies, which readers would take once the versions are gone.
+        order = sorted(self._obsolete, key=lambda key: (not layout.checkpoint_of(key), key not in self._copies, key))
+        for key in order[:MAX_DELETIONS]:
             try:
                 self._lease.store.delete(key)
             except (StorageError, StorageRefusedError):
@@ -106,26 +107,8 @@ class FileWriter:
         self._discard(self.stored.files.setdefault(path, RunFile()).apply(piece))
 
     def _discard(self, pieces: Iterable[Piece]) -> None:
-        # A growing file at its own path is a copy for users' programs.
-        self._obsolete.update(
-            each.key for each in pieces if each.session != NO_SESSION or not layout.is_growing(each.key)
-        )
-
-
-def copy_histories(lease: Lease) -> None:
-    """Write the metrics, logs and TensorBoard events of a finished run to their own paths, for users' programs.
-
-    Raises: what the lease does.
-    """
-    stored = RunFiles(lease.store)
-    for path, file in list(stored.files.items()):
-        has_segments = layout.is_growing(path) and file.pieces[-1].session != NO_SESSION
-        if not has_segments or layout.is_diagnostic(path) or lease.store.size(path) == file.size:
-            continue
-        if file.size > MAX_COPY_BYTES:
-            log.warning("%s/%s is too large for a copy at that path; gala fetch downloads it", lease.store.uri, path)
-        elif (content := stored.read(path)) is not None:
-            lease.replace(path, content)
+        for piece in pieces:
+            (self._copies if piece.session == NO_SESSION else self._obsolete).add(piece.key)
 
 
 def find_end_of_lines(file: IO[bytes], size: int) -> int:
