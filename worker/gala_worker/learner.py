@@ -41,6 +41,7 @@ from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import exit_superseded
 from gala_worker.training.agent import Agent
+from gala_worker.training.avoided_success import AvoidedSuccess
 from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
 from gala_worker.training.custom import CustomAgent
@@ -123,6 +124,7 @@ class Learner:
             storage_status=storage.status if storage else None,
         )
         monitor.telemetry.network = describe_network(agent.flat.schema)
+        self._avoided_success = AvoidedSuccess(plan.spec.environment, monitor.notices)
         self._callbacks = Callbacks(plan.spec, monitor.notices.add)
         if storage:
             storage.keep_trying(monitor.metrics.paused)
@@ -241,6 +243,7 @@ class Learner:
         assert self._collector is not None
         episodes = self._collector.pop_episodes()
         self.monitor.telemetry.on_update(None, episodes, self._counters)
+        self._avoided_success.add(episodes)
         self._callbacks.after_rollout(episodes)
 
     def _announce_setup(self) -> None:
@@ -273,6 +276,7 @@ class Learner:
             skipped.check_update(update, self._collector, counters)
             episodes = self._collector.pop_episodes() if self._collector else algorithm.pop_episodes()
             self.monitor.telemetry.on_update(update, episodes, counters)
+            self._avoided_success.add(episodes)
             if has_callbacks and update is not None:
                 self._callbacks.after_update(episodes)
             if self._checks:
@@ -290,6 +294,7 @@ class Learner:
                 self._tick(now)
         if self.is_complete:
             skipped.check_end(counters)
+            self._avoided_success.end()
 
     def _finish(self) -> None:
         """Write a checkpoint and, if the run is complete, the final model."""

@@ -88,7 +88,7 @@ def test_a_results_pod_that_finds_no_room_is_given_up_after_ten_seconds(scene, w
     run = finishing(scene)
     run.pod(None, phase="Pending", ready=False, **waits)
     assert run.step(after=9).requeue_at == run.at(run.seconds + 1)
-    assert "results" not in run.status
+    assert "host" not in run.status["results"]
     run.step(after=1)
     actions = run.step()
     assert (deleted(actions), actions.finalize) == (["pong-results"], ("10.0.0.0",))

@@ -44,6 +44,11 @@ def test_gymnax_learns_cartpole(train):
     assert train("gymnax", 100_000, {"simulators": 64})["meanReturn"] > 200
 
 
+def test_envpool_plays_whole_episodes(train):
+    score = train("envpool", 256, {"simulators": 4})
+    assert score["meanReturn"] == score["meanEpisodeSteps"] > 5
+
+
 def test_playground_plays_whole_episodes_and_gives_its_metrics(train):
     score = train("mujoco_playground", 4400, {"simulators": 4, "infoMeans": ["reward/upright"]})
     assert score["meanEpisodeSteps"] == 1000

@@ -21,6 +21,7 @@ from gala_worker.environments.check import check_run
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.model import make_policy
 from gpu_process import on_fake_gpu, on_gpu
+from reaching import Reach
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread", "gpu_processes")
 
@@ -75,6 +76,18 @@ def test_a_same_step_reset_has_no_dummy_step_and_keeps_the_last_observation(name
         assert transition.truncated.tolist() == transition.starts.tolist() == [True, False, True]
         assert transition.valid.all()
         assert simulators.pop_episodes() == [Episode(2, 2), Episode(3, 3), Episode(2, 2), Episode(4, 4)]
+
+
+def test_gymnaxs_wrapper_is_one_instance_although_it_declares_no_mode(monkeypatch, caplog) -> None:
+    class Wrapper(Reach):
+        __module__, metadata = "gymnax.wrappers.gym", {}
+
+    monkeypatch.setattr("reaching.Wrapper", Wrapper, raising=False)
+    with closing(make_simulators(describe("reaching:Wrapper"), 16)) as simulators:
+        assert simulators.get_attr("ends") == (True,)
+        simulators.reset(0)
+        assert simulators.step(np.ones(16, int)).resets_at_once
+    assert not caplog.text
 
 
 def test_the_largest_batch_is_one_instance() -> None:
