@@ -48,6 +48,8 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.entropyCoefficientSchedule": FEATURES_FORMAT,
     "hyperparameters.targetKl": FEATURES_FORMAT,
     "hyperparameters.recomputeAdvantages": FEATURES_FORMAT,
+    "hyperparameters.rollingWindow": FEATURES_FORMAT,
+    "hyperparameters.valueClipRange": FEATURES_FORMAT,
 }
 """The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
 oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""

@@ -156,7 +156,10 @@ MOVES: Final = Moves(
             "Welcome": "RendezvousWelcome",
         },
         "gala_worker.algorithms.own": {"OwnLearner": "CustomLearner", "OwnUpdate": "CustomUpdate"},
-        "gala_worker.algorithms.ppo": {"normalise": "normalise_advantages"},
+        "gala_worker.algorithms.ppo": {
+            "normalise": "gala_worker.algorithms.updates.losses:normalise_advantages",
+            "ppo_loss": "gala_worker.algorithms.updates.losses:ppo_loss",
+        },
         "gala_worker.algorithms.process_group": {
             "Connecting": "PendingGroup",
             "Exchange": "Collective",

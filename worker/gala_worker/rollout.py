@@ -126,7 +126,7 @@ class Collector:
             max_reward: `find_bad_data` reports larger rewards, for actors whose rollouts would be rejected.
             between_steps: called before every step. An exception ends the rollout and propagates from `collect`.
         """
-        shape = (rollout_length, simulators.num_simulators)
+        shape = self._shape = (rollout_length, simulators.num_simulators)
         self._simulators = simulators
         self.max_episode_steps = simulators.max_episode_steps
         self._policy = policy
@@ -135,7 +135,7 @@ class Collector:
         self._max_reward = max_reward
         self._between_steps = between_steps
         self.after_rollout: Callable[[], None] = lambda: None
-        """Called at the end of every `collect`, for the run's callbacks."""
+        """Called at the end of every rollout, for the run's callbacks."""
         self._statistics = policy.normalisation if observe else None
         self._is_first = True
         self._last: Rollout | None = None
@@ -143,8 +143,6 @@ class Collector:
         self._device = device
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
         self.generator = torch.Generator(device).manual_seed(derive_action_seed(seed))
-        self._rewards = np.empty(shape, np.float32)
-        self._flags = np.empty((3, *shape), np.bool_)
         self._starts = torch.ones(shape[1], dtype=torch.bool, device=device)
         first = simulators.reset(seed)
         self._observations = self._to_device(first)
@@ -183,13 +181,25 @@ class Collector:
 
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
+        rollout = self.collect_segment(self._shape[0])
+        self.after_rollout()
+        return rollout
+
+    def collect_segment(self, length: int, before_step: Callable[[], None] | None = None) -> Rollout:
+        """Run `length` of a rollout's T steps. The caller calls `after_rollout` after the last segment.
+
+        Args:
+            before_step: may change the parameters and statistics in place, unless the policy has convolutions. Only
+                the recording, not the cache, then describes the policy that acted.
+        """
         time_shares.switch(time_shares.ACTING)
-        if self._statistics is not None and self._pending_vectors:
-            pending = self._pending_vectors
-            self._statistics.update(pending[0] if len(pending) == 1 else torch.cat(pending))
-            pending.clear()
+        self._rewards = np.empty((length, self._shape[1]), np.float32)
+        self._flags = np.empty((3, *self._rewards.shape), np.bool_)
+        self.update_statistics()
         mlp = self._cache.numpy_mlp
-        actions, values, recording = self._act_in_torch() if mlp is None else self._act_in_numpy(mlp)
+        actions, values, recording = (
+            self._act_in_torch(before_step) if mlp is None else self._act_in_numpy(mlp, before_step)
+        )
         self._is_first = False
         terminated, truncated, valid = self._flags
         rewards = np.clip(self._rewards, -1.0, 1.0) if self._clip_rewards else self._rewards
@@ -211,8 +221,17 @@ class Collector:
             recording=recording,
         )
         time_shares.switch(time_shares.OTHER)
-        self.after_rollout()
         return self._last
+
+    def update_statistics(self) -> None:
+        """Add the last steps' observations to the policy's statistics now, instead of before the next steps."""
+        if self._statistics is not None and (pending := self._pending_vectors):
+            self._statistics.update(pending[0] if len(pending) == 1 else torch.cat(pending))
+            pending.clear()
+
+    def set_last(self, rollout: Rollout) -> None:
+        """Make `find_bad_data` search this recorded rollout instead of the last segment."""
+        self._last = rollout
 
     def _step_simulators(self, t: int, actions: Any) -> Transition:
         """Execute the actions of step `t`, and store the rewards and flags."""
@@ -248,13 +267,15 @@ class Collector:
     def _locate(self, limits: list[_TimeLimit]) -> Tensor:
         return self._to_device(np.concatenate([each.positions for each in limits]))
 
-    def _act_in_torch(self) -> tuple[Tensor, Tensor, Recording | None]:
-        """Run the T steps with any policy, and return the `Rollout`'s actions, values and recording."""
+    def _act_in_torch(self, before_step: Callable[[], None] | None) -> tuple[Tensor, Tensor, Recording | None]:
+        """Run the steps with any policy, and return the `Rollout`'s actions, values and recording."""
         actions, parameters = [], []
         first_state = self._state
         self._cache.begin()
         for t in range(len(self._rewards)):
             self._between_steps()
+            if before_step is not None:
+                before_step()
             self._record_step(t)
             output = self._cache.act(self._observations, self._starts)
             self._state = output.state
@@ -272,10 +293,15 @@ class Collector:
         self._record_step(len(self._rewards))
         recording = None
         if self._recorded is not None:
-            recording = Recording(self._recorded, self._recorded_starts, torch.stack(parameters), first_state)
+            rows = slice(len(self._rewards) + 1)
+            recording = Recording(
+                self._recorded[rows], self._recorded_starts[rows], torch.stack(parameters), first_state
+            )
         return torch.stack(actions), self._cache.compute_values(self._observations, self._starts), recording
 
-    def _act_in_numpy(self, mlp: NumpyMlp) -> tuple[Tensor, Tensor, Recording | None]:
+    def _act_in_numpy(
+        self, mlp: NumpyMlp, before_step: Callable[[], None] | None
+    ) -> tuple[Tensor, Tensor, Recording | None]:
         """Do what `_act_in_torch` does for the built-in MLP, with tensors only for the results."""
         length, batch = self._rewards.shape
         first = self._observations.numpy()
@@ -288,6 +314,9 @@ class Collector:
         mlp.refresh()
         for t in range(length):
             self._between_steps()
+            if before_step is not None:
+                before_step()
+                mlp.refresh()
             with np.errstate(all="ignore"):  # not around the simulators, whose warnings are the user's
                 columns, prepared = mlp.compute_parameters(observations[t])
                 actions.append(mlp.distribution.sample(columns, self.generator))
@@ -349,10 +378,10 @@ class Collector:
         if self._last is None:
             return None
         rewards, observed = self._last.rewards, self._last.values
-        if self._has_vector and self._recorded is not None:
-            vectors = self._policy.extract_vector(self._recorded.flatten(0, 1))
+        if self._has_vector and (recording := self._last.recording) is not None:
+            vectors = self._policy.extract_vector(recording.observations.flatten(0, 1))
             assert vectors is not None
-            observed = vectors.view(*self._recorded.shape[:2], -1)
+            observed = vectors.view(*recording.observations.shape[:2], -1)
         elif self._has_vector:
             last = self._policy.input_vector(self._policy.prepare(self._observations))
             observed = torch.cat((self._last.cache.stacked_vectors(), last.unsqueeze(0)))

@@ -78,8 +78,8 @@ class Hyperparameters(Section):
         default=None,
         description="Gossip: a moving average of a learner's updates makes it move 1 + this times as far, so that more"
         " learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8, or 4 with GALA-PPO)"
-        " minus 1, but none for a custom trainer, for GALA-PPO on images, with gossip.mixing plain-average or in a run"
-        " that began without.",
+        " minus 1, but none for a custom trainer, for GALA-PPO on images or with a rolling window, with"
+        " gossip.mixing plain-average or in a run that began without.",
     )
     reward_clipping: Switch | None = Field(
         default=None,
@@ -91,7 +91,7 @@ class Hyperparameters(Section):
         " are clipped, because large returns can prevent learning. Scores are raw.",
     )
     epochs: Annotated[Integer, Field(ge=1, le=1000)] = algorithm_dependent_field(
-        "epochs", 4, "PPO: passes over each rollout."
+        "epochs", 4, "PPO: passes over each rollout, and so the uses of each step."
     )
     minibatches: Annotated[Integer, Field(ge=1, le=65_536)] = algorithm_dependent_field(
         "minibatches",
@@ -104,6 +104,18 @@ class Hyperparameters(Section):
     )
     clip_range_schedule: Literal["constant", "linear"] = Field(
         default="constant", description="PPO: constant, or linear from clipRange to 0 at totalSteps."
+    )
+    value_clip_range: Annotated[Number, Field(gt=0, le=1_000_000)] | None = Field(
+        default=None,
+        description="PPO: the value loss uses predictions clipped to those from acting plus or minus this, in units of"
+        " the normalised rewards. Unset = no clipping.",
+    )
+    rolling_window: Switch | None = Field(
+        default=None,
+        description="GALA-PPO: several learners learn from their last rolloutLength steps while they act, and exchange"
+        " every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset = true, except"
+        " in a run that began without. Images, recurrent policies, momentumWeight, maxStaleness, everyUpdates above 1"
+        " and diagnostics need whole rollouts.",
     )
     target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(
         default=None,

@@ -109,7 +109,7 @@ class Learner:
             "adam_epsilon": 1e-3,
             "rms_prop_epsilon": 1e-2,
         }
-        hyper = Hyperparameters(**settings | changes)
+        hyper = self.hyper = Hyperparameters(**settings | changes)
         self.policy = make_policy(self.simulators.observation_space, ACTIONS[actions], network, seed=seed)
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
         # A new policy is nearly uniform and has no biases, which would hide mistakes.

@@ -88,7 +88,10 @@ def test_plain_average_is_the_papers_algorithm_unless_a_weight_is_set(train):
 
 
 def ppo(**hyperparameters):
-    return {"algorithm": "GALA-PPO", "hyperparameters": {"rolloutLength": 4, "epochs": 1, **hyperparameters}}
+    return {
+        "algorithm": "GALA-PPO",
+        "hyperparameters": {"rolloutLength": 4, "epochs": 1, "rollingWindow": False, **hyperparameters},
+    }
 
 
 @pytest.mark.parametrize(("learners", "weight"), [(1, 0), (9, 2), (100, 3)])

@@ -139,6 +139,13 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
         first.until(lambda: any(edge.messages for edge in first.algorithm.stats().edges if edge.direction == "in"))
         first.step()
         assert first.algorithm.stats().mixes == 0, "it has mixed untrained parameters in"
+        taken, resume = {}, late.algorithm.resume
+
+        def note_state(tensors: Any) -> None:  # a rolling update goes on after it
+            resume(tensors)
+            taken.update({name: tensor.clone() for name, tensor in late.algorithm.checkpoint_tensors().items()})
+
+        late.algorithm.resume = note_state
         with ThreadPoolExecutor() as aside:
             caught_up = aside.submit(late.until, lambda: late.algorithm.stats().mixes)
             while not caught_up.done():
@@ -148,7 +155,7 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
         assert late.counters.wall_seconds == 50.0
         assert late.counters.return_statistics == first.counters.return_statistics
         for name, tensor in first.algorithm.checkpoint_tensors().items():
-            assert torch.equal(late.algorithm.checkpoint_tensors()[name], tensor), name
+            assert torch.equal(taken[name], tensor), name
         assert [event["peer"] for event in late.algorithm.events() if event["event"] == "caught-up"] == [0]
         first.until(lambda: first.algorithm.stats().mixes, late)
 

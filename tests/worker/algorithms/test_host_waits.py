@@ -1,6 +1,7 @@
 """Learning on a GPU makes the host wait once per update, and gives the results of the CPU."""
 
 import math
+import types
 
 import pytest
 import torch
@@ -10,6 +11,7 @@ from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.optimizers.adam import Adam
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
@@ -56,6 +58,26 @@ def test_the_host_waits_once_per_step_and_once_per_update(algorithm: str, enviro
     simulators.close()
 
 
+@pytest.mark.parametrize("environment", ["CartPole-v1", "Pendulum-v1"])
+@on_fake_gpu
+def test_a_rolling_update_waits_once_more_per_step(environment: str) -> None:
+    device = torch.device("cuda")
+    simulators = make_simulators(Environment(id=environment), 4)
+    policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
+    flat = FlatState(policy, policy.gossiped_buffers())
+    hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True)
+    ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
+    options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
+    collector, rolling = Collector(simulators, policy, device=device, record=True, **options), RollingUpdate(ppo, hyper)
+    ring = types.SimpleNamespace(add_steps=lambda steps: None, exchange=lambda: None)
+    rolling.update(collector, ring, 0.0, learners=2)
+    start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
+    assert not rolling.update(collector, ring, 0.0, learners=2).is_skipped
+    assert fake_cuda.count_host_waits() - start == 2 * T + 1  # the last is for the update's KL
+    assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
+    simulators.close()
+
+
 @on_gpu
 def test_adam_without_waits_equals_adam_on_the_cpu_and_skips_non_finite_gradients() -> None:
     gradients = torch.randn(12, 50, generator=torch.Generator().manual_seed(1))
@@ -65,7 +87,11 @@ def test_adam_without_waits_equals_adam_on_the_cpu_and_skips_non_finite_gradient
     for device in ("cpu", "cuda"):
         parameters = torch.ones(50, device=device)
         adam = Adam(parameters, epsilon=1e-5)
-        norms = [adam.run(part, learning_rate=0.01, max_gradient_norm=0.5) for part in gradients.to(device).chunk(2)]
+        norms = []
+        for part in gradients.to(device).chunk(2):
+            for gradient in part:
+                adam.queue_step(gradient, learning_rate=0.01, max_gradient_norm=0.5)
+            norms.append(adam.finish_steps())
         state = {name: tensor.cpu() for name, tensor in adam.state.items()}
         results.append({"parameters": parameters.cpu(), "norms": torch.tensor(norms), **state})
     assert int(results[1]["optimizer.steps"]) == 9

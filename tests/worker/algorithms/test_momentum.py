@@ -26,7 +26,7 @@ class Learner:
 
     def step(self, gradient, *, rate=1e-3, max_norm=1e9, measure=False):
         if self.optimizer.momentum is not None:
-            self.optimizer.momentum.prepare(self.weight, self.updates)
+            self.optimizer.momentum.set_weight(self.weight, self.updates)
         self.updates += 1
         return self.optimizer.step(gradient, learning_rate=rate, max_gradient_norm=max_norm, measure_update=measure)
 
@@ -108,7 +108,7 @@ def test_the_largest_default_weight_converges_at_every_curvature_where_the_plain
     steps = torch.tensor([1e-3, 1e-2, 0.1, 0.5, 2.0, 5.3, 5.6])
     x, momentum = torch.ones_like(steps), SlowMomentum(steps)
     for update in range(3000):
-        momentum.prepare(7.0, update)
+        momentum.set_weight(7.0, update)
         direction = x.clone()
         momentum.extend_(direction, slice(None))
         x = (x - steps * direction).clamp(-1e6, 1e6)

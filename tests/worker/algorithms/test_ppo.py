@@ -16,15 +16,12 @@ from torch import Tensor
 from dummy_transitions import assert_dummies_do_not_matter
 from gala.spec import GalaRun, Hyperparameters, Policy, parse
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
-from gala_worker.algorithms.updates.losses import A2CLoss
+from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence, normalise_advantages, ppo_loss
 from gala_worker.algorithms.updates.ppo import (
     ADAPTIVE_RATES,
     MAX_UPDATE_KL,
     PPO,
     adapt_learning_rate,
-    measure_divergence,
-    normalise_advantages,
-    ppo_loss,
 )
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import make_simulators
@@ -188,7 +185,7 @@ def test_each_epoch_sees_every_transition_once(recurrent: bool, monkeypatch: pyt
         seen.append(rest[2])  # the returns, which differ for every transition
         return original(log_prob, behaviour, *rest, **options)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.ppo.ppo_loss", watched)
+    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.ppo_loss", watched)
     learner.ppo.update(learner.rollout, 0.0)
     assert len(seen) == 6
     epochs = [torch.cat([part.flatten() for part in seen[k : k + 2]]).sort().values for k in (0, 2, 4)]
@@ -245,7 +242,7 @@ def test_the_linear_clip_range_schedule_decays_to_zero(monkeypatch: pytest.Monke
         seen.append(clip_range)
         return original(*given, clip_range=clip_range, **options)
 
-    monkeypatch.setattr("gala_worker.algorithms.updates.ppo.ppo_loss", watched)
+    monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.ppo_loss", watched)
     for schedule in ("constant", "linear"):
         with plain_path():
             learner = Learner(epochs=1, minibatches=1, clipRange=0.2, clipRangeSchedule=schedule)

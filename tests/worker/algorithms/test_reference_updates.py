@@ -47,7 +47,7 @@ def train(name, *, plain):
         learner.rule.momentum.weight = weight
     elif weight:
         learner.rule.momentum = SlowMomentum(parameters)
-        learner.rule.momentum.prepare(weight, 100)
+        learner.rule.momentum.set_weight(weight, 100)
     update = [learner.train()[1] for _ in range(3)][-1]
     projections = random.normal(size=(8, len(parameters))) @ (parameters - start).numpy()
     return update.record() | {"updateNorm": update.update_norm}, projections.tolist()

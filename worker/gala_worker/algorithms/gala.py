@@ -3,8 +3,8 @@
     one update by the local learner -> offer the parameters -> mix what the neighbours sent
 
 Gossip is independent of the local learner. Here that is advantage actor-critic (GALA-A2C) or PPO (GALA-PPO), acting in
-simulators; in `custom` it is a user's trainer. GALA-A2C adds `momentum` and GALA-PPO `outer_momentum`, so that more
-learners learn sooner.
+simulators; in `custom` it is a user's trainer. So that more learners learn sooner, GALA-A2C adds `momentum`.
+GALA-PPO exchanges within its updates (`gala_rolling`), or else adds `outer_momentum`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from gala_worker.algorithms.optimizers import momentum
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
+from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES, ROLLING_WINDOW
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.gossip.history import History
@@ -61,6 +61,8 @@ class GossipAlgorithm(Algorithm):
         """The global steps that the parameters are known to reflect. It names checkpoints, so it never decreases."""
         self._next_fetch = 0
         """The number of mixes from which a neighbour's state may be fetched again."""
+        self._extra_versions = 0
+        """The offers made within updates. An offer's version is the number of updates plus this, so it always grows."""
         self._events: list[dict[str, Any]] = []
         self._isolation = Isolation()
         spec, flat = setup.plan.spec, setup.flat
@@ -138,14 +140,12 @@ class GossipAlgorithm(Algorithm):
             self._update_progress(counters)  # the run may have reached its total steps meanwhile
             raise
         time_shares.switch(time_shares.GOSSIP)
-        counters.updates += 1
-        counters.steps += steps
         self._history.add_update(steps, self.plan, counters.wall_seconds)
-        gossip.merge_progress({self.setup.me.rank: counters.steps})
-        self._update_progress(counters)  # a state request may be answered during the exchange
+        self._count_update(counters, steps)
         mixing = None
         if counters.updates % self.plan.spec.gossip.every_updates == 0:
-            gossip.offer(flat.vector, version=counters.updates, steps=counters.steps, give_up=self._should_give_up)
+            version = counters.updates + self._extra_versions
+            gossip.offer(flat.vector, version=version, steps=counters.steps, give_up=self._should_give_up)
             own_steps = self._history.total
             if mixing := gossip.mix(flat.vector, self._should_give_up):
                 self._update_progress(counters)
@@ -157,6 +157,13 @@ class GossipAlgorithm(Algorithm):
             if diagnostics.is_due(counters.updates):
                 diagnostics.snapshot(counters.updates, flat.trainable, flat.gradient)
         return update
+
+    def _count_update(self, counters: Counters, steps: int) -> None:
+        """Count a finished update of `steps` steps."""
+        counters.updates += 1
+        counters.steps += steps
+        self._gossip.merge_progress({self.setup.me.rank: counters.steps})
+        self._update_progress(counters)  # a state request may be answered during the next exchange
 
     def _update_progress(self, counters: Counters) -> None:
         """Copy the peers' progress and the parameters' history into `counters`."""
@@ -282,7 +289,9 @@ class Gala(GossipAlgorithm):
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
         """Restore the momentum and its rule. A run without one continues without, unless its spec sets a weight."""
         added = self._learner.momentum
-        if added is not None and not added.resume(tensors) and self.plan.spec.hyperparameters.momentum_weight is None:
+        if added is None or added.resume(tensors) or ROLLING_WINDOW in tensors:  # momentum then replaces the window
+            return
+        if self.plan.spec.hyperparameters.momentum_weight is None:
             log.info("this run began without momentum and continues so; hyperparameters.momentumWeight adds it")
             self._learner.momentum = None
 
@@ -294,8 +303,6 @@ class Gala(GossipAlgorithm):
     def learn(self, counters: Counters, *, measure: bool) -> tuple[UpdateResult, int]:
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
-        if isinstance(added := self._learner.momentum, OuterMomentum):
-            added.prepare(self.plan.spec)
-        elif added is not None:
-            added.prepare(momentum.choose_weight(self.plan.spec), counters.updates)
+        if self._learner.momentum is not None:
+            self._learner.momentum.prepare(self.plan.spec, counters.updates)
         return self._learner.update(rollout, self.fraction_done(counters), measure_update=measure), rollout.num_steps

@@ -59,12 +59,15 @@ class History:
         """The steps of all ranks in the parameters."""
         return sum(self.steps.values())
 
-    def add_update(self, steps: int, plan: RunPlan, wall_seconds: float) -> None:
-        """Record a local update of `steps` steps, and adapt the tolerance to it and to the run's training time."""
+    def add_update(self, steps: int, plan: RunPlan, wall_seconds: float, *, update_steps: int | None = None) -> None:
+        """Record `steps` local steps, and adapt the tolerance to the size of an update and to the run's training time.
+
+        `update_steps` is that size, if the steps are only a part of an update.
+        """
         self.steps[self._rank] = self.steps.get(self._rank, 0) + steps
         spec = plan.spec
         rounds = NEAR_ROUNDS + (spec.learners.bit_length() if spec.topology.type == "OnePeerExponential" else 0)
-        self._near_steps = rounds * spec.learners * spec.gossip.every_updates * steps
+        self._near_steps = rounds * spec.learners * spec.gossip.every_updates * (update_steps or steps)
         self._fraction = max_lag_fraction(plan, wall_seconds)
 
     def is_near(self, lacking: int, total: int) -> bool:

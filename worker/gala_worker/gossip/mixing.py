@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -48,6 +49,22 @@ def mix_(x: Tensor, messages: Sequence[Tensor], local: Sequence[Tensor | None], 
         for other, tensor, weight in zip(others, local, weights, strict=False):
             step = torch.sub(other, now if tensor is None else next(then), out=apart[: len(part)])
             part.add_(step, alpha=weight)
+
+
+def average_(x: Tensor, messages: Sequence[Tensor]) -> None:
+    """Replace x with the mean of x and the messages: `mix_` with equal weights and no earlier parameters.
+
+    A small vector is averaged in NumPy, because a learner may do this after every optimiser step.
+    """
+    share = 1 / (1 + len(messages))
+    if len(x) > BLOCK or not x.is_cpu or messages[0].dtype != x.dtype:
+        mix_(x, messages, [None] * len(messages), [share] * len(messages))
+        return
+    own = x.detach().numpy()
+    with np.errstate(all="ignore"):
+        for step in [message.numpy() - own for message in messages]:
+            step *= share
+            own += step
 
 
 @torch.no_grad()

@@ -109,6 +109,11 @@ class SenderSession(OutboundSession):
         if not posted:
             self.link.wake()
 
+    def is_idle(self) -> bool:
+        """Return whether the last message has been acknowledged. The caller holds the lock."""
+        self._poll_ack()
+        return not self._outbox.in_flight
+
     def _post(self, now: float) -> bool:
         """Try to send through the mailbox. Return True if the stream has nothing to send."""
         mailbox = self._mailbox

@@ -31,6 +31,7 @@ from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.history import History, Standing
 from gala_worker.gossip.mixing import Distance, distance
 from gala_worker.gossip.neighbourhood import Neighbourhood
+from gala_worker.gossip.out_peers import OutEdge
 from gala_worker.gossip.rules import AverageRule, MessageWeight, MixingRule, PushSumRule, TakenMessages
 from gala_worker.transport.base import Transport
 from gala_worker.transport.membership import Identity
@@ -208,6 +209,7 @@ class GossipPeer:
         version: int,
         steps: int,
         give_up: Callable[[], bool] = lambda: False,
+        queues: bool = True,
     ) -> None:
         """Queue the parameters for this round's out-peers, with one copy.
 
@@ -217,9 +219,11 @@ class GossipPeer:
         Args:
             vector: [N] float32; may be modified once this returns. With push-sum and bfloat16 messages, their
                 rounding error is added to it.
-            version: this learner's update count; must increase with each call.
+            version: this learner's update count, or a finer count; must increase with each call.
             steps: the number of steps that this learner has taken.
             give_up: polled several times a second while waiting.
+            queues: if False, leave out the out-peers that have not taken the last offer. A queued message wakes
+                threads in both processes, which is wasted if the next offer follows soon.
         """
         began = time.perf_counter()
         state = self._state
@@ -229,7 +233,9 @@ class GossipPeer:
             state.version = version
             state.known_progress[state.rank] = max(steps, state.known_progress.get(state.rank, 0))
             routes = self._neighbours.out_peers.routes
-            edges = routes[round % len(routes)]
+            edges: Sequence[OutEdge] = routes[round % len(routes)]
+            if not queues:
+                edges = [edge for edge in edges if edge.session is not None and edge.session.is_idle()]
             snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
             snapshot.buffer.copy_(vector)
@@ -275,6 +281,18 @@ class GossipPeer:
             return mixing
         finally:
             self._seconds += time.perf_counter() - began
+
+    def mix_and_offer(self, vector: Tensor, *, version: int, steps: int) -> Mixing | None:
+        """Call `mix` and then `offer`, for a learner that exchanges every few optimiser steps. Never blocks.
+
+        Its messages can be many exchanges late, and correcting their delay would then diverge. They are averaged
+        plainly, which keeps the result between the inputs at any delay. Mixing first passes news on a round sooner.
+        """
+        with self._condition:
+            self._rule.forget_offers()
+        mixing = self.mix(vector)
+        self.offer(vector, version=version, steps=steps, queues=False)
+        return mixing
 
     def _wait(self, predicate: Callable[[], bool], give_up: Callable[[], bool]) -> None:
         with self._condition:

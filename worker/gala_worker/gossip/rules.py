@@ -16,7 +16,7 @@ from torch import Tensor
 from gala_worker.gossip.buffers import ParameterSnapshot, ReceivedMessage
 from gala_worker.gossip.history import History, Standing
 from gala_worker.gossip.in_peers import InEdge
-from gala_worker.gossip.mixing import keep_remainder_, mix_
+from gala_worker.gossip.mixing import average_, keep_remainder_, mix_
 from gala_worker.gossip.neighbourhood import Neighbourhood
 from gala_worker.gossip.out_peers import OutEdge
 from gala_worker.gossip.push_sum import PushSumOutbox, max_weight, push_sum_mix_
@@ -184,7 +184,7 @@ class MixingRule(ABC):
         """Account for taken messages that are not mixed."""
 
     def forget_offers(self) -> None:  # noqa: B027 averaging only
-        """Stop comparing messages with earlier offers, because the vector has been replaced."""
+        """Stop comparing messages with earlier offers, and average them plainly until there are new ones."""
 
     @abstractmethod
     def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
@@ -255,6 +255,9 @@ class AverageRule(MixingRule):
     def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
         share = 1 / (1 + len(messages))
         offers = [self._offer_at_send_time(message) for message in messages]
+        if not any(offers):
+            average_(vector, [message.buffer for message in messages])
+            return [MessageWeight(share)] * len(messages)
         weights = [share if offer is None else share * LATE_WEIGHT for offer in offers]
         trained, rest = slice(self._num_parameters), slice(self._num_parameters, None)
         mix_(
@@ -264,7 +267,7 @@ class AverageRule(MixingRule):
             weights,
         )
         # Statistics are averaged plainly: adding a difference could make a variance negative.
-        mix_(vector[rest], [message.buffer[rest] for message in messages], [None] * len(offers), [share] * len(offers))
+        average_(vector[rest], [message.buffer[rest] for message in messages])
         return [
             MessageWeight(weight, None if offer is None else offer.version)
             for weight, offer in zip(weights, offers, strict=True)

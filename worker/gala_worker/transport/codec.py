@@ -5,6 +5,7 @@ Shapes: N is the length of the flat parameter vector.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, Protocol, TypeVar
@@ -51,8 +52,7 @@ def is_finite(buffer: Tensor) -> bool:
     """Return whether all elements are finite. Usually takes one pass over [N] and no temporary."""
     # Any NaN or infinity makes the sum non-finite, so the exact check is needed only if the sum overflows.
     # Sum in the buffer's dtype: summing bfloat16 as float32 would convert the whole buffer first.
-    total = torch.sum(buffer)
-    return bool(torch.isfinite(total)) or bool(torch.isfinite(buffer).all())
+    return math.isfinite(torch.sum(buffer).item()) or bool(torch.isfinite(buffer).all())
 
 
 def num_chunks(num_bytes: int) -> int:

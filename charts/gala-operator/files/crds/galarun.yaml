@@ -651,8 +651,8 @@ spec:
                   momentumWeight:
                     description: 'Gossip: a moving average of a learner''s updates makes it move 1 + this times as far, so
                       that more learners learn sooner. 0 = none. Unset = the square root of spec.learners (at most 8, or 4
-                      with GALA-PPO) minus 1, but none for a custom trainer, for GALA-PPO on images, with gossip.mixing plain-average
-                      or in a run that began without.'
+                      with GALA-PPO) minus 1, but none for a custom trainer, for GALA-PPO on images or with a rolling window,
+                      with gossip.mixing plain-average or in a run that began without.'
                     type: number
                     minimum: 0
                     maximum: 100
@@ -664,7 +664,8 @@ spec:
                       they are clipped, because large returns can prevent learning. Scores are raw.
                     type: boolean
                   epochs:
-                    description: 'PPO: passes over each rollout. Default: 4; GALA-PPO and PPO without images 10.'
+                    description: 'PPO: passes over each rollout, and so the uses of each step. Default: 4; GALA-PPO and PPO
+                      without images 10.'
                     type: integer
                     minimum: 1
                     maximum: 1000
@@ -689,6 +690,19 @@ spec:
                     enum:
                     - constant
                     - linear
+                  valueClipRange:
+                    description: 'PPO: the value loss uses predictions clipped to those from acting plus or minus this, in
+                      units of the normalised rewards. Unset = no clipping.'
+                    type: number
+                    minimum: 0
+                    maximum: 1000000
+                    exclusiveMinimum: true
+                  rollingWindow:
+                    description: 'GALA-PPO: several learners learn from their last rolloutLength steps while they act, and
+                      exchange every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset
+                      = true, except in a run that began without. Images, recurrent policies, momentumWeight, maxStaleness,
+                      everyUpdates above 1 and diagnostics need whole rollouts.'
+                    type: boolean
                   targetKl:
                     description: 'PPO: an update ends early once a minibatch''s approximate KL divergence from the acting
                       policy exceeds 1.5 times this. With learningRateSchedule adaptive, the rate changes instead. Unset =

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from gala import names
-from gala.spec.defaults import choose_defaults
+from gala.algorithms import GALA_PPO
+from gala.spec.defaults import choose_defaults, trains_on_images
 from gala.spec.run import GalaRun, RunSpec
+
+MIN_WINDOW_LENGTH: Final = 4
+"""A shorter window would get new steps too rarely to differ from a whole rollout."""
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -22,7 +28,29 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f"spec.worker.gpus: each pod reserves {worker.gpus} GPUs and uses only {per_pod}, one for each learner;"
             f" set it to {per_pod}, or raise spec.worker.learnersPerPod and spec.learners to use more GPUs"
         )
+    if run.spec.hyperparameters.rolling_window and (obstacle := find_window_obstacle(run.spec)):
+        warnings.append(
+            f"spec.hyperparameters.rollingWindow: has no effect, because {obstacle} needs whole rollouts; remove one of"
+            " the two"
+        )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
+
+
+def find_window_obstacle(spec: RunSpec) -> str | None:
+    """Return the first setting that rules out GALA-PPO's rolling window, if any. Only a worker sees other images."""
+    hyper, gossip = spec.hyperparameters, spec.gossip
+    obstacles = {
+        f"algorithm {spec.algorithm}": spec.algorithm != GALA_PPO,
+        "hyperparameters.rollingWindow: false": hyper.rolling_window is False,
+        "hyperparameters.momentumWeight": hyper.momentum_weight is not None,
+        f"a hyperparameters.rolloutLength below {MIN_WINDOW_LENGTH}": hyper.rollout_length < MIN_WINDOW_LENGTH,
+        "gossip.maxStaleness": gossip.max_staleness is not None,
+        "gossip.everyUpdates": gossip.every_updates > 1,
+        "diagnostics.everyUpdates": spec.diagnostics.every_updates is not None,
+        "policy.recurrent": spec.policy.recurrent,
+        "a policy that sees images": trains_on_images(spec.model_dump(mode="json", by_alias=True)),
+    }
+    return next((name for name, applies in obstacles.items() if applies), None)
 
 
 def describe_defaults_on_images(spec: RunSpec) -> str:

@@ -7,7 +7,6 @@ epsilon is added to the bias-corrected square root, and there is no weight decay
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
 from typing import cast
 
 import numpy as np
@@ -56,6 +55,8 @@ class Adam:
             STEPS: self._steps,
         }
         self._arrays = small_arrays(self._parameters, self._average, self._square_average, self._scratch)
+        self._norms: list[float] = []
+        self._queued_norms: list[Tensor] = []
 
     def step(
         self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float, measure_update: bool = False
@@ -116,28 +117,28 @@ class Adam:
         parameters -= scratch
         return Step(norm, compute_norm(scratch, squares=scratch) if measures else None)
 
-    def run(
-        self, gradients: Iterable[Tensor], *, learning_rate: float | Callable[[], float], max_gradient_norm: float
-    ) -> list[float]:
-        """Make a `step` with each of at least one gradient [P], and return their norms.
-
-        A gradient is requested only after the previous step, so a generator can compute it from the new parameters.
-        A callable `learning_rate` is asked after each. The host waits for a GPU only once, at the end.
-        """
-        rate = learning_rate if callable(learning_rate) else lambda: learning_rate
+    def queue_step(self, gradient: Tensor, *, learning_rate: float, max_gradient_norm: float) -> None:
+        """Take a `step` without waiting for a GPU. `state` is complete only after `finish_steps`."""
         if self._parameters.device.type == "cpu":
-            return [
-                self.step(gradient, learning_rate=rate(), max_gradient_norm=max_gradient_norm).gradient_norm
-                for gradient in gradients
-            ]
-        steps = self._parameters.new_full((), int(self._steps), dtype=torch.float64)
-        queued = [self._queue_step(gradient, steps, rate(), max_gradient_norm) for gradient in gradients]
-        norms: list[float] = torch.stack(queued).tolist()
-        self._steps.add_(sum(map(math.isfinite, norms)))
+            step = self.step(gradient, learning_rate=learning_rate, max_gradient_norm=max_gradient_norm)
+            self._norms.append(step.gradient_norm)
+            return
+        if not self._queued_norms:
+            self._queued_steps = self._parameters.new_full((), int(self._steps), dtype=torch.float64)
+        self._queued_norms.append(self._step_on_device(gradient, self._queued_steps, learning_rate, max_gradient_norm))
+
+    def finish_steps(self) -> list[float]:
+        """Return the gradient norms of the steps queued since the last call. The host waits once for a GPU."""
+        norms, self._norms = self._norms, []
+        if self._queued_norms:
+            norms, self._queued_norms = torch.stack(self._queued_norms).tolist(), []
+            self._steps.add_(sum(map(math.isfinite, norms)))
         return norms
 
     @torch.no_grad()
-    def _queue_step(self, gradient: Tensor, steps: Tensor, learning_rate: float, max_gradient_norm: float) -> Tensor:
+    def _step_on_device(
+        self, gradient: Tensor, steps: Tensor, learning_rate: float, max_gradient_norm: float
+    ) -> Tensor:
         """Make a `step` whose decisions are all taken on the device, count it in `steps` [], and return the norm []."""
         norm = torch.linalg.vector_norm(gradient)
         is_finite = norm.isfinite()

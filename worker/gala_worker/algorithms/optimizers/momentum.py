@@ -66,7 +66,11 @@ class SlowMomentum:
         self._own_share = 1.0
         self._rate = 0.0
 
-    def prepare(self, weight: float, updates: int) -> None:
+    def prepare(self, spec: RunSpec, updates: int) -> None:
+        """Take the weight for the next update from the spec. `updates` came before that update."""
+        self.set_weight(choose_weight(spec), updates)
+
+    def set_weight(self, weight: float, updates: int) -> None:
         """Set the weight for the next update, which has `updates` updates before it."""
         if self.weight and not weight:
             self.average.zero_()  # it would be out of date when the run has several learners again

@@ -33,7 +33,7 @@ class Rule(NamedTuple):
     """The constants of new runs. They are stored with the average, so that a run keeps those that it began with."""
 
     decay: float = 0.6
-    """A longer memory lags behind the policy, which changes within a few updates; see docs/results/ppo.md."""
+    """A longer memory lags behind the policy, which changes within a few updates."""
     damping: float = 0.5
     gain: float = 1.0
     exponent: float = 0.5
@@ -49,8 +49,11 @@ class OuterMomentum:
         self.weight = 0.0
         """A constant change moves the parameters 1 + weight times as far. At 0, do not call `extend_`."""
 
-    def prepare(self, spec: RunSpec) -> None:
-        """Set the weight: `hyperparameters.momentumWeight`, or its default for the present number of learners."""
+    def prepare(self, spec: RunSpec, updates: int = 0) -> None:
+        """Set the weight: `hyperparameters.momentumWeight`, or its default for the present number of learners.
+
+        The arguments are those of `SlowMomentum.prepare`. This rule has no warm-up, and ignores `updates`.
+        """
         weight = spec.hyperparameters.momentum_weight
         if weight is None:
             longest = MAX_RESPONSE / max(1 - self.rule.decay, 0.01)

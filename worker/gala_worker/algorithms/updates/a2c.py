@@ -1,7 +1,6 @@
 """Advantage actor-critic (the synchronous form of Mnih et al. 2016): one parameter update per rollout.
 
-This module applies `returns`, `losses` and `rmsprop` to the flat parameter vector. For the built-in MLP on a CPU,
-`numpy_gradient` replaces the first two.
+The update applies a `Gradient` and `rmsprop` to the flat parameter vector.
 """
 
 from __future__ import annotations
@@ -11,14 +10,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, SupportsFloat
 
-import numpy as np
-
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.optimizers.momentum import SlowMomentum
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop, Step
-from gala_worker.algorithms.updates.losses import A2CLoss, a2c_loss
-from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient, to_loss
-from gala_worker.algorithms.updates.returns import compute_targets
+from gala_worker.algorithms.updates.gradient import Gradient
+from gala_worker.algorithms.updates.losses import A2CLoss
+from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
+from gala_worker.algorithms.updates.torch_gradient import TorchGradient
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.rollout import Rollout
@@ -66,7 +64,7 @@ class A2C:
         self._policy = policy
         self._flat = flat
         self._hyper = hyperparameters
-        self._numpy: NumpyGradient | None = None
+        self._gradient: Gradient | None = None
         self.optimizer = RMSprop(
             flat.trainable, decay=hyperparameters.rms_prop_decay, epsilon=hyperparameters.rms_prop_epsilon
         )
@@ -90,37 +88,10 @@ class A2C:
 
     def gradient(self, rollout: Rollout, progress: float = 0.0) -> A2CLoss:
         """Return the loss of `rollout` and store its gradient in `flat.gradient` [P]. The parameters are unchanged."""
-        hyper = self._hyper
-        entropy_coefficient = scheduled_entropy_coefficient(hyper, progress)
-        if (mlp := rollout.cache.numpy_mlp) is not None:
-            if self._numpy is None or self._numpy.mlp is not mlp:
-                self._numpy = NumpyGradient(mlp, self._flat, hyper)
-            with np.errstate(all="ignore"):
-                transitions = self._numpy.read_cached(rollout)
-                chosen = transitions.valid.nonzero()[0]
-                return to_loss(self._numpy.differentiate(transitions, chosen, None, entropy_coefficient))
-        returns, advantages = compute_targets(
-            rollout.rewards,
-            rollout.values,
-            rollout.terminated,
-            rollout.truncated,
-            discount=hyper.discount,
-            gae_lambda=hyper.gae_lambda,
-        )
-        parameters, values = rollout.cache.replay()
-        loss = a2c_loss(
-            self._policy.actions.log_prob(parameters, rollout.actions),
-            self._policy.actions.entropy(parameters),
-            values,
-            returns,
-            advantages,
-            rollout.valid,
-            value_coefficient=hyper.value_coefficient,
-            entropy_coefficient=entropy_coefficient,
-            reduction=hyper.loss_reduction,
-        )
-        self._flat.differentiate(loss.total)
-        return loss
+        if self._gradient is None:  # the collector has chosen between NumPy and torch
+            mlp, parts = rollout.cache.numpy_mlp, (self._flat, self._hyper)
+            self._gradient = TorchGradient(self._policy, *parts) if mlp is None else NumpyGradient(mlp, *parts)
+        return self._gradient.differentiate_rollout(rollout, scheduled_entropy_coefficient(self._hyper, progress))
 
     def apply(self, loss: A2CLoss, progress: float, *, measure_update: bool = False) -> Update:
         """Take one optimiser step with `flat.gradient` [P]. `loss` is only passed through to the result."""

@@ -1,4 +1,4 @@
-"""The advantage actor-critic loss, a pure function of one rollout. Shapes are as in `returns`: [T, B], time first."""
+"""The losses of A2C and PPO and their diagnostics. Shapes are as in `returns`: [T, B], time first."""
 
 from __future__ import annotations
 
@@ -63,6 +63,80 @@ def a2c_loss(
     if reduction == "sum":
         total = total * count
     return A2CLoss(total, policy.detach(), value.detach(), mean_entropy.detach())
+
+
+def ppo_loss(
+    log_prob: Tensor,
+    behaviour_log_prob: Tensor,
+    entropy: Tensor,
+    values: Tensor,
+    returns: Tensor,
+    advantages: Tensor,
+    valid: Tensor,
+    *,
+    clip_range: float,
+    value_coefficient: float,
+    entropy_coefficient: float,
+    reduction: Literal["mean", "sum"] = "mean",
+) -> A2CLoss:
+    """Compute `a2c_loss` with PPO's clipped objective (equation 7). Values and advantages are used as given.
+
+    policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
+    where ratio = exp(log_prob - behaviour_log_prob).
+    """
+    if behaviour_log_prob.shape != valid.shape:
+        raise ValueError(f"behaviour_log_prob must be {list(valid.shape)}, got {list(behaviour_log_prob.shape)}")
+
+    def clipped(log_prob: Tensor, advantages: Tensor) -> Tensor:
+        ratio = torch.exp(log_prob - torch.where(valid, behaviour_log_prob.detach(), 0.0))
+        return torch.minimum(ratio * advantages, ratio.clamp(1.0 - clip_range, 1.0 + clip_range) * advantages)
+
+    return a2c_loss(
+        log_prob,
+        entropy,
+        values,
+        returns,
+        advantages,
+        valid,
+        value_coefficient=value_coefficient,
+        entropy_coefficient=entropy_coefficient,
+        reduction=reduction,
+        objective=clipped,
+    )
+
+
+def normalise_advantages(advantages: Tensor, valid: Tensor) -> Tensor:
+    """Standardise advantages of any shape by the mean and standard deviation of the valid entries.
+
+    With fewer than two valid entries, the advantages are returned unchanged.
+    """
+    # Masked sums, because selecting the valid entries would make the host wait for a GPU.
+    count = valid.sum()
+    centred = advantages - torch.where(valid, advantages, 0.0).sum() / count
+    deviation = (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
+    return torch.where(count < 2, advantages, centred / (deviation + NORMALISATION_EPSILON))
+
+
+def measure_divergence(
+    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: float
+) -> tuple[Tensor, Tensor]:
+    """Return the approximate KL from the behaviour policy, and the share of ratios outside the clip range.
+
+    The KL is the mean of ratio - 1 - log(ratio) over the valid transitions, which is unbiased and never negative.
+    """
+    log_ratio, count = torch.where(valid, log_prob.detach() - behaviour_log_prob, 0.0), valid.sum().clamp(min=1)
+    excess = log_ratio.expm1()
+    return (excess - log_ratio).sum() / count, (excess.abs() > clip_range).sum() / count
+
+
+def compute_explained_variance(returns: Tensor, advantages: Tensor, valid: Tensor) -> Tensor:
+    """Return 1 - Var(returns - values) / Var(returns) over the valid entries; not finite if the returns are equal."""
+
+    def sum_of_squares(numbers: Tensor) -> Tensor:
+        centred = numbers - torch.where(valid, numbers, 0.0).sum() / valid.sum()
+        return torch.where(valid, centred, 0.0).square().sum()
+
+    return 1.0 - sum_of_squares(advantages) / sum_of_squares(returns)
 
 
 def _check(log_prob: Tensor, *others: Tensor) -> None:

@@ -1,6 +1,6 @@
 """The targets, losses and gradients of A2C and PPO for the built-in MLP, in NumPy and without autograd.
 
-The results equal those of `returns`, `losses` and `ppo.ppo_loss` to rounding; those modules define them, and serve all
+The results equal those of `torch_gradient` to rounding; that module defines them, and serves all
 other networks. Invalid transitions are left out instead of masked.
 
 Shapes: N transitions, which are rows here and columns within `gala_worker.model.numpy.numpy_mlp`.
@@ -13,17 +13,16 @@ from typing import NamedTuple
 
 import numpy as np
 import torch
+from torch import Tensor
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.updates.losses import NORMALISATION_EPSILON, A2CLoss
+from gala_worker.algorithms.updates.gradient import Objective, Terms
+from gala_worker.algorithms.updates.losses import NORMALISATION_EPSILON, A2CLoss, compute_explained_variance
 from gala_worker.flat import FlatState
 from gala_worker.model.distributions import MASKED_LOGIT
 from gala_worker.model.numpy.numpy_distributions import Array
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rollout import Rollout
-
-Losses = tuple[float, float, float, float]
-"""The fields of `A2CLoss` as numbers."""
 
 
 class Transitions(NamedTuple):
@@ -37,6 +36,8 @@ class Transitions(NamedTuple):
     returns: Array
     advantages: Array
     valid: Array
+    values: Array
+    """Those from acting."""
     behaviour_log_prob: Array | None = None
     """For PPO only."""
 
@@ -63,73 +64,68 @@ def _accumulate(terms: Array, ended: Array, factor: float) -> Array:
     return terms
 
 
-def to_loss(losses: Losses | Array) -> A2CLoss:
-    """Return the losses as tensors without a graph."""
-    return A2CLoss(*[torch.from_numpy(np.array(loss, np.float32)) for loss in losses])
-
-
 class NumpyGradient:
-    """Writes the gradient of one policy's loss to `flat.gradient`. Callers silence NumPy's floating-point warnings."""
+    """A `Gradient` for the policy of `mlp`, whose parameters are in `flat`."""
 
     def __init__(self, mlp: NumpyMlp, flat: FlatState, hyperparameters: Hyperparameters) -> None:
-        """`flat` holds the parameters of `mlp.policy`."""
         mlp.refresh()
-        self.mlp = mlp
-        self.divergence = 0.0, 0.0
-        """The approximate KL and the clip fraction of the last `differentiate`; see `ppo.measure_divergence`."""
+        self._mlp = mlp
         self._hyper = hyperparameters
         self._gradient = flat.gradient.numpy()
         self._of_actor = [flat.gradient_of(parameter).numpy() for parameter in mlp.actor.parameters]
         self._of_critic = [flat.gradient_of(parameter).numpy() for parameter in mlp.critic.parameters]
         self._of_log_std = None if mlp.policy.log_std is None else flat.gradient_of(mlp.policy.log_std).numpy()
 
-    def read_cached(self, rollout: Rollout) -> Transitions:
-        """Return a rollout's transitions with the inputs that acting saw, for A2C."""
+    @np.errstate(all="ignore")
+    def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
         inputs, masks = rollout.cache.cached_inputs()
-        return self._read(rollout, inputs.numpy(), None if masks is None else masks.numpy())
+        transitions = self._read(rollout, rollout, inputs.numpy(), None if masks is None else masks.numpy())
+        terms = self._differentiate(transitions, transitions.valid.nonzero()[0], None, entropy_coefficient)
+        return A2CLoss(*[torch.from_numpy(np.array(loss, np.float32)) for loss in terms[: len(A2CLoss._fields)]])
 
-    def read_recorded(self, rollout: Rollout) -> Transitions:
-        """Return a recorded rollout's transitions, normalised with the current statistics, for PPO."""
-        assert rollout.recording is not None
-        self.mlp.refresh()
-        transitions = self._read(rollout, *self.mlp.prepare(_flatten(rollout.recording.observations.numpy()[:-1])))
-        behaviour = np.ascontiguousarray(_flatten(rollout.recording.parameters.numpy()).T)
-        log_prob = self.mlp.distribution.evaluate(behaviour, transitions.actions).log_prob
-        return transitions._replace(behaviour_log_prob=log_prob)
+    @np.errstate(all="ignore")
+    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+        mlp, recording, valued, count = self._mlp, rollout.recording, rollout, rollout.valid.numel()
+        assert recording is not None
+        mlp.refresh()
+        inputs, masks = mlp.prepare(_flatten(recording.observations.numpy()))
+        if recompute_values:
+            values = mlp.critic.forward(inputs.T)[-1].reshape(rollout.values.shape)
+            valued = replace(rollout, values=torch.from_numpy(values))
+        transitions = self._read(rollout, valued, inputs[:count], None if masks is None else masks[:count])
+        behaviour = np.ascontiguousarray(_flatten(recording.parameters.numpy()).T)
+        log_prob = mlp.distribution.evaluate(behaviour, transitions.actions).log_prob
+        self._loaded = transitions._replace(behaviour_log_prob=log_prob)
+        return count
 
-    def _read(self, rollout: Rollout, inputs: Array, masks: Array | None) -> Transitions:
-        returns, advantages = compute_targets(rollout, self._hyper.discount, self._hyper.gae_lambda)
+    @np.errstate(all="ignore")
+    def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:
+        indices = chosen.numpy()
+        return self._differentiate(self._loaded, indices[self._loaded.valid[indices]], *objective)
+
+    def explain_variance(self) -> Tensor:
+        loaded = self._loaded
+        return compute_explained_variance(*map(torch.from_numpy, (loaded.returns, loaded.advantages, loaded.valid)))
+
+    @np.errstate(all="ignore")
+    def average(self, terms: list[Terms]) -> Terms:
+        return Terms(*torch.from_numpy(np.mean(np.array(terms), 0, dtype=np.float32)).unbind())
+
+    def _read(self, rollout: Rollout, valued: Rollout, inputs: Array, masks: Array | None) -> Transitions:
+        """Return the transitions of `rollout`, with the targets that follow from the values of `valued`."""
+        returns, advantages = compute_targets(valued, self._hyper.discount, self._hyper.gae_lambda)
         actions, valid = _flatten(rollout.actions.numpy()), rollout.valid.numpy().ravel()
-        return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid)
+        values = rollout.values.numpy()[:-1].ravel()
+        return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid, values)
 
-    def recompute_targets(self, transitions: Transitions, rollout: Rollout) -> Transitions:
-        """Return the transitions of a recorded rollout with the returns and advantages of the present critic."""
-        assert rollout.recording is not None
-        inputs = np.concatenate((transitions.inputs, self.mlp.prepare(rollout.recording.observations.numpy()[-1])[0]))
-        values = torch.from_numpy(self.mlp.critic.forward(inputs.T)[-1].reshape(rollout.values.shape))
-        returns, advantages = compute_targets(
-            replace(rollout, values=values), self._hyper.discount, self._hyper.gae_lambda
-        )
-        return transitions._replace(returns=returns.ravel(), advantages=advantages.ravel())
-
-    def differentiate(
-        self,
-        transitions: Transitions,
-        chosen: Array,
-        clip_range: float | None = None,
-        entropy_coefficient: float | None = None,
-    ) -> Losses:
-        """Compute the loss and the gradient of the valid transitions with the indices `chosen`.
-
-        With a `clip_range`, the objective is PPO's, and advantages are normalised if the hyperparameters say so.
-        `entropy_coefficient` replaces that of the hyperparameters.
-        """
-        mlp, hyper, count = self.mlp, self._hyper, len(chosen)
-        entropy_coefficient = hyper.entropy_coefficient if entropy_coefficient is None else entropy_coefficient
-        self.divergence = 0.0, 0.0
+    def _differentiate(
+        self, transitions: Transitions, chosen: Array, clip_range: float | None, entropy_coefficient: float
+    ) -> Terms:
+        """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
+        mlp, hyper, count = self._mlp, self._hyper, len(chosen)
         if count == 0:
             self._gradient.fill(0.0)
-            return 0.0, 0.0, 0.0, 0.0
+            return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0)
         weight = 1.0 if hyper.loss_reduction == "sum" else 1.0 / count
         inputs = transitions.inputs.take(chosen, 0).T
         masks = None if transitions.masks is None else transitions.masks.take(chosen, 0).T
@@ -139,7 +135,7 @@ class NumpyGradient:
         log_prob, entropy, backward = mlp.distribution.evaluate(parameters, transitions.actions.take(chosen, 0))
         advantages = transitions.advantages.take(chosen)
         if clip_range is None:
-            objective, by_log_prob = log_prob * advantages, advantages
+            objective, by_log_prob, kl, clip_fraction = log_prob * advantages, advantages, 0.0, 0.0
         else:
             assert transitions.behaviour_log_prob is not None
             if hyper.normalize_advantages and count > 1:
@@ -148,7 +144,7 @@ class NumpyGradient:
             log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
             ratio = np.exp(log_ratio)
             clipped = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range)
-            self.divergence = _sum(ratio - 1.0 - log_ratio) / count, np.count_nonzero(clipped != ratio) / count
+            kl, clip_fraction = _sum(ratio - 1.0 - log_ratio) / count, np.count_nonzero(clipped != ratio) / count
             unclipped, objective = ratio * advantages, clipped * advantages
             by_log_prob = unclipped * (unclipped <= objective)  # a product, so that NaN reaches the gradient
             np.minimum(unclipped, objective, out=objective)
@@ -160,12 +156,17 @@ class NumpyGradient:
         mlp.actor.backward(activations, gradient[: len(activations[-1])], self._of_actor)
 
         activations = mlp.critic.forward(inputs)
-        errors = activations[-1] - transitions.returns.take(chosen)
-        mlp.critic.backward(activations, (2.0 * weight * hyper.value_coefficient) * errors, self._of_critic)
+        values, slope = activations[-1], 2.0 * weight * hyper.value_coefficient
+        if clip_range is not None and (bound := hyper.value_clip_range) is not None:
+            acted = transitions.values.take(chosen)
+            values = np.clip(values, acted - bound, acted + bound)
+            slope = np.float32(slope) * (values == activations[-1])
+        errors = values - transitions.returns.take(chosen)
+        mlp.critic.backward(activations, slope * errors, self._of_critic)
 
         policy, value, mean_entropy = -_sum(objective) / count, _sum(np.square(errors)) / count, _sum(entropy) / count
         total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy
-        return total * count * weight, policy, value, mean_entropy
+        return Terms(total * count * weight, policy, value, mean_entropy, kl, clip_fraction, count)
 
 
 def _sum(numbers: Array) -> float:

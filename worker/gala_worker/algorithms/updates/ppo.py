@@ -1,16 +1,16 @@
 """Proximal policy optimisation: several epochs over one recorded rollout (Schulman et al. 2017, arXiv 1707.06347).
 
 PPO is an alternative to `a2c` as GALA's local learner. It revisits a rollout after the parameters have changed, so it
-needs a `Recording` instead of cached activations. For the built-in MLP on a CPU, `numpy_gradient` computes the
-gradients.
+needs a `Recording` instead of cached activations. `PPO.update` learns from a whole rollout, alone or synchronously;
+`rolling` arranges the same steps around a window.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Final, Literal, NamedTuple, SupportsFloat
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final, SupportsFloat
 
-import numpy as np
 import torch
 from torch import Tensor
 
@@ -24,12 +24,12 @@ from gala_worker.algorithms.updates.a2c import (
     scheduled_learning_rate,
     scheduled_value,
 )
-from gala_worker.algorithms.updates.losses import NORMALISATION_EPSILON, A2CLoss, a2c_loss
+from gala_worker.algorithms.updates.gradient import Gradient, Objective, Terms
+from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
-from gala_worker.algorithms.updates.returns import Targets, compute_targets
+from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
-from gala_worker.model.batch import Replay, forward_batch
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.rollout import Rollout
 
@@ -46,113 +46,28 @@ Average = Callable[[float, float], float]
 """Takes a minibatch's valid steps and its KL, averages `flat.gradient` over all ranks, and returns their mean KL."""
 
 
-class _Terms(NamedTuple):
-    """The measures of one minibatch: numbers, or scalar tensors on the learner's device."""
-
-    total: SupportsFloat
-    policy: SupportsFloat
-    value: SupportsFloat
-    entropy: SupportsFloat
-    kl: SupportsFloat
-    clip_fraction: SupportsFloat
-    steps: SupportsFloat
-
-
-class _Minibatch(NamedTuple):
-    """Part of a rollout: whole sequences [T, b], or shuffled transitions [1, b]."""
-
-    observations: Tensor
-    actions: Tensor
-    behaviour: Tensor
-    """The action-distribution parameters of the behaviour policy."""
-    returns: Tensor
-    advantages: Tensor
-    valid: Tensor
-    starts: Tensor | None
-    state: Tensor | None
-
-
-def ppo_loss(
-    log_prob: Tensor,
-    behaviour_log_prob: Tensor,
-    entropy: Tensor,
-    values: Tensor,
-    returns: Tensor,
-    advantages: Tensor,
-    valid: Tensor,
-    *,
-    clip_range: float,
-    value_coefficient: float,
-    entropy_coefficient: float,
-    reduction: Literal["mean", "sum"] = "mean",
-) -> A2CLoss:
-    """Compute `a2c_loss` with the clipped objective (equation 7). Values are not clipped; advantages are used as given.
-
-    policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
-    where ratio = exp(log_prob - behaviour_log_prob).
-    """
-    if behaviour_log_prob.shape != valid.shape:
-        raise ValueError(f"behaviour_log_prob must be {list(valid.shape)}, got {list(behaviour_log_prob.shape)}")
-
-    def clipped(log_prob: Tensor, advantages: Tensor) -> Tensor:
-        ratio = torch.exp(log_prob - torch.where(valid, behaviour_log_prob.detach(), 0.0))
-        return torch.minimum(ratio * advantages, ratio.clamp(1.0 - clip_range, 1.0 + clip_range) * advantages)
-
-    return a2c_loss(
-        log_prob,
-        entropy,
-        values,
-        returns,
-        advantages,
-        valid,
-        value_coefficient=value_coefficient,
-        entropy_coefficient=entropy_coefficient,
-        reduction=reduction,
-        objective=clipped,
-    )
-
-
-def normalise_advantages(advantages: Tensor, valid: Tensor) -> Tensor:
-    """Standardise advantages of any shape by the mean and standard deviation of the valid entries.
-
-    With fewer than two valid entries, the advantages are returned unchanged.
-    """
-    # Masked sums, because selecting the valid entries would make the host wait for a GPU.
-    count = valid.sum()
-    centred = advantages - torch.where(valid, advantages, 0.0).sum() / count
-    deviation = (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
-    return torch.where(count < 2, advantages, centred / (deviation + NORMALISATION_EPSILON))
-
-
-def measure_divergence(
-    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: float
-) -> tuple[Tensor, Tensor]:
-    """Return the approximate KL from the behaviour policy, and the share of ratios outside the clip range.
-
-    The KL is the mean of ratio - 1 - log(ratio) over the valid transitions, which is unbiased and never negative.
-    """
-    log_ratio, count = torch.where(valid, log_prob.detach() - behaviour_log_prob, 0.0), valid.sum().clamp(min=1)
-    excess = log_ratio.expm1()
-    return (excess - log_ratio).sum() / count, (excess.abs() > clip_range).sum() / count
-
-
-def compute_explained_variance(returns: Tensor, advantages: Tensor, valid: Tensor) -> Tensor:
-    """Return 1 - Var(returns - values) / Var(returns) over the valid entries; not finite if the returns are equal."""
-
-    def sum_of_squares(numbers: Tensor) -> Tensor:
-        centred = numbers - torch.where(valid, numbers, 0.0).sum() / valid.sum()
-        return torch.where(valid, centred, 0.0).square().sum()
-
-    return 1.0 - sum_of_squares(advantages) / sum_of_squares(returns)
-
-
-def adapt_learning_rate(rate: float, kl: float, target: float) -> float:
+def adapt_learning_rate(rate: float, kl: float, target: float, factor: float = ADAPTATION_FACTOR) -> float:
     """Return the rate for the next step: lower above twice the target KL, and higher below half of it."""
     if kl > 2.0 * target:
-        return max(rate / ADAPTATION_FACTOR, min(rate, ADAPTIVE_RATES[0]))
+        return max(rate / factor, min(rate, ADAPTIVE_RATES[0]))
     if kl < target / 2.0:
-        return min(rate * ADAPTATION_FACTOR, max(rate, ADAPTIVE_RATES[1]))
+        return min(rate * factor, max(rate, ADAPTIVE_RATES[1]))
     return rate
+
+
+@dataclass(slots=True)
+class UpdateState:
+    """The settings and the measurements of an update in progress."""
+
+    objective: Objective
+    before: Tensor | None
+    """The parameters [P] at its start, if the change is needed."""
+    is_on_policy: bool = True
+    """Whether the present parameters are those that acted, so that a minibatch's KL is only rounding."""
+    adaptation_factor: float = ADAPTATION_FACTOR
+    terms: list[Terms] = field(default_factory=list)
+    gradient_norms: list[float] = field(default_factory=list)
+    details: dict[str, SupportsFloat] = field(default_factory=dict)
 
 
 class PPO:
@@ -173,14 +88,16 @@ class PPO:
         self._hyper = hyperparameters
         self._compute_type = compute_type
         self._shuffle = torch.Generator().manual_seed(seed)
-        self._numpy: NumpyGradient | None = None
-        if numpy_mlp.is_supported(policy, compute_type):
-            self._numpy = NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters)
+        self.gradient: Gradient = (
+            NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters)
+            if numpy_mlp.is_supported(policy, compute_type)
+            else TorchGradient(policy, flat, hyperparameters, compute_type)
+        )
         self.optimizer = Adam(flat.trainable, epsilon=hyperparameters.adam_epsilon)
         self.learning_rate = hyperparameters.learning_rate
-        """The rate of the next step. An adaptive one is not stored, since it finds its level within one update."""
+        """The rate of the next step. An adaptive one is not stored, since it finds its level within a few updates."""
         self.momentum: OuterMomentum | None = None
-        """Extends every update, if it is set. Its owner prepares it before an update, and stores its state."""
+        """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
 
     def update(
         self, rollout: Rollout, progress: float, *, measure_update: bool = False, average: Average | None = None
@@ -199,49 +116,70 @@ class PPO:
         """
         if rollout.recording is None:
             raise ValueError("PPO learns from recorded rollouts: Collector(record=True)")
-        hyper, parameters = self._hyper, self._flat.trainable
+        hyper = self._hyper
         momentum = self.momentum if self.momentum is not None and self.momentum.weight else None
-        before = parameters.clone() if measure_update or momentum else None
+        state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)
+        samples = self.gradient.load(rollout, recompute_values=False)
+        state.details["explainedVariance"] = self.gradient.explain_variance()
+        try:
+            for epoch in range(hyper.epochs):
+                if epoch and hyper.recompute_advantages:
+                    self.gradient.load(rollout, recompute_values=True)
+                if not self.descend(self.shuffle(samples, hyper.minibatches), state, average):
+                    break
+        finally:  # also if a rank is lost between two steps
+            state.gradient_norms += self.optimizer.finish_steps()
+        if momentum is not None and state.before is not None:
+            momentum.extend_(self._flat.trainable, state.before)
+            state.details["updateKl"] = self._limit_divergence(rollout, state.before)
+        return self.end_update(state, measure_update=measure_update)
+
+    def begin_update(self, progress: float, *, keep_parameters: bool) -> UpdateState:
+        """Apply the schedules at `progress` in [0, 1], and return the state of a new update."""
+        hyper = self._hyper
         if hyper.learning_rate_schedule != "adaptive":
             self.learning_rate = scheduled_learning_rate(hyper, progress)
         clip_range = scheduled_value(hyper.clip_range, hyper.clip_range_schedule, progress)
-        details: dict[str, SupportsFloat] = {}
-        differentiate = self._differentiate_in_torch if self._numpy is None else self._differentiate_in_numpy
-        minibatches = differentiate(rollout, clip_range, scheduled_entropy_coefficient(hyper, progress), details)
-        seen: list[_Terms] = []
-        with np.errstate(all="ignore"):
-            norms = self.optimizer.run(
-                self._control_steps(minibatches, seen, average),
-                learning_rate=lambda: self.learning_rate,
-                max_gradient_norm=hyper.max_gradient_norm,
+        objective = Objective(clip_range, scheduled_entropy_coefficient(hyper, progress))
+        return UpdateState(objective, self._flat.trainable.clone() if keep_parameters else None)
+
+    def shuffle(self, samples: int, minibatches: int) -> tuple[Tensor, ...]:
+        """Return the indices of each minibatch of one epoch, which covers all `samples` once, in random order."""
+        order, device = torch.randperm(samples, generator=self._shuffle), self._flat.gradient.device
+        if device.type == "cuda":
+            order = order.pin_memory().to(device, non_blocking=True)
+        return tuple(order.tensor_split(min(minibatches, samples)))
+
+    def descend(self, minibatches: Iterable[Tensor], state: UpdateState, average: Average | None = None) -> bool:
+        """Queue an optimiser step for each minibatch of loaded samples. Return False if the target KL stops them."""
+        hyper, target = self._hyper, self._hyper.target_kl
+        for chosen in minibatches:
+            terms = self.gradient.differentiate(chosen, state.objective)
+            state.terms.append(terms)
+            kl = terms.kl if average is None else average(float(terms.steps), float(terms.kl))
+            if target is not None and not state.is_on_policy:
+                if hyper.learning_rate_schedule == "adaptive":
+                    factor = state.adaptation_factor
+                    self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target, factor)
+                elif float(kl) > STOPPING_FACTOR * target:
+                    return False
+            self.optimizer.queue_step(
+                self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=hyper.max_gradient_norm
             )
-            if self._numpy is None:
-                means = torch.stack([torch.stack([torch.as_tensor(each) for each in terms]) for terms in seen]).mean(0)
-            else:
-                means = torch.from_numpy(np.mean(np.array(seen), 0, dtype=np.float32))
-        details |= {"approxKl": means[4], "clipFraction": means[5]}
-        if momentum and before is not None:
-            momentum.extend_(parameters, before)
-            details["updateKl"] = self._limit_divergence(rollout, before)
+            state.is_on_policy = False
+        return True
+
+    def end_update(self, state: UpdateState, *, measure_update: bool) -> Update:
+        """Return the result of an update that has seen at least one minibatch."""
+        means, norms = self.gradient.average(state.terms), state.gradient_norms
+        details = state.details | {"approxKl": means.kl, "clipFraction": means.clip_fraction}
         if self._policy.log_std is not None:
             details["actionStd"] = self._policy.log_std.detach().exp().mean()
-        change = float(torch.linalg.vector_norm(parameters - before)) if measure_update and before is not None else None
-        return Update(A2CLoss(*means[:4].unbind()), Step(sum(norms) / len(norms), change), self.learning_rate, details)
-
-    def _control_steps(
-        self, minibatches: Iterator[_Terms], seen: list[_Terms], average: Average | None
-    ) -> Iterator[Tensor]:
-        """Yield the gradient of each minibatch that gets a step, apply the target KL, and append to `seen`."""
-        target = self._hyper.target_kl
-        for terms in minibatches:
-            seen.append(terms)
-            kl = terms.kl if average is None else average(float(terms.steps), float(terms.kl))
-            if target is not None and len(seen) > 1:  # before the first step, the KL is only rounding
-                if self._hyper.learning_rate_schedule == "adaptive":
-                    self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target)
-                elif float(kl) > STOPPING_FACTOR * target:
-                    return
-            yield self._flat.gradient
+        change = None
+        if measure_update and state.before is not None:
+            change = float(torch.linalg.vector_norm(self._flat.trainable - state.before))
+        loss = A2CLoss(*map(torch.as_tensor, (means.total, means.policy, means.value, means.entropy)))
+        return Update(loss, Step(sum(norms) / max(1, len(norms)), change), self.learning_rate, details)
 
     @torch.no_grad()
     def _limit_divergence(self, rollout: Rollout, before: Tensor) -> Tensor:
@@ -254,111 +192,11 @@ class PPO:
         hyper, distribution = self._hyper, self._policy.actions
         chosen = slice(max(1, rollout.valid.shape[1] // 4))
         actions, behaviour = rollout.actions[:, chosen], rollout.recording.parameters[:, chosen]
-        log_prob = distribution.log_prob(self._replay(rollout, chosen).parameters[:-1], actions)
+        parameters = replay(self._policy, rollout, chosen, self._compute_type).parameters[:-1]
+        log_prob = distribution.log_prob(parameters, actions)
         kl, _ = measure_divergence(log_prob, distribution.log_prob(behaviour, actions), rollout.valid[:, chosen], 1.0)
         limit = MAX_UPDATE_KL * (hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl)
         # Without a finite measure, keep half.
         kept = torch.where(kl.isfinite(), (limit / kl.clamp(min=limit)).sqrt(), 0.5)
         self._flat.trainable.lerp_(before, 1.0 - kept)
         return kl
-
-    def _replay(self, rollout: Rollout, simulators: slice) -> Replay:
-        """Return the present policy's outputs [T + 1, b] for some simulators of a rollout."""
-        recording = rollout.recording
-        assert recording is not None
-        return forward_batch(
-            self._policy,
-            recording.observations[:, simulators],
-            recording.starts[:, simulators],
-            None if recording.state is None else recording.state[simulators],
-            compute_type=self._compute_type,
-        )
-
-    def _differentiate_in_torch(
-        self, rollout: Rollout, clip_range: float, entropy_coefficient: float, details: dict[str, SupportsFloat]
-    ) -> Iterator[_Terms]:
-        """Write the gradient of each minibatch in turn to `flat.gradient`. Add the explained variance to `details`."""
-        hyper, distribution = self._hyper, self._policy.actions
-        for epoch in range(hyper.epochs):
-            if epoch == 0:
-                targets = self._compute_targets(rollout, rollout.values)
-                details["explainedVariance"] = compute_explained_variance(*targets, rollout.valid)
-            elif hyper.recompute_advantages:
-                targets = self._compute_targets(rollout, self._compute_values(rollout))
-            for batch in self._minibatches(rollout, targets):
-                parameters, values = forward_batch(
-                    self._policy, batch.observations, batch.starts, batch.state, compute_type=self._compute_type
-                )
-                log_probs = [distribution.log_prob(each, batch.actions) for each in (parameters, batch.behaviour)]
-                advantages = batch.advantages
-                loss = ppo_loss(
-                    log_probs[0],
-                    log_probs[1],
-                    distribution.entropy(parameters),
-                    values,
-                    batch.returns,
-                    normalise_advantages(advantages, batch.valid) if hyper.normalize_advantages else advantages,
-                    batch.valid,
-                    clip_range=clip_range,
-                    value_coefficient=hyper.value_coefficient,
-                    entropy_coefficient=entropy_coefficient,
-                    reduction=hyper.loss_reduction,
-                )
-                self._flat.differentiate(loss.total)
-                divergence = measure_divergence(log_probs[0], log_probs[1], batch.valid, clip_range)
-                yield _Terms(loss.total.detach(), *loss[1:], *divergence, batch.valid.sum())
-
-    def _differentiate_in_numpy(
-        self, rollout: Rollout, clip_range: float, entropy_coefficient: float, details: dict[str, SupportsFloat]
-    ) -> Iterator[_Terms]:
-        """Do what `_differentiate_in_torch` does, with the same minibatches."""
-        numpy = self._numpy
-        assert numpy is not None
-        transitions = numpy.read_recorded(rollout)
-        measured = transitions.returns, transitions.advantages, transitions.valid
-        details["explainedVariance"] = compute_explained_variance(*map(torch.from_numpy, measured))
-        for epoch in range(self._hyper.epochs):
-            if epoch and self._hyper.recompute_advantages:
-                transitions = numpy.recompute_targets(transitions, rollout)
-            for indices in self._shuffled(len(transitions.valid), self._flat.gradient.device):
-                chosen = indices.numpy()
-                chosen = chosen[transitions.valid[chosen]]
-                losses = numpy.differentiate(transitions, chosen, clip_range, entropy_coefficient)
-                yield _Terms(*losses, *numpy.divergence, len(chosen))
-
-    def _compute_targets(self, rollout: Rollout, values: Tensor) -> Targets:
-        ends, hyper = (rollout.terminated, rollout.truncated), self._hyper
-        return compute_targets(rollout.rewards, values, *ends, discount=hyper.discount, gae_lambda=hyper.gae_lambda)
-
-    @torch.no_grad()
-    def _compute_values(self, rollout: Rollout) -> Tensor:
-        """Return the present critic's values [T + 1, B], computed in parts of about a minibatch's size."""
-        simulators = rollout.valid.shape[1]
-        size = max(1, simulators // self._hyper.minibatches)
-        parts = [self._replay(rollout, slice(first, first + size)).values for first in range(0, simulators, size)]
-        return torch.cat(parts, 1)
-
-    def _minibatches(self, rollout: Rollout, targets: Targets) -> Iterator[_Minibatch]:
-        """Yield the minibatches of one epoch, which covers every transition once, in random order.
-
-        A minibatch holds whole sequences [T, b] for a recurrent policy, and arbitrary transitions [1, b] otherwise.
-        """
-        recording = rollout.recording
-        assert recording is not None
-        steps, simulators = rollout.rewards.shape
-        sequences = [recording.observations[:-1], rollout.actions, recording.parameters, *targets, rollout.valid]
-        recurrent = self._policy.memory is not None
-        if not recurrent:
-            sequences = [tensor.flatten(0, 1).unsqueeze(0) for tensor in sequences]
-        count = simulators if recurrent else steps * simulators
-        for chosen in self._shuffled(count, rollout.rewards.device):
-            starts = recording.starts[:-1, chosen] if recurrent else None
-            state = None if recording.state is None else recording.state[chosen]
-            yield _Minibatch._make([*(tensor[:, chosen] for tensor in sequences), starts, state])
-
-    def _shuffled(self, count: int, device: torch.device) -> tuple[Tensor, ...]:
-        """Return the indices of each minibatch of one epoch, out of `count` transitions or sequences."""
-        order = torch.randperm(count, generator=self._shuffle)
-        if device.type == "cuda":
-            order = order.pin_memory().to(device, non_blocking=True)
-        return tuple(order.tensor_split(min(self._hyper.minibatches, count)))

@@ -1,0 +1,56 @@
+"""The interface through which A2C and PPO get gradients. `torch_gradient` and `numpy_gradient` implement it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple, Protocol, SupportsFloat
+
+from torch import Tensor
+
+from gala_worker.algorithms.updates.losses import A2CLoss
+from gala_worker.rollout import Rollout
+
+
+class Objective(NamedTuple):
+    """The scheduled settings of PPO's loss."""
+
+    clip_range: float
+    entropy_coefficient: float
+
+
+class Terms(NamedTuple):
+    """The measures of one PPO minibatch: numbers, or scalar tensors on the learner's device."""
+
+    total: SupportsFloat
+    policy: SupportsFloat
+    value: SupportsFloat
+    entropy: SupportsFloat
+    kl: SupportsFloat
+    """The approximate KL divergence from the policy that acted."""
+    clip_fraction: SupportsFloat
+    steps: SupportsFloat
+    """The number of valid transitions."""
+
+
+class Gradient(Protocol):
+    """Computes one policy's losses, and writes their gradient to `flat.gradient` [P]."""
+
+    def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
+        """Differentiate A2C's loss on a whole rollout, with the inputs and activations that acting has cached."""
+
+    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+        """Make a recorded rollout the source of minibatches, and compute its returns and advantages.
+
+        Args:
+            recompute_values: use the present critic's values instead of those from acting.
+
+        Returns: the number of samples: whole sequences for a recurrent policy, and otherwise transitions, time first.
+        """
+
+    def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:
+        """Differentiate PPO's loss on the loaded samples with the indices `chosen` (int64, on the learner's device)."""
+
+    def explain_variance(self) -> SupportsFloat:
+        """Return the share of the loaded returns' variance that the values explain."""
+
+    def average(self, terms: list[Terms]) -> Terms:
+        """Return the means of at least one result of `differentiate`, as tensors."""

@@ -1,0 +1,124 @@
+"""The gradients of A2C and PPO by autograd, for every policy and device. Nothing here makes the host wait for a GPU."""
+
+from __future__ import annotations
+
+import torch
+from torch import Tensor
+
+from gala.spec import Hyperparameters
+from gala_worker.algorithms.updates.gradient import Objective, Terms
+from gala_worker.algorithms.updates.losses import (
+    A2CLoss,
+    a2c_loss,
+    compute_explained_variance,
+    measure_divergence,
+    normalise_advantages,
+    ppo_loss,
+)
+from gala_worker.algorithms.updates.returns import Targets, compute_targets
+from gala_worker.flat import FlatState
+from gala_worker.model import ActorCritic
+from gala_worker.model.batch import Replay, forward_batch
+from gala_worker.rollout import Rollout
+
+
+class TorchGradient:
+    """A `Gradient` for any policy. `compute_type` is the precision of the trunks."""
+
+    def __init__(
+        self,
+        policy: ActorCritic,
+        flat: FlatState,
+        hyperparameters: Hyperparameters,
+        compute_type: torch.dtype = torch.float32,
+    ) -> None:
+        self._policy, self._flat, self._hyper, self._compute_type = policy, flat, hyperparameters, compute_type
+
+    def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
+        hyper, distribution = self._hyper, self._policy.actions
+        parameters, values = rollout.cache.replay()
+        loss = a2c_loss(
+            distribution.log_prob(parameters, rollout.actions),
+            distribution.entropy(parameters),
+            values,
+            *self._compute_targets(rollout, rollout.values),
+            rollout.valid,
+            value_coefficient=hyper.value_coefficient,
+            entropy_coefficient=entropy_coefficient,
+            reduction=hyper.loss_reduction,
+        )
+        self._flat.differentiate(loss.total)
+        return loss
+
+    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+        self._rollout = rollout
+        values = self._compute_values(rollout) if recompute_values else rollout.values
+        self._targets = self._compute_targets(rollout, values)
+        return rollout.valid.numel() if self._policy.memory is None else rollout.valid.shape[1]
+
+    def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:
+        hyper, distribution, rollout = self._hyper, self._policy.actions, self._rollout
+        recording, is_recurrent = rollout.recording, self._policy.memory is not None
+        assert recording is not None
+
+        def select(steps: Tensor) -> Tensor:
+            """Return the minibatch's part of [T, B, ...]: whole sequences [T, b, ...], or transitions [1, b, ...]."""
+            return steps[:, chosen] if is_recurrent else steps.flatten(0, 1)[chosen].unsqueeze(0)
+
+        parameters, values = forward_batch(
+            self._policy,
+            select(recording.observations[:-1]),
+            select(recording.starts[:-1]) if is_recurrent else None,
+            None if recording.state is None else recording.state[chosen],
+            compute_type=self._compute_type,
+        )
+        actions, valid, advantages = select(rollout.actions), select(rollout.valid), select(self._targets.advantages)
+        log_prob = distribution.log_prob(parameters, actions)
+        behaviour_log_prob = distribution.log_prob(select(recording.parameters), actions)
+        if (bound := hyper.value_clip_range) is not None:
+            acted = select(rollout.values[:-1])
+            values = values.clamp(acted - bound, acted + bound)
+        loss = ppo_loss(
+            log_prob,
+            behaviour_log_prob,
+            distribution.entropy(parameters),
+            values,
+            select(self._targets.returns),
+            normalise_advantages(advantages, valid) if hyper.normalize_advantages else advantages,
+            valid,
+            clip_range=objective.clip_range,
+            value_coefficient=hyper.value_coefficient,
+            entropy_coefficient=objective.entropy_coefficient,
+            reduction=hyper.loss_reduction,
+        )
+        self._flat.differentiate(loss.total)
+        kl, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, objective.clip_range)
+        return Terms(loss.total.detach(), loss.policy, loss.value, loss.entropy, kl, clip_fraction, valid.sum())
+
+    def explain_variance(self) -> Tensor:
+        return compute_explained_variance(*self._targets, self._rollout.valid)
+
+    def average(self, terms: list[Terms]) -> Terms:
+        rows = [torch.stack([torch.as_tensor(each) for each in row]) for row in terms]
+        return Terms(*torch.stack(rows).mean(0).unbind())
+
+    def _compute_targets(self, rollout: Rollout, values: Tensor) -> Targets:
+        ends, hyper = (rollout.terminated, rollout.truncated), self._hyper
+        return compute_targets(rollout.rewards, values, *ends, discount=hyper.discount, gae_lambda=hyper.gae_lambda)
+
+    @torch.no_grad()
+    def _compute_values(self, rollout: Rollout) -> Tensor:
+        """Return the present critic's values [T + 1, B], computed in parts of about a minibatch's size."""
+        simulators = rollout.valid.shape[1]
+        size = max(1, simulators // self._hyper.minibatches)
+        parts = [slice(first, first + size) for first in range(0, simulators, size)]
+        return torch.cat([replay(self._policy, rollout, part, self._compute_type).values for part in parts], 1)
+
+
+def replay(policy: ActorCritic, rollout: Rollout, simulators: slice, compute_type: torch.dtype) -> Replay:
+    """Return the policy's present outputs [T + 1, b] for some simulators of a recorded rollout."""
+    recording = rollout.recording
+    assert recording is not None
+    state = None if recording.state is None else recording.state[simulators]
+    observations, starts = recording.observations[:, simulators], recording.starts[:, simulators]
+    return forward_batch(policy, observations, starts, state, compute_type=compute_type)
