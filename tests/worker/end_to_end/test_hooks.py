@@ -1,7 +1,9 @@
 """Callbacks, patience and trackers in `gala run`: with a real MLflow server, and with Weights & Biases offline."""
 
+import gzip
 import json
 import os
+import re
 import signal
 import struct
 import subprocess
@@ -12,14 +14,17 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gala import storage
 from gala.plan import plan
 from gala.processes import trackers
+from gala.spec import Tracking
 from gala_worker import worker
 from gala_worker.results import pipeline
 from gala_worker.results.download import DownloadTimeouts
 from gala_worker.results.server import ResultsStatus
 from local_run import a_run
 from ports import free_ports
+from scripted_server import Response, serve
 from tracker_servers import NOWHERE, MlflowApi, build_mlflow_command
 from waiting import eventually
 from worker_harness import WorkerHarness
@@ -176,14 +181,8 @@ def test_in_a_cluster_each_learner_reports_itself_and_the_results_pod_ends_the_r
 
 def test_learners_that_both_create_the_run_keep_one_and_any_name_is_accepted(mlflow):
     program = """
-import sys
-from pathlib import Path
 import mlflow
-from gala.plan import RunPlan
-from gala_worker.tracking.base import Row, Source
-from gala_worker.tracking.mlflow_run import MlflowRun
-
-source = Source(plan=RunPlan.from_json(sys.stdin.read()), run_dir=Path())
+source = Source(plan=plan, run_dir=Path())
 first, search, misses = MlflowRun(source), mlflow.MlflowClient.search_runs, [[]]
 mlflow.MlflowClient.search_runs = lambda *arguments: misses.pop() if misses else search(*arguments)
 second = MlflowRun(source)  # its first search comes before the other's creation
@@ -192,8 +191,126 @@ second.configure({f"kwargs.a[{index}]": "x" * 9000 for index in range(150)})
 second.send([Row(1, 1.0, {f"measures//../a+{index}": 1.0 for index in range(1200)})], {0: {"7": 3}})
 assert MlflowRun(source).sent == {0: {"7": 3}}
 """
-    made = plan(a_run(tracking={"mlflow": {"uri": mlflow.uri, "experiment": "race"}}), uid="uid-1")
-    done = subprocess.run([sys.executable, "-c", program], input=made.to_json(), capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+    run_client(program, {"uri": mlflow.uri, "experiment": "race"})
     (tracked,) = mlflow.list_runs("race")
     assert (len(tracked["params"]), len(tracked["metrics"])) == (150, 1200)
+
+
+PRELUDE = """
+import os, sys
+from pathlib import Path
+from gala.errors import UsageError
+from gala.plan import RunPlan
+from gala_worker.tracking.base import Row, Source
+from gala_worker.tracking.mlflow_run import MlflowRun
+
+plan = RunPlan.from_json(sys.stdin.read())
+def open_run(rank=None):
+    return MlflowRun(Source(plan=plan, run_dir=Path(), rank=rank, is_in_cluster=True))
+"""
+
+
+def run_client(program, section, **variables):
+    """Run a program that uses MLflow's client, whose import would change this process."""
+    made = plan(a_run(tracking={"mlflow": section}), uid="uid-1").to_json()
+    command = [sys.executable, "-c", PRELUDE + program]
+    done = subprocess.run(command, input=made, capture_output=True, text=True, env=os.environ | variables)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def test_learners_keep_similar_names_apart_and_the_last_to_leave_ends_the_run(mlflow):
+    program = """
+first, second = open_run(0), open_run(1)
+first.send([Row(1, 1.0, {"speed [m/s]": 1.0})], {})
+second.send([Row(2, 1.0, {"speed (m/s)": 20.0})], {})
+open_run(0).send([Row(3, 1.0, {"speed (m/s)": 30.0, "speed [m/s]": 3.0})], {})
+for step in (
+    lambda: first.close("stopped"), second.keep_running, lambda: second.close("failed"), lambda: first.close("stopped"),
+    lambda: open_run().close("finished"), second.keep_running, lambda: second.close("failed"),
+):
+    step()
+    print(first._client.get_run(first._id).info.status)
+"""
+    states = run_client(program, {"uri": mlflow.uri, "experiment": "leaving"}).split()
+    states = [state for state in states if state in ("RUNNING", "KILLED", "FAILED", "FINISHED")]
+    assert states == ["KILLED", "RUNNING", "FAILED", "FAILED", "FINISHED", "FINISHED", "FINISHED"]
+    (tracked,) = mlflow.list_runs("leaving")
+    curves = {tracked["tags"][f"gala.name.{key}"]: mlflow.read_curve(tracked, key) for key in tracked["metrics"]}
+    assert curves == {"speed [m/s]": [(1, 1), (3, 3)], "speed (m/s)": [(2, 20), (3, 30)]}
+    assert "speed _m/s_" in tracked["metrics"]
+
+
+def test_an_experiment_is_found_by_its_id_and_its_bucket_gets_the_model(mlflow, s3, tmp_path):
+    created = mlflow.call("experiments/create", {"name": "in-bucket", "artifact_location": s3.uri})
+    (tmp_path / "final").mkdir()
+    (tmp_path / "final/model.safetensors").write_bytes(b"model")
+    program = f"""
+open_run().upload([Path({str(tmp_path)!r}, "final/model.safetensors")])
+os.environ["MLFLOW_EXPERIMENT_ID"] = "987654"
+try:
+    open_run()
+except UsageError as error:
+    print(error)
+"""
+    said = run_client(program, {"uri": mlflow.uri}, MLFLOW_EXPERIMENT_ID=created["experiment_id"])
+    (tracked,) = mlflow.list_runs("in-bucket")
+    assert storage.open_store(tracked["artifact_uri"]).read("final/model.safetensors") == b"model"
+    assert all(part in said for part in ("MLFLOW_EXPERIMENT_ID", "987654", "spec.tracking.mlflow.experiment"))
+
+
+def test_a_default_server_takes_the_manuals_host_name_and_a_refused_one_is_explained(mlflow):
+    (documented,) = re.findall(r'mlflow: \{uri: "(.*?)"', (ROOT / "docs/tracking.md").read_text())
+    program = """
+import socket
+resolve = socket.getaddrinfo
+socket.getaddrinfo = lambda host, port, *rest: resolve("127.0.0.1", int(os.environ["PORT"]), *rest)
+open_run()
+os.environ["MLFLOW_TRACKING_URI"] = "http://mlflow.tracking:5000"
+try:
+    open_run()
+except PermissionError as error:
+    print(error)
+"""
+    variables = {"MLFLOW_TRACKING_URI": documented, "PORT": mlflow.uri.rpartition(":")[2], "no_proxy": "*"}
+    said = run_client(program, {"experiment": "named"}, **variables)
+    assert len(mlflow.list_runs("named")) == 1
+    assert all(part in said for part in ("mlflow.tracking:5000", "--allowed-hosts", ".svc.cluster.local"))
+
+
+def test_points_that_wandb_had_only_queued_when_its_process_was_killed_are_sent_again(tmp_path):
+    def respond(request, status=200):
+        if not request.path.endswith("/file_stream"):
+            project = {"name": "gala", "entity": {"name": "team"}}
+            bucket = {"id": "1", "name": "uid-1", "displayName": "led", "project": project}
+            answers = {"upsertBucket": {"bucket": bucket}, "createRunFiles": {"files": []}}
+            data = {name: answer for name, answer in answers.items() if name.encode() in request.body}
+            return Response(200, json.dumps({"data": data}).encode(), "application/json")
+        body = gzip.decompress(request.body) if request.body[:2] == b"\x1f\x8b" else request.body
+        rows = json.loads(body).get("files", {}).get("wandb-history.jsonl", {}).get("content", ())
+        received.extend(json.loads(row)["global_steps"] for row in rows if status == 200)
+        return Response(status, b"{}", "application/json")
+
+    def send(server, give_up=lambda: False):
+        variables = {f"WANDB_{name}_DIR": str(tmp_path) for name in ("DATA", "CACHE", "CONFIG")}
+        variables |= {"WANDB_MODE": "online", "WANDB_BASE_URL": server.url, "WANDB_API_KEY": "0" * 40}
+        variables |= {"HOME": str(tmp_path)}
+        section = Tracking.model_validate({"wandb": {}})
+        return trackers.Trackers(section, [tmp_path], on_message=print, environment=variables).close(150, give_up)
+
+    received = []
+    (tmp_path / "plan.json").write_text(plan(a_run(tracking={"wandb": {"entity": "team"}}), uid="uid-1").to_json())
+    (tmp_path / "learner-0").mkdir()
+    record = {"kind": "train", "uid": "uid-1", "incarnation": 1, "time": 1, "meanReturn": 1}
+    lines = (json.dumps(record | {"globalSteps": steps}) + "\n" for steps in (1, 2))
+    (tmp_path / "learner-0/metrics.jsonl").write_text("".join(lines))
+    with serve(lambda request: respond(request, 503)) as failing:
+
+        def is_finishing():
+            return any(b"createRunFiles" in each.body and b"wandb-summary" in each.body for each in failing.requests)
+
+        assert send(failing, is_finishing) == ["wandb"]
+        assert is_finishing()
+    with serve(respond) as working:
+        assert send(working) == send(working) == []
+    assert received == [1, 2]

@@ -1,7 +1,9 @@
 """The transfer of a run's files to a tracker, and the processes that do it, with a scripted tracker."""
 
 import copy
+import itertools
 import json
+import math
 import sys
 
 import pytest
@@ -11,6 +13,7 @@ from gala.plan import plan
 from gala.processes import trackers
 from gala.spec import Tracking
 from gala_worker.tracking import __main__ as tracking
+from gala_worker.tracking import thinning
 from gala_worker.tracking.base import Source
 from local_run import a_run
 from waiting import eventually
@@ -42,6 +45,9 @@ class Server:
 
     def mark_running(self):
         self.states.append("running")
+
+    def keep_running(self):
+        self.states.append("still running")
 
     def send(self, rows, sent):
         self.check()
@@ -128,10 +134,10 @@ def test_damaged_unfinished_and_foreign_records_are_left_out(tmp_path, server):
         ({}, "finished", [1, 2, 3], True, "finished"),
         ({}, "stopped", [1, 2, 3], False, "stopped"),
         ({}, "running", [1, 2, 3], False, None),
-        ({"rank": 0, "incarnation": 2, "is_in_cluster": True}, "finished", [2], False, None),
+        ({"rank": 0, "incarnation": 2, "is_in_cluster": True}, "finished", [2], False, "stopped"),
     ],
 )
-def test_only_the_reporter_of_a_whole_run_ends_it(tmp_path, server, source, state, curve, has_model, closed):
+def test_only_the_reporter_of_a_whole_run_sends_its_result(tmp_path, server, source, state, curve, has_model, closed):
     for steps, rank, incarnation in ((1, 0, 1), (2, 0, 2), (3, 1, 2)):
         append(tmp_path, rank, incarnation, ["ours"], steps)
     (tmp_path / "run.json").write_text(json.dumps({"uid": "ours", "state": state}))
@@ -142,6 +148,47 @@ def test_only_the_reporter_of_a_whole_run_ends_it(tmp_path, server, source, stat
     assert (server.curve(), server.states) == (curve, [closed])
     expected = ([9], ["model.safetensors", "card.json"]) if has_model else ([], [])
     assert (server.curve("final/return_greedy"), server.files) == expected
+
+
+@pytest.mark.parametrize(
+    ("events", "closed"),
+    [(["started"], "failed"), (["started", "stopped"], "stopped"), (["started", "finished", "notice"], None)],
+)
+def test_a_learner_keeps_the_run_running_and_leaves_it_in_its_own_state(tmp_path, server, monkeypatch, events, closed):
+    monkeypatch.setattr(tracking, "KEEP_RUNNING_SECONDS", 0.0)
+    lines = (json.dumps({"kind": "event", "event": event, "incarnation": 2}) + "\n" for event in events)
+    append(tmp_path, 0, 2, ["ours"], *lines)
+    report(tmp_path, list, rank=0, incarnation=2, is_in_cluster=True)
+    assert server.states[:2] + server.states[-1:] == ["running", "still running", closed]
+
+
+def test_a_run_whose_model_cannot_be_uploaded_still_ends(tmp_path, server):
+    (tmp_path / "run.json").write_text(json.dumps({"uid": "ours", "state": "finished"}))
+    (tmp_path / "final").mkdir()
+    (tmp_path / "final/card.json").write_text(json.dumps({"uid": "ours", "globalSteps": 9}))
+    server.upload = lambda files: __import__("no_such_client")
+    is_sent, said = report(tmp_path)
+    assert (is_sent, "no_such_client" in said[-1], server.states) == (False, True, ["finished"])
+
+
+def test_a_long_run_is_thinned_alike_by_every_process_and_keeps_its_end_and_rare_values(tmp_path, server, monkeypatch):
+    monkeypatch.setattr(thinning, "RUN_RESOLUTION", 1)  # as for the learners of a large run
+    rare = {"kind": "train", "globalSteps": 2001, "time": 5.0, "incarnation": 1, "measures": {"level": 3}}
+    append(tmp_path, 0, 1, ["ours"], *range(1, 2001), json.dumps(rare) + "\n", *range(2002, 3001))
+
+    def reconnect():
+        server.is_down = True
+        append(tmp_path, 0, 1, *range(3001, 4001))
+
+    report(tmp_path, reconnect, lambda: setattr(server, "is_down", False))
+    curve = server.curve()
+    assert server.refusals
+    assert (curve[:200], curve[-1]) == (list(range(1, 201)), 4000)
+    assert len(set(curve)) == len(curve) < 200 + thinning.MIN_RESOLUTION * math.log(4000 / 200) + 1
+    assert all(0.02 < 1 - before / after < 0.025 for before, after in itertools.pairwise(curve[199:-1]))
+    assert server.curve("measures/level") == [min(steps for steps in curve if steps >= 2001)]
+    report(tmp_path)
+    assert server.curve() == curve
 
 
 def test_a_tracker_that_is_down_at_the_end_gets_one_attempt(tmp_path, server):

@@ -13,6 +13,7 @@ import json
 import os
 import select
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -27,6 +28,8 @@ from gala_worker.tracking.reporter import Reporter
 
 POLL_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 15.0
+KEEP_RUNNING_SECONDS: Final = 30.0
+"""In a cluster, the longest that a run shows as ended because one of its learners has."""
 CLIENT_DEFAULTS: Final = {
     "MLFLOW_HTTP_REQUEST_MAX_RETRIES": "0",  # with its own retries, one request can take minutes
     "MLFLOW_HTTP_REQUEST_TIMEOUT": "10",
@@ -66,6 +69,7 @@ def report(
     title, reporter, url, has_complained = TITLES[tracker], None, "", False
     # The first rank gets a head start, so that learners rarely create a run at the same time.
     is_last = wait(POLL_SECONDS * min(source.rank or 0, 3))
+    kept_running = time.monotonic()
     while True:
         was_open = reporter is not None
         try:
@@ -78,11 +82,14 @@ def report(
                 if has_complained or url != run.url:
                     say(f"{title}: {run.url}", False)
                 url = run.url
-            reporter.send_curves()
+            reporter.send_curves(is_last=is_last)
             if is_last:
                 reporter.send_settings(_read_plan(plan_file, source.plan))
                 reporter.send_result()
                 return True
+            if source.rank is not None and time.monotonic() >= kept_running + KEEP_RUNNING_SECONDS:
+                run.keep_running()
+                kept_running = time.monotonic()
             has_complained = False
             is_last = wait(POLL_SECONDS)
         except UsageError:

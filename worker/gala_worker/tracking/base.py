@@ -54,6 +54,9 @@ class TrackerRun(Protocol):
     def mark_running(self) -> None:
         """Show the run as active, also after it had ended."""
 
+    def keep_running(self) -> None:
+        """Show the run as active again if only another learner has marked it as ended; see `close`."""
+
     def send(self, rows: Sequence[Row], sent: Sent) -> None:
         """Add points to the curves, and then record `sent` for the ranks in it."""
 
@@ -61,4 +64,8 @@ class TrackerRun(Protocol):
         """Store the final model's files."""
 
     def close(self, state: str | None) -> None:
-        """Send what is left, and mark the run `finished`, `failed` or `stopped`. None leaves its state as it is."""
+        """Send what is left, and mark the run `finished`, `failed` or `stopped`. None leaves its state as it is.
+
+        A learner cannot know whether it is the last, so its mark holds only until another calls `keep_running`. It
+        never replaces the mark of the process that reports the whole run.
+        """

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import mlflow
 from mlflow.entities import Metric, Param, RunTag
@@ -23,8 +25,13 @@ SENT_TAG: Final = "gala.sent."
 """Followed by a rank. The value is that rank's part of `Sent`, as JSON."""
 CHANGED_TAG: Final = "gala.changed."
 """Followed by a setting that has changed since the run's start. MLflow's parameters are immutable."""
+NAME_TAG: Final = "gala.name."
+"""Followed by a metric's key that differs from its name in GALA, which is the value."""
+ENDED_TAG: Final = "gala.endedBy"
+"""Who has set the run's last status: `learner`, whose word is provisional, or `run`. Empty while it is running."""
 MAX_METRICS: Final = 900
 MAX_PARAMETERS: Final = 100
+MAX_TAGS: Final = 100
 MAX_INCARNATIONS: Final = 200
 """With these, a request and a tag stay within the server's limits."""
 STATUSES: Final = {"finished": "FINISHED", "failed": "FAILED", "stopped": "KILLED"}
@@ -42,10 +49,22 @@ class MlflowRun:
         uri = find_mlflow_uri(section)
         mlflow.set_tracking_uri(uri)  # uploads through the server read it from here
         self._client = mlflow.MlflowClient(uri)
-        experiment = self._find_experiment(section.experiment or os.environ.get("MLFLOW_EXPERIMENT_NAME", ""))
+        self._is_learner = source.rank is not None
+        try:
+            experiment = self._find_experiment(section.experiment or os.environ.get("MLFLOW_EXPERIMENT_NAME", ""))
+        except MlflowException as error:
+            if "Invalid Host header" not in str(error):  # the client has no field for this 403
+                raise
+            host = urlsplit(uri).netloc.rpartition("@")[2]
+            raise PermissionError(
+                f"the server does not accept the host name {host} (403); add it to the server's --allowed-hosts, or in "
+                "a cluster use the Service's full name, which ends in .svc.cluster.local"
+            ) from None
         run = self._find_run(experiment, plan.run_name, plan.run_uid)
         self._id, self._parameters = run.info.run_id, dict(run.data.params)
         self._changed = {key for key in run.data.tags if key.startswith(CHANGED_TAG)}
+        self._keys = _read_keys(run.data.tags)
+        """The metrics' keys by their names."""
         is_web = uri.startswith("http")
         self.url = f"{uri.rstrip('/')}/#/experiments/{experiment}/runs/{self._id}" if is_web else f"{self._id} in {uri}"
         self.sent: Sent | None = {
@@ -55,7 +74,7 @@ class MlflowRun:
         }
 
     def configure(self, settings: Mapping[str, Any]) -> None:
-        texts = {_to_key(key): _to_text(value) for key, value in settings.items()}
+        texts = {key: _to_text(settings[name]) for name, key in _choose_keys(settings, {}).items()}
         new = [Param(key, text) for key, text in texts.items() if key not in self._parameters]
         for start in range(0, len(new), MAX_PARAMETERS):
             self._client.log_batch(self._id, params=new[start : start + MAX_PARAMETERS])
@@ -67,13 +86,20 @@ class MlflowRun:
 
     def mark_running(self) -> None:
         self._client.update_run(self._id, status="RUNNING")
+        self._client.set_tag(self._id, ENDED_TAG, "")
+
+    def keep_running(self) -> None:
+        run = self._client.get_run(self._id)
+        if run.info.status != "RUNNING" and run.data.tags.get(ENDED_TAG) != "run":
+            self.mark_running()
 
     def send(self, rows: Sequence[Row], sent: Sent) -> None:
+        self._add_keys({name for row in rows for name in row.values})
         # The server ignores a point that it has already, so a request whose answer was lost may be repeated.
         metrics = [
-            Metric(_to_key(key), value, int(1000 * row.time), row.steps)
+            Metric(self._keys[name], value, int(1000 * row.time), row.steps)
             for row in rows
-            for key, value in row.values.items()
+            for name, value in row.values.items()
         ]
         while len(metrics) > MAX_METRICS:
             self._client.log_batch(self._id, metrics=metrics[:MAX_METRICS])
@@ -89,10 +115,37 @@ class MlflowRun:
             self._client.log_artifact(self._id, os.fspath(file), file.parent.name)
 
     def close(self, state: str | None) -> None:
-        if state is not None:
-            self._client.set_terminated(self._id, STATUSES[state])
+        if state is None:
+            return
+        if self._is_learner:
+            run = self._client.get_run(self._id)
+            # The operator stops the other learners of a run that has failed.
+            if run.data.tags.get(ENDED_TAG) == "run" or run.info.status == STATUSES["failed"]:
+                return
+        self._client.set_tag(self._id, ENDED_TAG, "learner" if self._is_learner else "run")
+        self._client.set_terminated(self._id, STATUSES[state])
+
+    def _add_keys(self, names: set[str]) -> None:
+        """Give new metrics their keys, and record those that differ from the names, for the run's other processes."""
+        if any(_to_key(name) != name for name in names - self._keys.keys()):
+            self._keys |= _read_keys(self._client.get_run(self._id).data.tags)
+        self._keys |= (new := _choose_keys(names, self._keys))
+        tags = [RunTag(NAME_TAG + key, name) for name, key in new.items() if key != name]
+        for start in range(0, len(tags), MAX_TAGS):
+            self._client.log_batch(self._id, tags=tags[start : start + MAX_TAGS])
 
     def _find_experiment(self, name: str) -> str:
+        """Return the id of the experiment `name`, creating it if need be; without a name, MLFLOW_EXPERIMENT_ID."""
+        if not name and (given := os.environ.get("MLFLOW_EXPERIMENT_ID")):
+            try:
+                return str(self._client.get_experiment(given).experiment_id)
+            except MlflowException as error:
+                if error.error_code not in ("RESOURCE_DOES_NOT_EXIST", "INVALID_PARAMETER_VALUE"):
+                    raise
+                raise UsageError(
+                    f"MLFLOW_EXPERIMENT_ID: MLflow has no experiment {given!r}; correct it, or set "
+                    "spec.tracking.mlflow.experiment"
+                ) from None
         name = name or DEFAULT_GROUP
         if (found := self._client.get_experiment_by_name(name)) is None:
             try:
@@ -119,6 +172,21 @@ class MlflowRun:
         for duplicate in runs[1:]:
             self._client.delete_run(duplicate.info.run_id)
         return runs[0]
+
+
+def _choose_keys(names: Iterable[str], known: Mapping[str, str]) -> dict[str, str]:
+    """Return keys for the names that `known` lacks. Of those that `_to_key` makes equal, all but one get a suffix."""
+    taken, keys = set(known.values()), {}
+    for name in sorted(set(names) - known.keys(), key=lambda name: (_to_key(name) != name, name)):
+        if (key := _to_key(name)) in taken:
+            key = f"{key[:220]} {hashlib.sha256(name.encode(errors='replace')).hexdigest()[:8]}"
+        taken.add(key)
+        keys[name] = key
+    return keys
+
+
+def _read_keys(tags: Mapping[str, str]) -> dict[str, str]:
+    return {name: tag.removeprefix(NAME_TAG) for tag, name in tags.items() if tag.startswith(NAME_TAG)}
 
 
 def _to_key(name: str) -> str:

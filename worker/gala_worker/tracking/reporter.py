@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,11 +13,14 @@ from gala import names
 from gala.plan import RunPlan
 from gala.support.safe_json import count, json_file, json_object, mapping, number, text
 from gala_worker.observability.tensorboard import scalars
-from gala_worker.tracking.base import Row, Sent, Source, TrackerRun
+from gala_worker.tracking.base import Row, Source, TrackerRun
+from gala_worker.tracking.thinning import Thinner
 
 BATCH_RECORDS: Final = 64
 PER_LEARNER: Final = {"meanReturn": "return", "stepsPerSecond": "steps_per_second"}
 """The keys of a `train` record that also get a curve for each learner. All other curves are shared by the learners."""
+STATE_AFTER_EVENT: Final = {"started": "failed", "stopped": "stopped", "finished": None}
+"""The state in which a learner leaves the run when it exits after this event. None: the results pod ends the run."""
 
 
 @dataclass(slots=True)
@@ -29,6 +33,10 @@ class _Position:
     """The run that wrote the last record. A volume may also hold those of an earlier run of the same name."""
     counts: dict[str, int] = field(default_factory=dict)
     """The records so far, by incarnation. Unlike an offset, they stay valid if the file is merged with a stored one."""
+    own_counts: dict[str, int] = field(default_factory=dict)
+    """The same, up to the last record that belongs to the source."""
+    thinners: dict[tuple[str, str], Thinner] = field(default_factory=dict)
+    """By the records' kind and mode."""
 
 
 class Reporter:
@@ -37,45 +45,68 @@ class Reporter:
     def __init__(self, source: Source, run: TrackerRun) -> None:
         self._source, self._run = source, run
         self._positions: dict[int, _Position] = {}
+        self._learner_state: str | None = "stopped"
+        """The state that follows from the learner's events so far, if it exits now."""
 
     def send_settings(self, plan: RunPlan) -> None:
         """Send the spec, without the variables of `spec.worker.env`, which may hold tokens."""
         spec = plan.spec.model_dump(mode="json", by_alias=True, exclude={"worker": {"env", "pod_template"}})
         self._run.configure(dict(_flatten(spec, "")))
 
-    def send_curves(self) -> None:
-        """Send the records that the tracker lacks."""
+    def send_curves(self, *, is_last: bool) -> None:
+        """Send the points that the tracker lacks. With `is_last`, each curve also gets its newest record."""
         if (sent := self._run.sent) is None:
             return
-        rows: list[Row] = []
-        changed: Sent = {}
         for rank in self._list_ranks():
-            for incarnation, serial, record in self._read_records(rank):
-                if serial <= sent.setdefault(rank, {}).get(incarnation, 0) or (row := _to_row(record, rank)) is None:
-                    continue
-                sent[rank][incarnation], changed[rank] = serial, sent[rank]
-                rows.append(row)
-                if len(rows) == BATCH_RECORDS:
-                    self._run.send(sorted(rows, key=lambda row: row.steps), changed)
-                    rows, changed = [], {}
-        if rows:
-            self._run.send(sorted(rows, key=lambda row: row.steps), changed)
+            points = self._read_points(rank, sent.setdefault(rank, {}), is_last)
+            while rows := list(itertools.islice(points, BATCH_RECORDS)):
+                self._run.send(rows, {rank: sent[rank]})
 
     def send_result(self) -> None:
         """Send the final model and its scores if the run has ended with them, and close the tracker's run."""
         source, uid = self._source, self._source.plan.run_uid
-        record = json_file(source.run_dir / names.RUN_FILE) if source.rank is None else {}
+        if source.rank is not None:
+            self._run.close(self._learner_state)
+            return
+        record = json_file(source.run_dir / names.RUN_FILE)
         state = text(record, "state") if record.get("uid") == uid else ""
         final = source.run_dir / names.FINAL_DIRECTORY
-        if state in ("finished", "failed") and (card := json_file(final / names.CARD_FILE)).get("uid") == uid:
-            scores = {
-                f"final/{tag.replace('/evaluation_', '_')}": value
-                for result in mapping(card, "evaluation").values()
-                for tag, value in scalars({"kind": "evaluation", **result})
-            }
-            self._run.send([Row(card["globalSteps"], (final / names.CARD_FILE).stat().st_mtime, scores)], {})
-            self._run.upload([final / names.MODEL_FILE, final / names.CARD_FILE])
-        self._run.close(state if state in ("finished", "failed", "stopped") else None)
+        try:
+            if state in ("finished", "failed") and (card := json_file(final / names.CARD_FILE)).get("uid") == uid:
+                scores = {
+                    f"final/{tag.replace('/evaluation_', '_')}": value
+                    for result in mapping(card, "evaluation").values()
+                    for tag, value in scalars({"kind": "evaluation", **result})
+                }
+                self._run.send([Row(card["globalSteps"], (final / names.CARD_FILE).stat().st_mtime, scores)], {})
+                self._run.upload([final / names.MODEL_FILE, final / names.CARD_FILE])
+        finally:  # artifacts may go to a bucket, which can fail while the tracker works
+            self._run.close(state if state in ("finished", "failed", "stopped") else None)
+
+    def _read_points(self, rank: int, sent: dict[str, int], is_last: bool) -> Iterator[Row]:
+        """Yield a learner's new points, and keep `sent`, the records that they stand for by incarnation, up to date."""
+        for incarnation, serial, record in self._read_records(rank):
+            kind, steps = text(record, "kind"), count(record, "globalSteps")
+            if kind == "event":
+                self._learner_state = STATE_AFTER_EVENT.get(text(record, "event"), self._learner_state)
+            if kind not in ("train", "evaluation") or steps is None:
+                continue
+            # The learners take turns at evaluating, so together they make the evaluations of one.
+            fresh = Thinner(self._source.plan.spec.learners if kind == "train" else 1)
+            thinner = self._positions[rank].thinners.setdefault((kind, text(record, "mode")), fresh)
+            is_due = thinner.is_due(steps)
+            if serial <= sent.get(incarnation, 0):
+                thinner.take()
+            elif (row := _to_row(record, steps, rank)) is not None:
+                thinner.add(row)
+                if is_due and (point := thinner.take()) is not None:
+                    sent[incarnation] = serial
+                    yield point
+        if is_last and (position := self._positions.get(rank)):
+            rest = [row for thinner in position.thinners.values() if (row := thinner.take()) is not None]
+            yield from rest[:-1]
+            sent.update({key: max(serial, sent.get(key, 0)) for key, serial in position.own_counts.items()})
+            yield from rest[-1:]
 
     def _list_ranks(self) -> list[int]:
         if self._source.rank is not None:
@@ -92,6 +123,7 @@ class Reporter:
             position.uid = text(record, "uid") or position.uid
             serial = position.counts[str(incarnation)] = position.counts.get(str(incarnation), 0) + 1
             if position.uid == source.plan.run_uid and source.incarnation in (None, incarnation):
+                position.own_counts[str(incarnation)] = serial
                 yield str(incarnation), serial, record
 
     def _read_lines(self, rank: int, path: Path) -> Iterator[bytes]:
@@ -106,10 +138,9 @@ class Reporter:
                 yield line
 
 
-def _to_row(record: Mapping[str, Any], rank: int) -> Row | None:
-    """Return the values of a `train` or `evaluation` record under TensorBoard's tags; None for any other."""
-    steps, time = count(record, "globalSteps"), number(record, "time")
-    if record.get("kind") not in ("train", "evaluation") or steps is None or time is None:
+def _to_row(record: Mapping[str, Any], steps: int, rank: int) -> Row | None:
+    """Return the values of a `train` or `evaluation` record under TensorBoard's tags; None if it is damaged."""
+    if (time := number(record, "time")) is None:
         return None
     try:
         values = dict(scalars(record))

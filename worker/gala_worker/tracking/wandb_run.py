@@ -1,4 +1,8 @@
-"""A run in Weights & Biases. Its id is the GalaRun's uid. The client keeps its own queue, and retries by itself."""
+"""A run in Weights & Biases. Its id is the GalaRun's uid. The client keeps its own queue, and retries by itself.
+
+It confirms no single point, and the queue ends with its process. Points therefore count as sent only once the client
+has finished the run, and the successor of a process that was killed sends them again.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ class WandbRun:
         if source.is_in_cluster:
             folder = Path(tempfile.gettempdir(), f"gala-{plan.run_uid}", label)
         folder.mkdir(parents=True, exist_ok=True)
-        self._file = folder / SENT_FILE
+        self._file, self._is_learner = folder / SENT_FILE, source.rank is not None
         stored = mapping(json_file(self._file), "sent")
         self._sent: Sent = {
             int(rank): {key: count(number) or 0 for key, number in mapping(stored, rank).items()}
@@ -64,11 +68,13 @@ class WandbRun:
     def mark_running(self) -> None:
         """Do nothing: opening the run has done that."""
 
+    def keep_running(self) -> None:
+        """Do nothing: the server marks a run as crashed by itself when all its processes are silent."""
+
     def send(self, rows: Sequence[Row], sent: Sent) -> None:
         for row in rows:
             self._run.log({STEPS: row.steps, **row.values})
         self._sent |= sent
-        atomic.replace(self._file, json.dumps({"format": SENT_FORMAT, "sent": self._sent}).encode())
 
     def upload(self, files: Sequence[Path]) -> None:
         artifact = wandb.Artifact(self._name, type="model")
@@ -77,9 +83,10 @@ class WandbRun:
         self._run.log_artifact(artifact)
 
     def close(self, state: str | None) -> None:
-        if state is not None:
+        if state is not None and not self._is_learner:
             self._run.summary["state"] = state
-        self._run.finish(exit_code=int(state == "failed"))
+        self._run.finish(exit_code=int(state == "failed" and not self._is_learner))  # waits until the queue is empty
+        atomic.replace(self._file, json.dumps({"format": SENT_FORMAT, "sent": self._sent}).encode())
 
 
 def _choose_settings(source: Source, label: str) -> dict[str, Any]:
