@@ -151,6 +151,25 @@ def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refuse
     assert run.store.size("report.html") is None
 
 
+def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes_none(run, monkeypatch):
+    attempts = []
+
+    def die(*arguments):
+        attempts.append(arguments)
+        raise SystemExit(137)
+
+    monkeypatch.setattr(storing.report, "write", die)
+    for learner in run.learners:
+        learner.hold()
+    with pytest.raises(SystemExit):
+        pipeline.make_result(run.directory, run.plan, ResultsStatus(run.plan), QUICK)
+    stored = checksum(storage.download_model(run.store.uri, run.directory / "stored"))
+
+    results = ResultsStatus(run.plan)
+    assert pipeline.make_result(run.directory.with_name("replacement"), run.plan, results, QUICK)
+    assert (results.status()["sha256"], len(attempts)) == (stored, 1)
+
+
 def test_a_hosting_learner_reports_a_refusal_as_a_failure(run, monkeypatch):
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     results = HostedResults(run.plan, run.directory)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from gala import names, report, storage
-from gala.errors import describe_exception
+from gala.errors import SupersededError, describe_exception
 from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
 from gala.spec.checks.former_defaults import list_changed_defaults
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 MODEL: Final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
 CARD: Final = f"{names.FINAL_DIRECTORY}/{names.CARD_FILE}"
-RESULT_FILES: Final = (MODEL, CARD, names.REPORT_FILE)
+RESULT_FILES: Final = (MODEL, CARD)
 """In the order of storing."""
 RECORD_FILES: Final = (names.SPEC_FILE, names.CONVENTIONS_FILE, names.PLAN_FILE, names.RUN_FILE)
 """Stored once the learners no longer write them. run.json is last, since it marks the run as finished."""
@@ -87,7 +87,6 @@ class ResultsStorage:
         if self._is_stored:
             return
         self._results.mark_storing(f"storing the result in {self._store.uri}")
-        self._write_report()
         self._retry(lambda: run_files.store_code(self._store, self._run_dir))
         self._retry(lambda: run_files.store_best(self._connect(), self._run_dir, self._plan))
         self._upload(RESULT_FILES)
@@ -97,6 +96,8 @@ class ResultsStorage:
         self._retry(lambda: storage.copy_to_own_paths(self._connect(), keep=self._plan.spec.checkpoint.keep))
         self._retry(self._write_stored_defaults)
         self._upload(RECORD_FILES)
+        # Last: if it takes this pod down, the next one finds the result stored and does not try again.
+        self._store_report()
 
     def _write_stored_defaults(self) -> None:
         """Make this folder's plan and document show the former defaults, if the learners have resumed under them."""
@@ -142,7 +143,7 @@ class ResultsStorage:
         record, card = (run_files.read_json(self._store, path) for path in (names.RUN_FILE, CARD))
         is_ours = record.get("uid") == plan.run_uid == card.get("uid") and record.get("state") == "finished"
         if is_ours and (count(card, "globalSteps") or 0) >= plan.total_steps:
-            for path in (best_model.MODEL, run_files.BEST_RECORD, *RESULT_FILES, *RECORD_FILES):
+            for path in (best_model.MODEL, run_files.BEST_RECORD, *RESULT_FILES, *RECORD_FILES, names.REPORT_FILE):
                 self._store.download(path, self._run_dir / path)
             model = self._run_dir / MODEL
             if damage := model_card.describe_damage(model, card) if model.is_file() else "is missing":
@@ -201,11 +202,15 @@ class ResultsStorage:
             if (self._run_dir / path).is_file():
                 self._retry(partial(self._connect().replace, path, (self._run_dir / path).read_bytes()))
 
-    def _write_report(self) -> None:
+    def _store_report(self) -> None:
+        self._results.mark_storing("writing the report")
         try:
             report.write([self._run_dir], self._run_dir / names.REPORT_FILE)
-        except Exception as error:  # the model matters more; `gala report` can make the page later
-            log.warning("storing the result without a report: %s", describe_exception(error))
+            self._upload((names.REPORT_FILE,))
+        except SupersededError:
+            raise
+        except Exception as error:  # `gala report` can make the page later
+            log.warning("the result is stored without a report: %s", describe_exception(error))
 
     def _wait_for_learners(self, lost_ranks: Collection[int]) -> list[int]:
         """Wait until the learners that answer have stored their last files. Return the ranks that do not answer."""
