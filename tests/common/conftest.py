@@ -90,3 +90,10 @@ def games(tmp_path_factory: pytest.TempPathFactory) -> SyntheticExperiment:
     )
     write(made)
     return made
+
+
+@pytest.fixture
+def no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Leave a report's figures empty, which saves most of its time. Titles, captions, legends and tables stay."""
+    empty = '<svg viewBox="0 0 380 256"></svg>'
+    monkeypatch.setattr("matplotlib.figure.Figure.savefig", lambda figure, file, **options: file.write(empty))

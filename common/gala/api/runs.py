@@ -16,7 +16,10 @@ from gala.run_folder.rundir import RunDirectory
 
 
 class TrainingRun:
-    """A run's folder, finished or not. Every property but `model` reads the files again."""
+    """A run's folder, finished or not. Every property but `model` reads the files again.
+
+    Only `metrics` and `evaluations` take longer as the run grows.
+    """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
         """Open the run in the folder `path`. Raises: UsageError if there is none."""
@@ -53,12 +56,13 @@ class TrainingRun:
     @property
     def evaluations(self) -> list[dict[str, Any]]:
         """The greedy evaluations in order of `globalSteps`. In a finished run, the last is the final model's."""
-        return [dict(record) for record in facts.evaluation_records(self._read())["greedy"]]
+        return [dict(record) for record in facts.evaluation_records(read.read_thinned_run(self.path))["greedy"]]
 
     @property
     def metrics(self) -> list[dict[str, Any]]:
         """The `train` records of all learners in order of `globalSteps`, each with its `rank`."""
-        records = [{**record, "rank": learner.rank} for learner in self._read().learners for record in learner.train]
+        learners = read.read_run(self.path).learners
+        records = [{**record, "rank": learner.rank} for learner in learners for record in learner.train]
         return sorted(records, key=lambda record: read.get_integer(record, "globalSteps") or 0)
 
     @property
@@ -97,4 +101,4 @@ class TrainingRun:
                 raise RunError(f"{directory.spec_file} cannot be written: {error.strerror}") from error
 
     def _read(self) -> read.Run:
-        return read.read_run(self.path)
+        return read.read_latest(self.path)

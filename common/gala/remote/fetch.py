@@ -33,7 +33,7 @@ from gala.remote.files.destination import Destination, hash_file, open_destinati
 from gala.remote.files.pod_http import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
 from gala.remote.files.pod_http import connect_to_pod
 from gala.remote.view import RunView
-from gala.report.read import read_run
+from gala.report.read import read_latest
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala.support.safe_json import count, json_file, mapping, number, text
@@ -296,7 +296,7 @@ def _report(directory: RunDirectory, echo: Echo) -> Path:
 
 
 def _format_unfinished(directory: RunDirectory, report: tuple[Path | None, str]) -> list[str]:
-    run, best = read_run(directory.path), directory.path / names.BEST_DIRECTORY
+    run, best = read_latest(directory.path), directory.path / names.BEST_DIRECTORY
     record = json_file(best / names.MODEL_RECORD_FILE)
     score, steps = number(record, "evaluation", "meanReturn"), count(record, "globalSteps") or 0
     model = "none; no periodic evaluation has finished (spec.evaluation.everySteps)"

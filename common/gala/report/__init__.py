@@ -1,6 +1,6 @@
 """`gala report`: writes a self-contained HTML page about one run, several runs or an experiment.
 
-    read, clock, experiment            run and experiment directories -> records on a shared wall-clock
+    read, thinning, clock, experiment  run and experiment directories -> records on a shared wall-clock
     series, facts, energy, hardware    records -> curves and summary numbers
     analysis/                          bootstrap statistics, the epsilon-ball, gradient correlation
     render/                            building blocks for SVG, HTML and formatted numbers

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number, read_run
+from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number, read_thinned_run
 
 SHORTEST_SLEEP_SECONDS: Final = 15.0
 """The lag of a learner's clock behind the time of day above which its machine is assumed to have slept.
@@ -37,12 +37,12 @@ class Span:
 
 
 def load_run(directory: Path) -> Run:
-    """Read a run directory and put all its records on the shared wall-clock.
+    """Read a run directory, thinned if it is long, and put its records on the shared wall-clock.
 
     Raises:
         UsageError: `directory` is not a run.
     """
-    run = read_run(directory)
+    run = read_thinned_run(directory)
     return replace(run, learners=align_clocks(run.learners))
 
 

@@ -130,6 +130,8 @@ def _render_remarks(run: Run) -> Iterator[str]:
         yield f'<p class="warning">The final model is saved but has no score: {escape(error)}</p>'
     if network := get_network(run):
         yield render_note(f"Network: {network}")
+    if (stride := max((learner.stride for learner in run.learners), default=1)) > 1:
+        yield render_note(f"This run is long: its curves, ranges and time shares use one in {stride} train records.")
     yield from (render_note(f"Notice: {notice}") for notice in get_notices(run))
 
 

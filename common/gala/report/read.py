@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +18,7 @@ import yaml
 from gala import names
 from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import UsageError, translate_read_errors
+from gala.report import thinning
 from gala.support import safe_json
 from gala.support.safe_json import items, json_file, json_object, mapping, text
 
@@ -28,6 +29,10 @@ MAX_NUMBER: Final = 1e150
 SET_BACK_SECONDS: Final = 1.0
 """A backward jump in time above this means the clock was set back. Smaller ones come from threads writing out of order.
 """
+MAX_TRAIN_RECORDS: Final = 32_768
+"""The train records that a thinned run keeps, of all learners together. Each takes about 8 kB of memory."""
+MIN_LEARNER_RECORDS: Final = 512
+"""A learner's least share of them, so that its curves stay detailed in a run with very many learners."""
 RUN_FILES = (names.SPEC_FILE, names.PLAN_FILE, names.RUN_FILE)
 
 
@@ -41,6 +46,8 @@ class LearnerRecords:
     events: tuple[Record, ...] = ()
     unreadable_lines: int = 0
     """The number of complete lines that are not JSON objects. A truncated last line is not counted."""
+    stride: int = 1
+    """`train` has every `stride`-th record, and the first and last of each process."""
 
     @property
     def last(self) -> Record:
@@ -167,13 +174,29 @@ def get_numbers(record: object, *path: str) -> list[float]:
 
 
 def read_run(directory: Path) -> Run:
-    """Read one run directory.
+    """Read one run directory, with every record.
 
     Raises:
         UsageError: `directory` does not exist, is not a run or cannot be read.
     """
+    return _read_run(directory, lambda rank, path, _: _collect(rank, read_lines(path)))
+
+
+def read_thinned_run(directory: Path) -> Run:
+    """Like `read_run`, but keep about `MAX_TRAIN_RECORDS` train records at most. Evaluations are complete."""
+    return _read_run(directory, _read_thinned)
+
+
+def read_latest(directory: Path) -> Run:
+    """Like `read_run`, but read only from each learner's last train record on. This costs the same at any length."""
+    return _read_run(directory, lambda rank, path, _: _collect(rank, _read_end(path)))
+
+
+def _read_run(directory: Path, read_learner: Callable[[int, Path, int], LearnerRecords]) -> Run:
+    """Read a run. `read_learner` is called with a rank, its metrics file and the number of learners."""
     with translate_read_errors(directory):
         _require_run(directory)
+    folders = sorted(_iter_learner_folders(directory))
     document = _read_yaml(directory / names.SPEC_FILE)
     plan = json_file(directory / names.PLAN_FILE)
     card = json_file(directory / names.FINAL_DIRECTORY / names.CARD_FILE)
@@ -185,7 +208,7 @@ def read_run(directory: Path) -> Run:
         plan=plan,
         state=json_file(directory / names.RUN_FILE),
         card=card,
-        learners=tuple(_read_learner(rank, folder) for rank, folder in sorted(_iter_learner_folders(directory))),
+        learners=tuple(read_learner(rank, folder / names.METRICS_FILE, len(folders)) for rank, folder in folders),
     )
 
 
@@ -216,9 +239,25 @@ def _iter_learner_folders(directory: Path) -> Iterator[tuple[int, Path]]:
             yield int(rank), folder
 
 
-def _read_learner(rank: int, folder: Path) -> LearnerRecords:
+def _read_thinned(rank: int, path: Path, num_learners: int) -> LearnerRecords:
+    lines, stride = thinning.thin_lines(_iter_lines(path), max(MIN_LEARNER_RECORDS, MAX_TRAIN_RECORDS // num_learners))
+    return _collect(rank, _parse_lines(lines), stride)
+
+
+def _read_end(path: Path) -> list[Record]:
+    """Return the last train record and the records after it."""
+    records: list[Record] = []
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        for record in filter(None, map(json_object, thinning.iter_lines_backwards(file))):
+            records.append(record)
+            if text(record, "kind") == "train":
+                break
+    return records[::-1]
+
+
+def _collect(rank: int, parsed: Iterable[Record | None], stride: int = 1) -> LearnerRecords:
     kinds: dict[str, list[Record]] = {"train": [], "evaluation": [], "event": []}
-    lines = list(read_lines(folder / names.METRICS_FILE))
+    lines = list(parsed)
     records = [record for record in lines if record is not None]
     for record in _correct_clock_jumps(records):
         if text(record, "kind") in kinds:
@@ -229,6 +268,7 @@ def _read_learner(rank: int, folder: Path) -> LearnerRecords:
         evaluations=tuple(_drop_superseded(kinds["evaluation"])),
         events=tuple(kinds["event"]),
         unreadable_lines=len(lines) - len(records),
+        stride=stride,
     )
 
 
@@ -264,16 +304,18 @@ def _correct_clock_jumps(records: Iterable[Record]) -> Iterator[Record]:
 
 def read_lines(path: Path) -> Iterator[Record | None]:
     """Yield the JSON object on each line, or None for a complete line that is not one."""
-    try:
-        with path.open("rb") as file:
-            for line in file:
-                if not line.strip():
-                    continue
-                value = json_object(line)
-                if value is not None or line.endswith(b"\n"):
-                    yield value
-    except OSError:
-        return
+    return _parse_lines(_iter_lines(path))
+
+
+def _iter_lines(path: Path) -> Iterator[bytes]:
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        yield from file
+
+
+def _parse_lines(lines: Iterable[bytes]) -> Iterator[Record | None]:
+    for line in lines:
+        if line.strip() and ((value := json_object(line)) is not None or line.endswith(b"\n")):
+            yield value
 
 
 def _read_yaml(path: Path) -> Record:

@@ -107,6 +107,7 @@ class SyntheticRun:
                 lines.append(self._event(rank, wall, "checkpoint", incarnation))
                 if (i // max(num_records // 10, 1)) % self.learners == rank:
                     stamp = {"kind": "evaluation", "time": STARTED + wall, "wallSeconds": wall, "rank": rank}
+                    stamp["incarnation"] = incarnation
                     steps = int(share * self._total)
                     lines += [
                         {**stamp, "globalSteps": steps, "mode": mode, **self._evaluation(share, mode)}

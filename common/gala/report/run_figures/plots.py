@@ -27,6 +27,8 @@ from gala.support.safe_json import mapping, text
 
 MAX_THIN_LINES = 32
 """With more learners, only every k-th gets a line. The mean and the band always cover all learners."""
+MAX_DOTTED_EVALUATIONS = 200
+"""With more evaluations, only every k-th shows its episodes. The line covers all."""
 MAX_MEASURES = 12
 """The largest number of custom trainer metrics that are plotted; metrics.jsonl has all of them."""
 
@@ -202,10 +204,12 @@ def plot_evaluations(run: Run) -> Plot | None:
         if not found:
             continue
         legend.append((f"series-{series}", f"{mode}, mean"))
-        for record in found:
+        stride = math.ceil(len(found) / MAX_DOTTED_EVALUATIONS)
+        for record in found[::-stride]:  # from the last one
             _draw_episode_dots(axes, record, get_colour(series))
         means = build_evaluation_curve(found)
-        axes.plot(means.x, means.y, color=get_colour(series), linewidth=2, marker=marker, markersize=4.5)
+        style: dict[str, Any] = {"marker": marker, "markersize": 4.5} if stride == 1 else {}
+        axes.plot(means.x, means.y, color=get_colour(series), linewidth=2, **style)
     # Start the axis at 0, so that a single evaluation does not get a tiny range.
     furthest = max(float(build_evaluation_curve(found).x.max()) for found in records.values() if found)
     furthest = max(float(run.global_steps), furthest, 1.0)
