@@ -25,6 +25,8 @@ from gala.remote.experiments import MAX_STARTING, ClusterBackend
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from remote_cluster import Gala
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 STUCK = {"conditions": [{"type": "PodsReady", "status": "False", "reason": "Unschedulable"}]}
 QUEUED = {"conditions": [{"type": "PodsReady", "status": "False", "reason": "SchedulingGated"}]}
 NO_RESULTS = {"message": "The final model cannot be made yet: SchedulingGated: poles-s2-results has yet to be admitted"}
@@ -53,7 +55,6 @@ def harness(tmp_path: Path) -> ExperimentHarness:
     return ExperimentHarness(tmp_path)
 
 
-@pytest.mark.timeout(300)
 class TestLoop:
     def test_runs_are_submitted_watched_fetched_and_removed(
         self, harness: ExperimentHarness, fetched: list[str]

@@ -22,6 +22,8 @@ from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from remote_cluster import SPEC, Gala
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 MODEL = b"a model's bytes" * 10_000
 WITHOUT_VOLUME = {**SPEC, "checkpoint": {}}
 

@@ -16,6 +16,8 @@ from gala.run_folder.rundir import RunDirectory
 from remote_cluster import Gala
 from serving_learners import ServingLearners
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 RUN = Path("runs/pole")
 
 

@@ -20,6 +20,8 @@ from remote_cluster import Gala
 from serving_learners import ServingLearners
 from stored_runs import write_checkpoint
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 RUN = Path("runs/pole")
 MODEL = b"the final model"
 

@@ -10,6 +10,8 @@ import pytest
 from gala.report import energy, experiment, hardware
 from synthetic_experiment import STARTED, SyntheticExperiment
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 def test_energy_is_counted_from_the_first_record_on(tmp_path: Path) -> None:
     """25 W from the launcher's start on, 5 s before the first record: at second s of the report 0.025 s kJ."""

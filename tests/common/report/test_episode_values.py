@@ -7,6 +7,8 @@ import pytest
 from report_page import write
 from synthetic_run import SyntheticRun
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 NETWORK = {"description": "small CNN", "parameters": 12345}
 
 

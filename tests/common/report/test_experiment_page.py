@@ -77,6 +77,7 @@ def test_more_lines_than_colours_differ_in_their_style_and_so_do_their_swatches(
         assert len(set(dashes)) == 2, "expected one dashed and one dotted line"
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_figures_of_a_running_experiment_count_only_the_existing_runs(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, figures=("curves", "scores"), seeds=4)
     for name in ("run-0", "run-1"):  # of one algorithm
@@ -88,6 +89,7 @@ def test_figures_of_a_running_experiment_count_only_the_existing_runs(tmp_path: 
         assert re.search("Seeds: .* 2, .* 4|Seeds: .* 4, .* 2", captions(made)[name])
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_an_experiment_that_has_just_begun_says_so(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, seeds=1)
     for run in made.index["runs"]:
@@ -99,6 +101,7 @@ def test_an_experiment_that_has_just_begun_says_so(tmp_path: Path) -> None:
     assert "2 waiting" in source
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_an_ended_experiment_without_data_does_not_promise_figures(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, seeds=1, figures=["curves"])
     for run in made.index["runs"]:
@@ -113,6 +116,7 @@ def test_an_ended_experiment_without_data_does_not_promise_figures(tmp_path: Pat
 @pytest.mark.parametrize(
     ("itself", "state"), [("finished", "finished"), ("failed", "failed"), ("stopped", "interrupted")]
 )
+@pytest.mark.usefixtures("no_figures")
 def test_the_state_in_run_json_overrides_the_index(tmp_path: Path, itself: str, state: str) -> None:
     made = SyntheticExperiment(tmp_path, algorithms=("GALA-A2C",), seeds=1, records=5)
     run = made.index["runs"][0]
@@ -138,6 +142,7 @@ def test_the_same_experiment_gives_the_same_files(tmp_path: Path) -> None:
     assert first == again
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_only_obsolete_plots_of_an_earlier_report_are_removed(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, seeds=1, records=5, figures=("curves", "scores"))
     write(made)
@@ -162,6 +167,7 @@ def test_an_experiment_cannot_be_combined_with_other_directories(tmp_path: Path)
 @pytest.mark.parametrize(
     ("algorithm", "staleness"), [("A3C", "Staleness of gradients"), ("IMPALA", "Policy lag"), ("A2C", None)]
 )
+@pytest.mark.usefixtures("no_figures")
 def test_a_run_of_another_algorithm_has_its_roles_and_no_ball(
     tmp_path: Path, algorithm: str, staleness: str | None
 ) -> None:

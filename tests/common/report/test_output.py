@@ -16,6 +16,8 @@ from gala.report.clock import load_run
 from report_page import write
 from synthetic_run import SyntheticRun
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 def test_a_directory_that_is_not_a_run_is_rejected_with_a_hint(tmp_path: Path) -> None:
     SyntheticRun(tmp_path / "runs", "pong", learners=1, seconds=20)

@@ -66,6 +66,7 @@ def test_figures_take_every_colour_from_the_page(pong: tuple[SyntheticRun, Page]
 
 
 @pytest.mark.parametrize("algorithm", ["GALA-A2C", "IMPALA"])
+@pytest.mark.usefixtures("no_figures")
 def test_skipped_updates_are_shown_only_if_there_are_any(tmp_path: Path, algorithm: str) -> None:
     run = SyntheticRun(tmp_path, learners=2, seconds=50)
     run.write("galarun.yaml", yaml.safe_dump({"spec": {**run.spec, "algorithm": algorithm}}))
@@ -78,6 +79,7 @@ def test_skipped_updates_are_shown_only_if_there_are_any(tmp_path: Path, algorit
     assert re.search("Skipped updates .* not finite .* log", page)
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_a_run_stopped_at_its_target_score_is_finished_and_has_no_step_budget(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50)
     run.write("galarun.yaml", yaml.safe_dump({"spec": {**run.spec, "totalSteps": 10**9}}))
@@ -166,6 +168,7 @@ def test_compared_runs_use_the_same_number_of_episodes_for_any_number_of_learner
     assert " 6 G " in write(tmp_path, few, many).text  # at the y axis
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_equal_run_names_are_disambiguated_and_mixed_environments_are_flagged(tmp_path: Path) -> None:
     here = SyntheticRun(tmp_path / "a", "pong", learners=1, seconds=50)
     there = SyntheticRun(tmp_path / "b", "pong", learners=1, seconds=50, environment="CartPole-v1")
@@ -175,11 +178,13 @@ def test_equal_run_names_are_disambiguated_and_mixed_environments_are_flagged(tm
     assert "cannot be compared" in page.text
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_frames_are_mentioned_only_for_atari(tmp_path: Path) -> None:
     page = write(tmp_path, SyntheticRun(tmp_path, learners=1, seconds=50, environment="CartPole-v1"))
     assert "4 frames" not in page.text.split("Reading this page")[0]
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_custom_trainer_runs_mention_no_actions_frames_or_score_deviation(
     tmp_path: Path,
 ) -> None:
@@ -199,6 +204,7 @@ def test_custom_trainer_runs_mention_no_actions_frames_or_score_deviation(
     assert not re.search("most likely action|4 frames|paper preset", text)
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_bypass_edges_and_lost_edges_have_distinct_styles(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50, finished=False)
     edges = [
@@ -220,6 +226,7 @@ def test_bypass_edges_and_lost_edges_have_distinct_styles(tmp_path: Path) -> Non
     assert "0 → 2: healed, 7 messages sent" in page.text
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_an_edge_to_a_finished_neighbour_is_done(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, learners=2, seconds=50)
     edges = [{"peer": 1, "direction": "in", "state": "gone", "messages": 3, "bytes": 6}]
@@ -233,6 +240,7 @@ def test_the_same_run_gives_the_same_page(tmp_path: Path) -> None:
     assert write(tmp_path, run).source == write(tmp_path, run).source
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_evaluations_of_work_that_was_lost_with_a_crash_do_not_count(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, learners=1, seconds=50, finished=False)
     for steps, mean in ((10**8, 1.0), (2 * 10**8, 2.0), (10**8 + 7, 3.0)):
@@ -259,6 +267,7 @@ def test_the_timeline_marks_a_peer_as_gone_unless_it_has_finished(tmp_path: Path
     assert (("mark-peer-gone", "peer lost") in drawn.legend) == is_missed
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_edges_of_an_earlier_plan_are_omitted(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50, finished=False)
     plan = json.loads((run.directory / "plan.json").read_text())

@@ -44,6 +44,7 @@ def test_unreadable_energy_gives_a_placeholder_with_the_reason(tmp_path: Path) -
     assert "power in W" in captions(made)["hardware-cartpole-v1"].split("Not measured:")[1]
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_a_return_curve_over_energy_ends_where_the_counter_failed(tmp_path: Path) -> None:
     """Its last return is not held beyond that point, so the line continues with the other run alone."""
     made = SyntheticExperiment(tmp_path, algorithms=("GALA-A2C",), figures=("curves",), seeds=2)
@@ -72,6 +73,7 @@ def test_a_step_function_holds_each_value_until_the_next_and_the_last_until_a_li
     assert math.isnan(curves.find_first_crossing(one, 41.0))
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_tables_show_the_median_cost_of_the_threshold_and_the_speed_up(tmp_path: Path) -> None:
     """Three runs reach it after 1,000, 2,000 and 6,000 steps. One learner makes 100 steps a second, two 150."""
     made = SyntheticExperiment(tmp_path, algorithms=("GALA-A2C",), seeds=3, learners=(1, 2), energy=False)
@@ -94,6 +96,7 @@ def test_tables_show_the_median_cost_of_the_threshold_and_the_speed_up(tmp_path:
     assert "| GALA-A2C | 2 | 3 | 150 | 1.50 |" in tables
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_time_and_energy_captions_warn_of_a_shared_machine(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, side_by_side=2)
     write(made)
@@ -103,6 +106,7 @@ def test_time_and_energy_captions_warn_of_a_shared_machine(tmp_path: Path) -> No
     assert "shared the machine" not in notes["curves-cartpole-v1-decisions"]
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_curve_captions_count_failed_and_unfinished_runs(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, figures=("curves",), seeds=4)
     for i, state in ((0, "failed"), (1, "interrupted"), (2, "waiting"), (4, "failed")):
@@ -122,6 +126,7 @@ def test_captions_have_no_notes_if_all_runs_finished(cartpole: SyntheticExperime
     assert not any(re.search("Without|Not finished", caption) for caption in captions(cartpole).values())
 
 
+@pytest.mark.usefixtures("no_figures")
 def test_the_stale_directory_of_a_waiting_run_is_ignored(tmp_path: Path) -> None:
     made = SyntheticExperiment(tmp_path, algorithms=("GALA-A2C",), figures=("curves",), seeds=3)
     made.index["runs"][0]["state"] = "waiting"

@@ -6,6 +6,8 @@ import pytest
 
 from synthetic_experiment import STARTED, SyntheticExperiment, captions, summary, write
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 EPISODE_STEPS = 200
 THRESHOLD = 475.0
 

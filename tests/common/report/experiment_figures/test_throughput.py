@@ -12,6 +12,8 @@ from gala.report import experiment
 from gala.report.experiment_figures import throughput
 from synthetic_experiment import STARTED, SyntheticExperiment, captions, summary, write
 
+pytestmark = pytest.mark.usefixtures("no_figures")
+
 
 def test_throughput_counts_global_steps_and_learners_with_simulators(tmp_path: Path) -> None:
     made = SyntheticExperiment(
