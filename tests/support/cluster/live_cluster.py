@@ -45,14 +45,23 @@ the next sync, within 8 seconds (syncFrequency in node/lib/node.sh)."""
 
 
 def wait_for(what: str, condition: Callable[[], T | None], seconds: float = TIMEOUT_SECONDS) -> T:
-    """Poll `condition` and return its first true value; on timeout, fail with its last value."""
+    """Poll `condition` and return its first true value; on timeout, fail with its last value.
+
+    A condition that costs much CPU time, such as a command or a fetch, is polled less often.
+    """
     deadline = time.monotonic() + seconds
     while True:
+        used = measure_cpu_seconds()
         value = condition()
         if value:
             return value
         assert time.monotonic() < deadline, f"not within {seconds:g} s: {what}; at the end: {value!r}"
-        time.sleep(0.3)
+        time.sleep(min(10.0, max(0.3, 5 * (measure_cpu_seconds() - used))))
+
+
+def measure_cpu_seconds() -> float:
+    """Return the CPU time of this process and its finished children."""
+    return sum(os.times()[:4])
 
 
 def is_ready(pod: Object) -> bool:
