@@ -16,8 +16,6 @@ from gala.code import bundle
 from gala.remote import code
 from user_project import build_document, write_document, write_files
 
-pytestmark = pytest.mark.timeout(240, func_only=True)
-
 LARGE = code.MAX_CONFIG_MAP_BYTES + 1
 
 

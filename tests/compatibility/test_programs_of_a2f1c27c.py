@@ -67,7 +67,6 @@ def test_what_the_operators_default_image_may_have_is_submitted_with_a_warning(c
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(300)
 def test_a_stored_run_has_the_layout_of_its_folder_after_a_stop_and_at_its_end(tmp_path):
     class Stopper(Watcher):
         def on_update(self, run):

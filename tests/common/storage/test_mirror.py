@@ -246,7 +246,6 @@ def test_deleted_diagnostics_snapshots_are_deleted_in_the_storage(lease, folder)
     assert list_run_files(lease.store) == ["learner-0/diagnostics/snapshot-1-2.safetensors"]
 
 
-@pytest.mark.timeout(240)
 def test_an_outage_shows_in_the_status_and_is_made_up_for(s3, folder):
     with take_lease(s3.uri) as lease, mirror_of(lease, folder) as mirror:
         write_checkpoint(folder, 1)

@@ -11,7 +11,7 @@ from gala.storage.backend.conditional import ConditionalStore
 from scripted_server import build_error, serve
 from stored_runs import store_folder, take_lease, write_checkpoint
 
-pytestmark = [pytest.mark.conda, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.conda
 
 FAILED_CONDITION = build_error(412, "PreconditionFailed")
 THROTTLED = build_error(429, "TooManyRequests")

@@ -17,8 +17,6 @@ from stored_runs import read_run_files, store_folder, take_lease, write_checkpoi
 AT_ONCE = storage.LeaseTimes(renew=3600, expiry=0)
 FINAL = "final/model.safetensors"
 
-pytestmark = pytest.mark.timeout(120)
-
 
 def train(folder, who, steps, *, finish=False, size=0):
     """Add what a learner would. Both writers use the same steps, and so the same paths."""

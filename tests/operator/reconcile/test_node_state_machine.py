@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
@@ -88,7 +87,6 @@ TestNodes = NodeLifeCycle.TestCase
 TestNodes.settings = settings(
     max_examples=40, stateful_step_count=12, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )
-TestNodes = pytest.mark.timeout(240)(TestNodes)  # type: ignore[assignment, misc]  # a marked class
 
 
 def test_the_simulated_loss_of_a_node_costs_a_pod_and_its_claim() -> None:

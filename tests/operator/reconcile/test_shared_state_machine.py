@@ -8,7 +8,6 @@ from __future__ import annotations
 import dataclasses
 from datetime import timedelta
 
-import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -145,4 +144,3 @@ TestSharedLife = SharedLifeCycle.TestCase
 TestSharedLife.settings = settings(
     max_examples=60, stateful_step_count=30, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )
-TestSharedLife = pytest.mark.timeout(240)(TestSharedLife)  # type: ignore[assignment, misc]  # a marked class

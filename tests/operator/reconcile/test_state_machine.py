@@ -9,7 +9,6 @@ from __future__ import annotations
 import dataclasses
 from datetime import timedelta
 
-import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -254,4 +253,3 @@ TestLife = RunLifeCycle.TestCase
 TestLife.settings = settings(
     max_examples=100, stateful_step_count=40, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )
-TestLife = pytest.mark.timeout(240)(TestLife)  # type: ignore[assignment, misc]

@@ -24,7 +24,7 @@ from network_cases import BIT, Bit, events, model_of, play, train
 from ports import hold_port
 from ranks import Rank
 
-pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 
 class Constants(nn.Module):

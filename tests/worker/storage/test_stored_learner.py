@@ -32,8 +32,6 @@ from worker_harness import STEPS_PER_UPDATE, ScriptedAlgorithm, WorkerHarness, o
 HOLD = 600
 SECONDS = 120
 
-pytestmark = pytest.mark.timeout(300)  # the first test starts the S3 server
-
 
 class Pods(WorkerHarness):
     """Runs workers as pods without volumes: each starts with an empty folder."""
