@@ -3,11 +3,13 @@
 The examples' scores on CartPole are tested without a cluster, in tests/worker/end_to_end.
 """
 
+import json
 from typing import Any
 
 import pytest
 
-from live_cluster import PROJECT
+from gala import names
+from live_cluster import PROJECT, wait_for
 
 TRAINERS = PROJECT / "docs/trainers.md"
 RUN = "pole"
@@ -20,20 +22,36 @@ def list_roles(namespace, run: str) -> list[str]:
 
 @pytest.mark.timeout(800, func_only=True)
 @pytest.mark.usefixtures("operator")
-def test_ppo_and_a3c_learn_from_apply_to_the_final_model(namespace, levers, wait_learned):
+def test_a3c_and_a_ppo_ring_that_loses_a_learner_learn_from_apply_to_the_final_model(namespace, levers, wait_learned):
     namespace.apply(
         levers("ppo", algorithm="GALA-PPO", hyperparameters={"rolloutLength": 32, "learningRate": 0.003}),
         levers("a3c", algorithm="A3C", learners=3),
     )
     for run in ("ppo", "a3c"):
         namespace.wait_state(run, "Running")
+    namespace.wait("galaruns", "ppo", lambda found: found["status"].get("steps", 0) >= 300, what="300 steps")
+    lives = namespace.incarnations("ppo")
+    namespace.kubectl("delete", "pod", "ppo-1", "--force", "--grace-period=0", "--wait=false")
+    namespace.wait_replaced("ppo-1", lives["ppo-1"][0])
+    start = namespace.start_event("ppo-1")
+    assert (start["event"], start["globalSteps"] > 0) == ("joined", True)
+    assert namespace.incarnations("ppo")["ppo-0"] == lives["ppo-0"]
+
+    def mixes_within_updates() -> bool:
+        """Only a rolling window mixes more than once per update."""
+        file = f"{names.OUTPUT_MOUNT}/ppo/learner-0/{names.METRICS_FILE}"
+        found = namespace.kubectl("exec", "ppo-0", "--", "grep", '"kind": "train".*}$', file, check=False)
+        return any(each["gossip"]["mixes"] > each["updates"] for each in map(json.loads, found.splitlines()))
+
+    wait_for("the ring has mixed more often than it has updated", mixes_within_updates, 200)
+    for run in ("ppo", "a3c"):
         wait_learned(run)
     ppo, a3c = namespace.finish("ppo", "a3c")
 
     assert (ppo["finalModel"]["averaged"], a3c["finalModel"]["averaged"]) == ([0, 1], [0])
     for status in (ppo, a3c):
         assert status["finalModel"]["meanReturn"] == 16
-        assert {learner["failures"] for learner in status["learnerStatuses"]} == {0}
+    assert {learner["failures"] for learner in (ppo["learnerStatuses"][0], *a3c["learnerStatuses"])} == {0}
     assert list_roles(namespace, "ppo") == ["actor-learner", "actor-learner", "results"]
     assert list_roles(namespace, "a3c") == ["server", "actor-learner", "actor-learner", "results"]
 
