@@ -1,11 +1,11 @@
-"""Pendulum simulators that sleep, which stand for expensive ones with a core each. `time_to_return` trains on them.
+"""Simulators that sleep, which stand for expensive ones with a core each. `time_to_return` trains on them.
 
 They coordinate with the benchmark through files in a contender's folder:
 
     ready       one line from each simulator that waits for its first step
     start       created by the benchmark when all contenders are ready
     absent      the Unix time until which a learner that starts again stays away
-    episodes    one line for each whole episode: the Unix time of its end, and its return
+    episodes    one line for each episode: the Unix time of its end, its steps, and its return (nan if shortened)
 """
 
 from __future__ import annotations
@@ -18,12 +18,10 @@ from typing import Any, Final, SupportsFloat
 
 import gymnasium as gym
 import numpy as np
-from gymnasium.envs.classic_control import PendulumEnv
 
 LEARNERS: Final = 8
 SIMULATORS: Final = 8
 """Simulators per learner."""
-EPISODE_STEPS: Final = 200
 STEP_SECONDS: Final = 0.15
 RESET_SECONDS: Final = 1.0
 """Only if times are uneven. Otherwise a reset takes none, since it would hold up the other simulators."""
@@ -33,11 +31,12 @@ SLOW_FACTOR: Final = 2.0
 """The factor on the last learner's step and reset times, if times are uneven."""
 
 
-class TimedPendulum(gym.Wrapper):
-    """Pendulum with actions in [-1, 1], which records its episodes and adds up the time that it should have taken."""
+class TimedSimulator(gym.Wrapper):
+    """A task with actions in [-1, 1], which records its episodes and adds up the time that it should have taken."""
 
-    def __init__(self, folder: str, learner: int, *, uneven: bool) -> None:
-        super().__init__(gym.wrappers.RescaleAction(PendulumEnv(), np.float32(-1), np.float32(1)))
+    def __init__(self, task: str, folder: str, learner: int, *, uneven: bool) -> None:
+        super().__init__(gym.wrappers.RescaleAction(gym.make(task).unwrapped, np.float32(-1), np.float32(1)))
+        self._episode_steps = gym.spec(task).max_episode_steps or 0
         self.owed_seconds = 0.0
         self._folder = Path(folder)
         self._sigma = UNEVEN_SIGMA if uneven else 0.0
@@ -48,7 +47,7 @@ class TimedPendulum(gym.Wrapper):
     def reset(self, **arguments: Any) -> tuple[Any, dict[str, Any]]:
         result = super().reset(**arguments)
         # A shorter first episode spreads the episodes' ends, and with them the measurements, over time.
-        self._limit = EPISODE_STEPS if self._has_started else int(self.np_random.integers(1, EPISODE_STEPS))
+        self._limit = self._episode_steps if self._has_started else int(self.np_random.integers(1, self._episode_steps))
         self._steps, self._return = 0, 0.0
         if self._has_started and self._sigma:
             self._owe(RESET_SECONDS)
@@ -56,20 +55,21 @@ class TimedPendulum(gym.Wrapper):
 
     def step(self, action: Any) -> tuple[Any, SupportsFloat, bool, bool, dict[str, Any]]:
         self._has_started = True
-        observation, reward, _, _, info = super().step(action)
+        observation, reward, terminated, _, info = super().step(action)
         self._steps += 1
         self._return += float(reward)
         self._owe(STEP_SECONDS)
-        if self._steps == EPISODE_STEPS:
-            _append(self._folder / "episodes", f"{time.time():.3f} {self._return:.1f}\n")
-        return observation, reward, False, self._steps == self._limit, info
+        if terminated or self._steps == self._limit:
+            score = self._return if terminated or self._steps == self._episode_steps else math.nan
+            _append(self._folder / "episodes", f"{time.time():.3f} {self._steps} {score:.1f}\n")
+        return observation, reward, terminated, self._steps == self._limit, info
 
     def _owe(self, mean_seconds: float) -> None:
         factor = math.exp(self._sigma * self.np_random.standard_normal() - self._sigma**2 / 2)
         self.owed_seconds += mean_seconds * self._slowness * factor
 
 
-class SleepingPendulum(TimedPendulum):
+class SleepingSimulator(TimedSimulator):
     """One simulator for a process of its own."""
 
     def reset(self, **arguments: Any) -> tuple[Any, dict[str, Any]]:
@@ -88,14 +88,14 @@ class SleepingPendulum(TimedPendulum):
 class SleepingBatch(gym.vector.SyncVectorEnv):
     """A learner's simulators. A step takes as long as the slowest of them, as if each had a process."""
 
-    def __init__(self, num_envs: int, folder: str, uneven: bool, simulator_index: int) -> None:
+    def __init__(self, num_envs: int, task: str, folder: str, uneven: bool, simulator_index: int) -> None:
         self._folder = Path(folder)
         self._trains = num_envs == SIMULATORS  # the check before training makes one
         self._has_started = False
         if (absent := self._folder / "absent").exists():
             time.sleep(max(0.0, float(absent.read_text()) - time.time()))  # stands for a pod's start
         learner = (simulator_index - 10) // (SIMULATORS + 10)  # docs/environments.md gives the indices
-        make = partial(TimedPendulum, folder, learner, uneven=uneven)
+        make = partial(TimedSimulator, task, folder, learner, uneven=uneven)
         super().__init__([make] * num_envs, autoreset_mode=gym.vector.AutoresetMode.SAME_STEP)
 
     def step(self, actions: Any) -> Any:

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import torch
-from sleeping_simulators import SIMULATORS, SleepingPendulum
+from sleeping_simulators import SIMULATORS, SleepingSimulator
 from stable_baselines3.common.vec_env import SubprocVecEnv
 from stable_baselines3_run import make_model, wrap_normalisation
 
@@ -25,9 +25,15 @@ def main() -> None:
     parser.add_argument("file", type=Path)
     run = spec.load(parser.parse_args().file).spec
     torch.set_num_threads(1)
-    folder, uneven = str(run.environment.kwargs["folder"]), bool(run.environment.kwargs["uneven"])
+    given = run.environment.kwargs
     makers = [
-        partial(SleepingPendulum, folder, index // SIMULATORS, uneven=uneven)
+        partial(
+            SleepingSimulator,
+            str(given["task"]),
+            str(given["folder"]),
+            index // SIMULATORS,
+            uneven=bool(given["uneven"]),
+        )
         for index in range(run.learners * SIMULATORS)
     ]
     make_model(run, wrap_normalisation(run, SubprocVecEnv(makers, start_method="fork"))).learn(run.total_steps)

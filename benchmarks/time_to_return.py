@@ -1,17 +1,17 @@
 """Measure the wall-clock time that GALA-PPO, synchronous PPO and Stable-Baselines3's PPO take to reach a return.
 
-    python benchmarks/time_to_return.py [--conditions even uneven losses] [--seeds 1 2 3] [--output results.jsonl]
+    python benchmarks/time_to_return.py [--task TASK] [--conditions even uneven losses] [--seeds 1 2 3] [--output FILE]
 
 Each contender has 64 `sleeping_simulators`: GALA-PPO and PPO in eight learners, Stable-Baselines3 in subprocesses. They
-mostly sleep, so all three run side by side, from a common start. The clock stops when the last 64 training episodes
-have a mean return of `THRESHOLD`. The conditions are:
+mostly sleep, so all run side by side, from a common start. The clock stops when the last 64 training episodes have the
+task's mean return. The conditions are:
 
     even      every step takes 0.15 s
     uneven    steps and resets take log-normal times with means of 0.15 s and 1 s, and twice that for one learner
     losses    even times; every 60 s a learner is killed, and it starts again 25 s later
 
 Stable-Baselines3 does not survive the loss of a simulator. It is frozen for the 25 s instead, as if it restarted from a
-checkpoint of that very moment. Requires `pip install -e '.[benchmark]'`.
+checkpoint of that very moment. Requires `pip install -e '.[benchmark,mujoco]'`.
 """
 
 from __future__ import annotations
@@ -27,40 +27,49 @@ import statistics
 import sys
 import tempfile
 import time
+from collections import deque
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from algorithms import find_worker_pid
 from contenders import BENCHMARKS, START_SECONDS, Contender, LaunchPlan, check_dependencies
-from sleeping_simulators import EPISODE_STEPS, LEARNERS, SIMULATORS
+from sleeping_simulators import LEARNERS, SIMULATORS
 
-THRESHOLD: Final = -300.0
 WINDOW: Final = LEARNERS * SIMULATORS
 """The episodes of one mean."""
 CONDITIONS: Final = ("even", "uneven", "losses")
 LOSS_PERIOD_SECONDS: Final = 60.0
 ABSENCE_SECONDS: Final = 25.0
 """About the time in which a pod starts on a node that has its image."""
-LIMIT_SECONDS: Final = 1500.0
+LIMIT_SECONDS: Final = 3000.0
 STABLE_BASELINES3: Final = "Stable-Baselines3"
 
-HYPERPARAMETERS: Final[dict[str, dict[str, Any]]] = {
-    "GALA-PPO": {
-        "learningRate": 3e-3,
-        "rolloutLength": 64,
-        "minibatches": 8,
-        "recomputeAdvantages": True,
-        "momentumWeight": 0,
-    },
-    "PPO": {"learningRate": 1e-2, "rolloutLength": 32, "minibatches": 4, "recomputeAdvantages": True},
-    STABLE_BASELINES3: {"learningRate": 3e-3, "rolloutLength": 32, "minibatches": 4},
+GRAPHS: Final = {"GALA-PPO, Ring": "Ring", "GALA-PPO, OnePeerExponential": "OnePeerExponential"}
+CONTENDERS: Final = (*GRAPHS, "PPO", STABLE_BASELINES3)
+
+
+class Task(NamedTuple):
+    """A task's goal and settings. All contenders have rollouts of 32 steps and 10 epochs of 4 minibatches."""
+
+    threshold: float
+    discount: float
+    initial_log_std: float
+    ring_rate: float
+    """GALA-PPO multiplies it by up to 8."""
+    synchronous_rate: float
+    stable_baselines3_rate: float
+
+
+TASKS: Final = {
+    "Pendulum-v1": Task(-300.0, 0.95, 0.0, 3e-3, 1e-2, 3e-3),
+    "InvertedDoublePendulum-v5": Task(5000.0, 0.99, -0.5, 1e-3, 3e-3, 3e-3),
 }
-"""The best of the same grid for each update rule; docs/results/ppo.md gives it."""
 
 
 class Result(NamedTuple):
     """One contender's run."""
 
+    task: str
     condition: str
     seed: int
     contender: str
@@ -73,21 +82,31 @@ class Result(NamedTuple):
     """CPU time per second, without that of killed processes."""
 
 
-def write_run(folder: Path, name: str, condition: str, seed: int) -> Path:
+def write_run(folder: Path, name: str, task: str, condition: str, seed: int) -> Path:
     """Write a contender's GalaRun, with the simulators' module beside it."""
     shutil.copy(BENCHMARKS / "sleeping_simulators.py", folder)
+    settings = TASKS[task]
+    rates = {"PPO": settings.synchronous_rate, STABLE_BASELINES3: settings.stable_baselines3_rate}
     run = {
-        "algorithm": "PPO" if name == STABLE_BASELINES3 else name,
+        "algorithm": "GALA-PPO" if name in GRAPHS else "PPO",
         "environment": {
             "id": "sleeping_simulators:SleepingBatch",
             "simulators": SIMULATORS,
-            "kwargs": {"folder": str(folder), "uneven": condition == "uneven"},
+            "kwargs": {"task": task, "folder": str(folder), "uneven": condition == "uneven"},
         },
         "learners": LEARNERS,
         "totalSteps": 10**9,
         "seed": seed,
-        "hyperparameters": {"discount": 0.95, "learningRateSchedule": "constant", **HYPERPARAMETERS[name]},
-        **({"topology": {"type": "Exponential"}} if name == "GALA-PPO" else {}),
+        "hyperparameters": {
+            "discount": settings.discount,
+            "learningRate": rates.get(name, settings.ring_rate),
+            "learningRateSchedule": "constant",
+            "rolloutLength": 32,
+            "minibatches": 4,
+            "recomputeAdvantages": name != STABLE_BASELINES3,
+        },
+        "policy": {"initialLogStd": settings.initial_log_std},
+        "topology": {"type": GRAPHS.get(name, "Ring")},
         "gossip": {"peerTimeoutSeconds": 180},  # learners wait this long for the other contenders to start
         "worker": {"gpus": 0},
         "evaluation": {"everySteps": 0},
@@ -99,10 +118,10 @@ def write_run(folder: Path, name: str, condition: str, seed: int) -> Path:
     return file
 
 
-def start_contender(folder: Path, name: str, condition: str, seed: int) -> Contender:
+def start_contender(folder: Path, name: str, task: str, condition: str, seed: int) -> Contender:
     """Start a contender in a new folder. It waits before its first step."""
     folder.mkdir()
-    file = str(write_run(folder, name, condition, seed))
+    file = str(write_run(folder, name, task, condition, seed))
     if name == STABLE_BASELINES3:
         command = [sys.executable, str(BENCHMARKS / "stable_baselines3_sleeping.py"), file]
     else:
@@ -115,13 +134,22 @@ def read_lines(file: Path) -> list[str]:
     return file.read_text().split("\n")[:-1] if file.exists() else []
 
 
-def find_crossing(lines: list[str]) -> tuple[float, int] | None:
-    """Return the time and the number of episodes at which the mean of the last `WINDOW` first reached `THRESHOLD`."""
-    episodes = [tuple(map(float, line.split())) for line in lines]
-    for end in range(WINDOW, len(episodes) + 1):
-        if sum(value for _, value in episodes[end - WINDOW : end]) >= THRESHOLD * WINDOW:
-            return episodes[end - 1][0], end
-    return None
+def find_crossing(lines: list[str], threshold: float) -> tuple[float | None, int]:
+    """Return the time at which the mean of the last `WINDOW` whole episodes first reached `threshold`, if it has.
+
+    Also returns the steps of all simulators until then, of which each has made half an episode since its last one.
+    """
+    recent: deque[tuple[float, float]] = deque(maxlen=WINDOW)
+    steps, crossing = 0.0, None
+    for line in lines:
+        ended_at, length, score = map(float, line.split())
+        steps += length
+        if not math.isnan(score):
+            recent.append((length, score))
+            if len(recent) == WINDOW and sum(score for _, score in recent) >= threshold * WINDOW:
+                crossing = ended_at
+                break
+    return crossing, round(steps + sum(length for length, _ in recent) / 2)
 
 
 def wait_until_ready(contenders: list[Contender]) -> None:
@@ -142,12 +170,12 @@ def lose_learner(name: str, contender: Contender, rank: int, until: float) -> No
         os.kill(find_worker_pid(contender.folder / "runs" / "timed", rank), signal.SIGKILL)
 
 
-def race(condition: str, seed: int, names: list[str]) -> list[Result]:
+def race(task: str, condition: str, seed: int, names: list[str]) -> list[Result]:
     """Run the contenders side by side until each has reached the threshold."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         running = {}
         for name in names:
-            running[name] = start_contender(Path(folder, name), name, condition, seed)
+            running[name] = start_contender(Path(folder, str(len(running))), name, task, condition, seed)
             stack.callback(running[name].kill)
         wait_until_ready(list(running.values()))
         cpu_before = {name: contender.count_cpu_seconds() for name, contender in running.items()}
@@ -159,14 +187,11 @@ def race(condition: str, seed: int, names: list[str]) -> list[Result]:
             now = time.time()
             for name, contender in list(running.items()):
                 contender.check_running()
-                lines = read_lines(contender.folder / "episodes")
-                crossing = find_crossing(lines)
+                crossing, steps = find_crossing(read_lines(contender.folder / "episodes"), TASKS[task].threshold)
                 if crossing is not None or now - began > LIMIT_SECONDS:
-                    seconds = round(crossing[0] - began, 1) if crossing else None
-                    # On average, a simulator has also made half an episode before its first and after its last.
-                    steps = ((crossing[1] if crossing else len(lines)) + WINDOW) * EPISODE_STEPS // LEARNERS
+                    seconds = round(crossing - began, 1) if crossing else None
                     cores = round((contender.count_cpu_seconds() - cpu_before[name]) / (now - began), 2)
-                    results.append(Result(condition, seed, name, seconds, steps, losses, cores))
+                    results.append(Result(task, condition, seed, name, seconds, steps // LEARNERS, losses, cores))
                     running.pop(name).kill()
             if now >= absent_until:
                 absent_until = math.inf
@@ -195,9 +220,10 @@ def format_table(results: list[Result], conditions: list[str], names: list[str])
 def main() -> None:
     """Run the benchmark and print its table."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--task", default="Pendulum-v1", choices=list(TASKS))
     parser.add_argument("--conditions", nargs="+", default=list(CONDITIONS), choices=CONDITIONS)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3])
-    parser.add_argument("--only", nargs="+", default=list(HYPERPARAMETERS), choices=list(HYPERPARAMETERS))
+    parser.add_argument("--only", nargs="+", default=list(CONTENDERS), choices=CONTENDERS)
     parser.add_argument("--output", type=Path, help="file to which each run is appended, as a line of JSON")
     options = parser.parse_args()
     if reason := check_dependencies(options.only):
@@ -205,7 +231,7 @@ def main() -> None:
     results: list[Result] = []
     for seed in options.seeds:
         for condition in options.conditions:
-            for result in race(condition, seed, options.only):
+            for result in race(options.task, condition, seed, options.only):
                 results.append(result)
                 print(line := json.dumps(result._asdict()), flush=True)
                 if options.output:
