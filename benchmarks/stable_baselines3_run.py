@@ -52,7 +52,7 @@ def make_schedule(value: float, *, decays: bool) -> Callable[[float], float]:
 
 def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
     """Create Stable-Baselines3's A2C or PPO with the run's hyperparameters."""
-    hyper = run.hyperparameters
+    hyper, exploration = run.hyperparameters, run.policy.state_dependent_exploration
     shared: dict[str, Any] = {
         "learning_rate": make_schedule(hyper.learning_rate, decays=hyper.learning_rate_schedule == "linear"),
         "n_steps": hyper.rollout_length,
@@ -63,9 +63,14 @@ def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
         "max_grad_norm": hyper.max_gradient_norm,
         "policy_kwargs": {
             "net_arch": list(run.policy.hidden_sizes),
-            "activation_fn": {"tanh": nn.Tanh, "relu": nn.ReLU}[run.policy.activation],
+            "activation_fn": {name.lower(): getattr(nn, name) for name in nn.modules.activation.__all__}[
+                run.policy.activation.replace("_", "")
+            ],
+            "ortho_init": run.policy.initialization != "torch",
             "log_std_init": run.policy.initial_log_std,
         },
+        "use_sde": exploration is not None,
+        "sde_sample_freq": (exploration and exploration.sample_every_steps) or -1,
         "seed": run.seed,
         "device": "cpu",
     }

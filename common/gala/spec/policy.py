@@ -36,6 +36,15 @@ class Critic(Section):
     )
 
 
+class StateDependentExploration(Section):
+    """Generalised state-dependent exploration (gSDE)."""
+
+    sample_every_steps: Annotated[Integer, Field(ge=1, le=1_000_000)] | None = Field(
+        default=None,
+        description="Steps for which a simulator keeps its noise weights. Unset = hyperparameters.rolloutLength.",
+    )
+
+
 class Policy(Section):
     """The policy network."""
 
@@ -57,14 +66,24 @@ class Policy(Section):
         " = actor and critic share one network, unless it is an mlp without a GRU.",
     )
     hidden_sizes: HiddenSizes = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
-    activation: Literal["tanh", "relu"] = Field(
-        default="tanh", description="Activation function of the mlp's hidden layers."
+    activation: Literal["tanh", "relu", "elu", "selu", "leaky_relu", "gelu", "silu", "mish", "softplus", "sigmoid"] = (
+        Field(default="tanh", description="Activation function of the mlp's hidden layers, as in torch.nn.functional.")
+    )
+    initialization: Literal["orthogonal", "torch"] | None = Field(
+        default=None,
+        description="Initial weights of the built-in layers and the heads. torch: each layer's default in torch. Unset"
+        " = orthogonal.",
     )
     recurrent: Switch = Field(default=False, description="Put a GRU between the network and its heads.")
     initial_log_std: Annotated[Number, Field(ge=-20, le=5)] = Field(
         default=0.0,
         description="Natural logarithm of the initial standard deviation of Box actions, on a scale where their bounds"
-        " are -1 and 1: -2 gives 0.14.",
+        " are -1 and 1: -2 gives 0.14. With stateDependentExploration, that of each noise weight.",
+    )
+    state_dependent_exploration: StateDependentExploration | None = Field(
+        default=None,
+        description="Explore Box actions with noise that is a function of the policy's features, and so changes"
+        " smoothly (gSDE); {} switches it on. Unset = independent noise at every step.",
     )
     normalize_observations: Switch | None = Field(
         default=None,

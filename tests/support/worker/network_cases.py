@@ -95,6 +95,23 @@ class Reach(gymnasium.Env):
         return {"place": self.place, "goal": self.goal.copy()}, reward, False, self.time == 10, {}
 
 
+class Swing(gymnasium.Env):
+    """Pays 1 for pushing with more than half the force in all 16 steps of an episode. The observation is random."""
+
+    observation_space = spaces.Box(-1, 1, (1,))
+    action_space = spaces.Box(-1, 1, (1,))
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.pushes, self.shown = [], self.np_random.uniform(-1, 1, 1).astype(np.float32)
+        return self.shown, {}
+
+    def step(self, action):
+        self.pushes.append(action[0])
+        has_ended = len(self.pushes) == 16
+        return self.shown, float(has_ended and min(self.pushes) > 0.5), has_ended, False, {}
+
+
 class ByKey(nn.Module):
     """Divides by the number of items, which gives NaN for an episode's last observation."""
 
@@ -179,6 +196,11 @@ def model_of(folder: Path) -> Path:
 def events(folder: Path, name: str) -> list[dict[str, Any]]:
     records = map(json.loads, (folder / "learner-0" / names.METRICS_FILE).read_text().splitlines())
     return [record for record in records if record.get("event") == name]
+
+
+def last_mean_return(folder: Path) -> float:
+    records = map(json.loads, (folder / "learner-0" / names.METRICS_FILE).read_text().splitlines())
+    return [record["meanReturn"] for record in records if record["kind"] == "train"][-1]
 
 
 def play(model: Any, env: gymnasium.Env, episodes: int = 10) -> float:

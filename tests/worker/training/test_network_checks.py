@@ -1,6 +1,5 @@
 """A run checks that its network learns with the probabilities that it acted with, and that its model is complete."""
 
-import json
 import math
 
 import pytest
@@ -15,7 +14,7 @@ from gala_worker.model import make_policy
 from gala_worker.model.distributions import MASKED_LOGIT, make_distribution
 from gala_worker.training import fresh_policy
 from gala_worker.training.network_checks import PROBABILITIES_DIFFER, STORED_MODEL_DIFFERS, compare_outputs
-from network_cases import BIT, events, play, train
+from network_cases import BIT, events, last_mean_return, play, train
 from unruly_networks import Offset
 
 pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(600)]
@@ -46,8 +45,7 @@ def test_assigning_data_of_another_shape_is_refused():
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
 def test_dropout_in_a_frozen_part_is_off(tmp_path, precision):
     assert run(tmp_path, "dropout", kwargs={"frozen": True}, precision=precision) == {}
-    records = map(json.loads, (tmp_path / "learner-0" / "metrics.jsonl").read_text().splitlines())
-    assert [record["meanReturn"] for record in records if record["kind"] == "train"][-1] > 8
+    assert last_mean_return(tmp_path) > 8
 
 
 @pytest.mark.learning

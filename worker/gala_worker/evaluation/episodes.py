@@ -152,7 +152,13 @@ class EvaluationResult:
 def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic:
     """Build the run's policy in evaluation mode. The caller loads its parameters."""
     spaces = simulators.observation_space, simulators.action_space
-    return make_policy(*spaces, spec.policy, seed=spec.seed, conventions=spec.environment.conventions).eval()
+    return make_policy(
+        *spaces,
+        spec.policy,
+        seed=spec.seed,
+        conventions=spec.environment.conventions,
+        rollout_length=spec.hyperparameters.rollout_length,
+    ).eval()
 
 
 def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int | None = None) -> Simulators:

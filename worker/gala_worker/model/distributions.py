@@ -24,6 +24,8 @@ MASKED_LOGIT = -1e30
 """The logit of an illegal action. Its probability is exactly 0, and unlike -inf it keeps entropies and gradients
 finite."""
 HALF_LOG_TAU = 0.5 * math.log(2.0 * math.pi)
+MIN_VARIANCE = 1e-6
+"""Added to a state-dependent variance, as in Stable-Baselines3, since all features may be 0."""
 
 
 def mask_logits(logits: Tensor, mask: Tensor) -> Tensor:
@@ -37,7 +39,7 @@ def mask_logits(logits: Tensor, mask: Tensor) -> Tensor:
 
 
 class ActionDistribution(ABC):
-    """A family of action distributions. It is stateless: the parameters are passed to each method."""
+    """A family of action distributions. The parameters are passed to each method."""
 
     num_outputs: int
     """Width of the policy head."""
@@ -50,6 +52,10 @@ class ActionDistribution(ABC):
     @abstractmethod
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample actions. Not differentiable."""
+
+    def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
+        """Sample actions outside any sequence of steps, without an effect on later calls of `sample`."""
+        return self.sample(parameters, generator)
 
     @abstractmethod
     def mode(self, parameters: Tensor) -> Tensor:
@@ -179,21 +185,21 @@ class DiagonalGaussian(ActionDistribution):
 
     @torch.no_grad()
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
-        mean, log_std = parameters.chunk(2, -1)
+        mean, log_std = self._split(parameters)
         noise = torch.empty_like(mean).normal_(generator=generator)
         return noise.mul_(log_std.exp()).add_(mean)
 
     @torch.no_grad()
     def mode(self, parameters: Tensor) -> Tensor:
-        return parameters.chunk(2, -1)[0].clone()
+        return self._split(parameters)[0].clone()
 
     def log_prob(self, parameters: Tensor, actions: Tensor) -> Tensor:
-        mean, log_std = parameters.chunk(2, -1)
+        mean, log_std = self._split(parameters)
         distance = (actions - mean) * torch.exp(-log_std)
         return -(0.5 * distance.square() + log_std + HALF_LOG_TAU).sum(-1)
 
     def entropy(self, parameters: Tensor) -> Tensor:
-        log_std = parameters.chunk(2, -1)[1]
+        log_std = self._split(parameters)[1]
         return (log_std + (0.5 + HALF_LOG_TAU)).sum(-1)
 
     def to_space(self, actions: Tensor) -> Tensor:
@@ -203,8 +209,14 @@ class DiagonalGaussian(ActionDistribution):
         return clipped.to(self._dtype)
 
     def describe_parameters(self, parameters: Tensor) -> dict[str, Tensor]:
-        mean, log_std = parameters.chunk(2, -1)
+        mean, log_std = self._split(parameters)
         return {"mean": self._to_env_units(mean), "std": self._scale * self._reshape(log_std.exp())}
+
+    def _split(self, parameters: Tensor) -> tuple[Tensor, Tensor]:
+        """Return the means and the log standard deviations, without any further parameters."""
+        size = self.num_outputs
+        mean, log_std, _ = parameters.split([size, size, parameters.shape[-1] - 2 * size], -1)  # type: ignore[no-untyped-call]
+        return mean, log_std
 
     def _to_env_units(self, actions: Tensor) -> Tensor:
         """Convert actions to the units and shape of the action space."""
@@ -216,6 +228,48 @@ class DiagonalGaussian(ActionDistribution):
         torch would promote implicitly, except for a space with shape ().
         """
         return numbers.reshape(-1, *self._scale.shape).to(torch.promote_types(numbers.dtype, self._scale.dtype))
+
+
+class StateDependentGaussian(DiagonalGaussian):
+    """Generalised state-dependent exploration (gSDE; Raffin, Kober and Stulp 2021, arXiv 2005.05719).
+
+    The noise is `features @ W`, for the policy head's inputs [H] and normally distributed weights W [H, D] that each
+    simulator keeps for several steps. One step's action is still normal, with a variance that depends on the features.
+    The parameters are D means, D log standard deviations, and the H features, which only `sample` reads.
+    """
+
+    def __init__(self, plain: DiagonalGaussian, log_std: Tensor, sample_every_steps: int) -> None:
+        """Extend `plain`. `log_std` [H, D] is the policy's parameter for the standard deviations of W."""
+        vars(self).update(vars(plain))
+        self.num_parameters += len(log_std)
+        self._log_std, self._sample_every_steps = log_std, sample_every_steps
+        self._noise = torch.empty(0)
+        """[B, H, D], W in units of its standard deviations."""
+        self._generator: Generator | None = None
+        self._steps_left = 0
+
+    def make_parameters(self, mean: Tensor, features: Tensor) -> Tensor:
+        """Return the parameters [..., A'] for means [..., D] and features [..., H].
+
+        As in Stable-Baselines3's PPO, the variance passes no gradient to the features.
+        """
+        features = features.detach()
+        variance = features.square() @ (2 * self._log_std).exp() + MIN_VARIANCE
+        return torch.cat((mean, 0.5 * variance.log(), features), -1)
+
+    @torch.no_grad()
+    def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
+        """Sample the next step of B simulators. Another B or `generator` begins a new sequence, with new weights."""
+        mean, features = parameters[..., : self.num_outputs], parameters[..., 2 * self.num_outputs :]
+        shape = (*features.shape, self.num_outputs)
+        if self._steps_left == 0 or self._noise.shape != shape or generator is not self._generator:
+            self._noise = parameters.new_empty(shape).normal_(generator=generator)
+            self._generator, self._steps_left = generator, self._sample_every_steps
+        self._steps_left -= 1
+        return mean + (features.unsqueeze(-1) * self._noise * self._log_std.exp()).sum(-2)
+
+    def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
+        return super().sample(parameters, generator)
 
 
 class Bernoulli(ActionDistribution):

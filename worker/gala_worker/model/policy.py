@@ -9,7 +9,7 @@ import gymnasium
 import torch
 from torch import Tensor, nn
 
-from gala.errors import SimulatorError
+from gala.errors import Problem, SimulatorError, SpecError
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
 from gala_worker.model.distributions import (
@@ -17,6 +17,7 @@ from gala_worker.model.distributions import (
     Categorical,
     DiagonalGaussian,
     MultiCategorical,
+    StateDependentGaussian,
     make_distribution,
     mask_logits,
 )
@@ -66,6 +67,7 @@ class ActorCritic(nn.Module):
     memory: nn.GRUCell | None
     """The GRU of a recurrent policy."""
     log_std: nn.Parameter | None
+    """[D] for Box actions, or [H, D] with state-dependent exploration."""
     summary: NetworkSummary
     """Set by `make_policy`, like `model_description`."""
     model_description: ModelDescription
@@ -80,6 +82,7 @@ class ActorCritic(nn.Module):
         feeds: Sequence[Feed] = (),
         recurrent: bool = False,
         initial_log_std: float = 0.0,
+        noise_steps: int | None = None,
         normalisation: RunningNormalisation | None = None,
         masked_space: MaskedSpace | None = None,
         conventions: int = 2,
@@ -89,6 +92,7 @@ class ActorCritic(nn.Module):
         Args:
             reader: required for `PackedSpace` observations, unless there are `feeds`.
             feeds: the actor's and, if its inputs differ, the critic's.
+            noise_steps: the steps between samples of the weights of state-dependent exploration; None without it.
             masked_space: required for observations that end with an action mask.
             conventions: the version of the treatment of spaces that the policy was built with.
         """
@@ -106,8 +110,13 @@ class ActorCritic(nn.Module):
         self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
         critic_size = size if critic_trunk is None else critic_trunk.num_features
         self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
-        gaussian = isinstance(actions, DiagonalGaussian)
-        self.log_std = nn.Parameter(torch.full((actions.num_outputs,), initial_log_std)) if gaussian else None
+        if not isinstance(actions, DiagonalGaussian):
+            self.log_std = None
+        elif noise_steps is None:
+            self.log_std = nn.Parameter(torch.full((actions.num_outputs,), initial_log_std))
+        else:
+            self.log_std = nn.Parameter(torch.full((size, actions.num_outputs), initial_log_std))
+            self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
         custom = [(prefix, module) for prefix, module in self.named_children() if isinstance(module, CustomTrunk)]
         self.frozen_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.frozen_tensors)
         """The names of the parameters and buffers that are not trained, nor as a rule sent; see `FlatState`."""
@@ -220,6 +229,8 @@ class ActorCritic(nn.Module):
         """
         with torch.autocast(features.device.type, enabled=False):
             parameters: Tensor = self.policy_head(features.to(torch.float32))
+            if isinstance(self.actions, StateDependentGaussian):
+                return self.actions.make_parameters(parameters, features.to(torch.float32))
         if self.log_std is None:
             return parameters
         return torch.cat((parameters, self.log_std.expand_as(parameters)), -1)
@@ -290,16 +301,18 @@ def make_policy(
     *,
     seed: int,
     conventions: int = 2,
+    rollout_length: int = 1,
     adjust: Callable[[ActorCritic], None] = lambda policy: None,
 ) -> ActorCritic:
     """Build the policy for the spaces of one simulator. Equal seeds give equal parameters.
 
     Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to. `adjust`
-    may change which tensors are frozen, before the policy is described.
+    may change which tensors are frozen, before the policy is described. `rollout_length` is the default interval of
+    state-dependent exploration.
 
     Raises:
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
-        SpecError: the requested network does not suit the observations.
+        SpecError: the requested network does not suit the observations, or the exploration the actions.
     """
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         raise SimulatorError(
@@ -321,6 +334,10 @@ def make_policy(
             f"an action mask of {masked_space.mask_size} entries does not fit the actions {action_space}; return one "
             "entry for each value of a Discrete or MultiDiscrete action space"
         )
+    exploration = policy.state_dependent_exploration
+    if exploration is not None and not isinstance(actions, DiagonalGaussian):
+        path, message = "spec.policy.stateDependentExploration", f"needs Box actions, but they are {action_space}"
+        raise SpecError([Problem(path=path, value=exploration.model_dump(), message=message, remedy="remove it")])
     plans = plan_trunks(space, policy, conventions)
     actor = plans[0]
     distinct = plans[:1] if plans[-1].has_inputs_of(actor) else plans
@@ -329,17 +346,21 @@ def make_policy(
 
     def build() -> ActorCritic:
         trunks = [plan.build() for plan in plans]
-        return ActorCritic(
+        model = ActorCritic(
             trunks[0],
             actions,
             critic_trunk=trunks[1] if len(trunks) > 1 else None,
             feeds=[plan.feed for plan in distinct],
             recurrent=policy.recurrent,
             initial_log_std=policy.initial_log_std,
+            noise_steps=None if exploration is None else exploration.sample_every_steps or rollout_length,
             normalisation=RunningNormalisation(vector_size) if normalises else None,
             masked_space=masked_space,
             conventions=conventions,
         )
+        if policy.initialization == "torch":
+            _reset_built_in_layers(model)
+        return model
 
     model, network = _build_seeded(build, seed), actor.network
     adjust(model)
@@ -373,6 +394,15 @@ def _build_seeded(build: Callable[[], ActorCritic], seed: int) -> ActorCritic:
         if gpus:
             torch.cuda.manual_seed(seed)
         return build()
+
+
+def _reset_built_in_layers(module: nn.Module) -> None:
+    """Give the layers torch's default initial weights, except those of a custom network."""
+    if isinstance(module, nn.Linear | nn.Conv2d | nn.GRUCell):
+        module.reset_parameters()
+    elif not isinstance(module, CustomTrunk):
+        for child in module.children():
+            _reset_built_in_layers(child)
 
 
 def _make_gru(size: int) -> nn.GRUCell:

@@ -48,7 +48,12 @@ class Blueprint(NamedTuple):
         """Build the policy on the CPU; see `make_policy`."""
         spec, spaces = self.spec, (self.observation_space, self.action_space)
         return make_policy(
-            *spaces, spec.policy, seed=self.seed, conventions=spec.environment.conventions, adjust=adjust
+            *spaces,
+            spec.policy,
+            seed=self.seed,
+            conventions=spec.environment.conventions,
+            rollout_length=spec.hyperparameters.rollout_length,
+            adjust=adjust,
         )
 
     @property

@@ -72,7 +72,7 @@ def compare_outputs(actions: ActionDistribution, expected: Tensor, found: Tensor
     if not rows.any():
         return Difference(0.0, 0.0)
     expected, found = (each[rows].repeat(SAMPLES, 1) for each in (expected, found))
-    chosen = actions.sample(expected, torch.Generator().manual_seed(0))
+    chosen = actions.sample_independently(expected, torch.Generator().manual_seed(0))
     log_ratio = (actions.log_prob(found, chosen) - actions.log_prob(expected, chosen)).double().clamp(max=10.0)
     heads = [each[:, : actions.num_outputs].double() for each in (expected, found)]
     one, other = (head.masked_fill(head <= MASKED_LOGIT / 2, 0.0) for head in heads)

@@ -202,13 +202,13 @@ def _word_order(channels: int, rows: int, columns: int) -> npt.NDArray[np.intp]:
 
 
 class Mlp(nn.Module):
-    """Fully connected layers, each followed by the activation `tanh` or `relu`."""
+    """Fully connected layers, each followed by the `activation`, which names a function of torch."""
 
     sees_images = False
 
     def __init__(self, num_inputs: int, hidden_sizes: Sequence[int], activation: str = "tanh") -> None:
         super().__init__()
-        self.activation = {"tanh": torch.tanh, "relu": torch.relu}[activation]
+        self.activation = {"tanh": torch.tanh, "relu": torch.relu}.get(activation) or getattr(functional, activation)
         sizes = [num_inputs, *hidden_sizes]
         self.num_features = sizes[-1]
         self.layers = nn.ModuleList(init_orthogonal(nn.Linear(*pair), RELU_GAIN) for pair in itertools.pairwise(sizes))

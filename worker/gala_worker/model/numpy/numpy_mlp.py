@@ -2,7 +2,8 @@
 
 A small network's time goes into torch's dispatch and autograd's bookkeeping, not into arithmetic. This module computes
 what `ActorCritic` does, to rounding, on views of the same parameters. `rollout` acts with it, and
-`algorithms.numpy_gradient` learns with it. Every other network, and every network on a GPU, uses torch.
+`algorithms.numpy_gradient` learns with it. Every other network, activations other than tanh and ReLU,
+state-dependent exploration, and every network on a GPU use torch.
 
 Shapes: samples are columns, as in inputs [D, N] and parameters [A', N], because NumPy reduces a short last axis slowly.
 All numbers are float32. Non-finite values propagate as in torch; callers silence NumPy's warnings about them.
@@ -18,7 +19,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from gala_worker.model.distributions import MASKED_LOGIT
+from gala_worker.model.distributions import MASKED_LOGIT, StateDependentGaussian
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.normalisation.vectors import CLIP, EPSILON, MISSING
 from gala_worker.model.numpy.numpy_distributions import Array, make_numpy_distribution
@@ -37,7 +38,10 @@ def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
     """Return whether `NumpyMlp` can stand in for `policy`: the feed-forward built-in MLP, in float32 on a CPU."""
     return (
         type(policy) is ActorCritic
-        and type(policy.trunk) is type(policy.critic_trunk) is Mlp
+        and type(policy.trunk) is Mlp
+        and type(policy.critic_trunk) is Mlp
+        and policy.trunk.activation in (torch.tanh, torch.relu)
+        and not isinstance(policy.actions, StateDependentGaussian)
         and policy.memory is None
         and policy.reader is None
         and len(policy.feeds) == 1  # both trunks have the same inputs
