@@ -847,23 +847,48 @@ spec:
                     maxItems: 16
                     minItems: 1
                   activation:
-                    description: Activation function of the mlp's hidden layers.
+                    description: Activation function of the mlp's hidden layers, as in torch.nn.functional.
                     type: string
                     default: tanh
                     enum:
                     - tanh
                     - relu
+                    - elu
+                    - selu
+                    - leaky_relu
+                    - gelu
+                    - silu
+                    - mish
+                    - softplus
+                    - sigmoid
+                  initialization:
+                    description: 'Initial weights of the built-in layers and the heads. torch: each layer''s default in torch.
+                      Unset = orthogonal.'
+                    type: string
+                    enum:
+                    - orthogonal
+                    - torch
                   recurrent:
                     description: Put a GRU between the network and its heads.
                     type: boolean
                     default: false
                   initialLogStd:
                     description: 'Natural logarithm of the initial standard deviation of Box actions, on a scale where their
-                      bounds are -1 and 1: -2 gives 0.14.'
+                      bounds are -1 and 1: -2 gives 0.14. With stateDependentExploration, that of each noise weight.'
                     type: number
                     default: 0.0
                     minimum: -20
                     maximum: 5
+                  stateDependentExploration:
+                    description: Explore Box actions with noise that is a function of the policy's features, and so changes
+                      smoothly (gSDE); {} switches it on. Unset = independent noise at every step.
+                    type: object
+                    properties:
+                      sampleEverySteps:
+                        description: Steps for which a simulator keeps its noise weights. Unset = hyperparameters.rolloutLength.
+                        type: integer
+                        minimum: 1
+                        maximum: 1000000
                   normalizeObservations:
                     description: Normalise observations by their running mean and standard deviation. Unset = on for vectors.
                     type: boolean
