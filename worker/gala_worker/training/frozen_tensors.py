@@ -88,7 +88,7 @@ def _differ(one: Tensor, other: Tensor) -> bool:
 def _may_unfreeze(blueprint: Blueprint) -> bool:
     """Return whether the code of the run's networks, environment or callbacks may unfreeze parameters."""
     spec, networks = blueprint.spec, blueprint.custom_networks
-    hooks = (each.id for each in (*(spec.callbacks or ()), *(spec.environment.wrappers or ())))
+    hooks = [each.id for each in spec.callbacks or ()] + [each.id for each in spec.environment.wrappers or ()]
     roots: list[object] = []
     for name in (*networks, spec.environment.id, *hooks):
         with suppress(SimulatorError):  # reported where it is used
