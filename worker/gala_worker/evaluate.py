@@ -147,7 +147,7 @@ def _make_json(run: str, source: str, seed: int, result: EvaluationResult, recor
     return document
 
 
-def _print_scores(run: str, source: str, result: EvaluationResult, max_rows: int) -> None:
+def _print_scores(run: str, source: str, result: EvaluationResult, max_rows: int = MAX_ROWS) -> None:
     console = Console(highlight=False)
     if result.mean_episode_steps is None:  # a custom trainer reports scores without episodes
         several = f", mean of {len(result.returns)}" if len(result.returns) > 1 else ""

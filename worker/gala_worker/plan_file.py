@@ -17,8 +17,9 @@ from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
 from gala.formats import conventions
 from gala.plan import RunPlan
+from gala.run_folder.rundir import read_last_train_record
 from gala.spec import RunSpec
-from gala_worker.checkpointing import model_file
+from gala_worker.checkpointing import checkpoint, model_file
 from gala_worker.storage.pretrained import open_locally
 
 log = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ def read(path: Path) -> RunPlan:
 
 
 def find_conventions(plan: RunPlan, plan_dir: Path, run_dir: Path, *, of_model: int | None = None) -> int:
-    """Return the conventions of a run: the launcher's, or those of its pretrained model.
+    """Return the conventions of a run: the launcher's, those of its pretrained model, or `UNWRAPPED`.
 
     The learners' records take precedence over the pretrained file, which may have been moved or replaced since.
 
@@ -51,8 +52,10 @@ def find_conventions(plan: RunPlan, plan_dir: Path, run_dir: Path, *, of_model: 
         UsageError: a conventions.json cannot be read.
     """
     started = conventions.read(plan_dir)
-    if (pretrained := plan.spec.policy.pretrained) is None or started == conventions.ORIGINAL:
+    if started == conventions.ORIGINAL:
         return started
+    if (pretrained := plan.spec.policy.pretrained) is None:
+        return conventions.UNWRAPPED if conventions.is_unwrapped(run_dir) else started
     inherited = conventions.read_inherited(run_dir, plan.run_uid)
     return inherited or of_model or model_file.read_conventions(Path(pretrained)) or started
 
@@ -102,9 +105,35 @@ class PlanFile:
             time.sleep(POLL_SECONDS)
         run_dir = output_dir or path.parent
         of_model = _read_pretrained_conventions(self.plan, run_dir)
-        self.plan = self.plan.with_conventions(find_conventions(self.plan, path.parent, run_dir, of_model=of_model))
+        version = find_conventions(self.plan, path.parent, run_dir, of_model=of_model)
+        if self.plan.spec.policy.pretrained is None:  # `UNWRAPPED` is decided once a stored run has been restored
+            version = min(version, conventions.CURRENT)
+        self.plan = self.plan.with_conventions(version)
         if output_dir is not None and of_model == self.plan.spec.environment.conventions:
             _record_inherited(self.plan, output_dir / names.learner_directory(rank))
+
+    def may_unwrap(self, run_dir: Path) -> bool:
+        """Return whether the run may take `conventions.UNWRAPPED`: it has them already, or it has trained nothing."""
+        policy = self.plan.spec.policy
+        if (
+            self.plan.spec.environment.conventions != conventions.CURRENT
+            or policy.pretrained
+            or policy.raw_observations
+        ):
+            return False
+        # Look at the training first: a learner that starts at the same time writes its record before it trains.
+        has_trained = any(
+            checkpoint.list_checkpoints(folder / names.CHECKPOINTS_DIRECTORY)
+            or read_last_train_record(folder / names.METRICS_FILE)
+            for folder in run_dir.glob("learner-*")
+        )
+        return not has_trained or conventions.is_unwrapped(run_dir)
+
+    def adopt_conventions(self, version: int, learner_dir: Path) -> None:
+        """Give the plan the conventions that the learner has chosen, and record them if they are new."""
+        if version != self.plan.spec.environment.conventions:
+            self.plan = self.plan.with_conventions(version)
+            _record_inherited(self.plan, learner_dir)
 
     def poll(self) -> RunPlan | None:
         """Return the plan if the file has a newer epoch of this run, else None. Read errors are logged once."""
@@ -126,7 +155,7 @@ class PlanFile:
 
 def describe_conventions(plan: RunPlan) -> str:
     """Return a notice if the run has older conventions than a new run would; else the empty string."""
-    if plan.spec.environment.conventions == conventions.CURRENT or plan.spec.policy.pretrained is None:
+    if plan.spec.environment.conventions >= conventions.CURRENT or plan.spec.policy.pretrained is None:
         return ""
     return (
         "spec.policy.pretrained: an older GALA trained this model, so the run keeps its network and action scaling and"
@@ -135,7 +164,7 @@ def describe_conventions(plan: RunPlan) -> str:
 
 
 def _record_inherited(plan: RunPlan, learner_dir: Path) -> None:
-    """Record the run's conventions in the learner's folder. They come from its pretrained model."""
+    """Record the run's conventions in the learner's folder, since they are not the launcher's."""
     try:
         conventions.write(learner_dir, plan.spec.environment.conventions, uid=plan.run_uid)
     except OSError as error:

@@ -21,11 +21,13 @@ from torch import Tensor
 from gala import code, names
 from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
+from gala.formats.conventions import UNWRAPPED
 from gala.pickled import code_file
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker import players
 from gala_worker.checkpointing import model_file
+from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
 from gala_worker.evaluation.evaluators import CPU, Evaluator
@@ -280,7 +282,22 @@ def _lacks_privileged_entries(spec: RunSpec, env: Any) -> bool:
     return not known.issuperset(spec.policy.critic.privileged or ())
 
 
+def _warn_of_normaliser(spec: RunSpec, env: Any) -> None:
+    """Warn that the model was trained without the environment's `NormalizeObservation`, and bypass that of `env`."""
+    found = () if env is None else bypass_normalisers(env, observations=True, rewards=False)
+    obstacles = [each.obstacle for each in found if each.signal == "observation"]
+    if env is None or obstacles:
+        here = "; it is now bypassed in the instance that you passed, but in no other" if obstacles == [""] else ""
+        warnings.warn(
+            f"the model takes the raw observations of {spec.environment.id}, and gives wrong actions behind "
+            f"NormalizeObservation{here}; remove that wrapper, and any clipping of its output",
+            stacklevel=2,
+        )
+
+
 def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> EnvironmentSpaces:
+    if spec.environment.conventions >= UNWRAPPED:
+        _warn_of_normaliser(spec, env)
     return read_spaces(spec.environment, environment) if env is None else _get_spaces(env)
 
 

@@ -115,8 +115,14 @@ class Worker:
 
     def _make_agent(self) -> Agent | CustomAgent:
         plan, config = self._plan_file.plan, self._config
-        make = Agent if plan.spec.trainer is None else CustomAgent
-        agent = make(plan, plan.learner(config.rank), device=self._device, threads=config.threads)
+        me = plan.learner(config.rank)
+        agent: Agent | CustomAgent
+        if plan.spec.trainer is None:
+            may_unwrap = self._plan_file.may_unwrap(config.output_dir)
+            agent = Agent(plan, me, device=self._device, threads=config.threads, may_unwrap=may_unwrap)
+            self._plan_file.adopt_conventions(agent.conventions, config.learner_dir)
+        else:
+            agent = CustomAgent(plan, me, device=self._device, threads=config.threads)
         torch.set_num_threads(agent.threads)
         return agent
 

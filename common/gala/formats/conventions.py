@@ -3,10 +3,12 @@
 1   Only single uint8 images get convolutions, every finite action bound scales the actions, and masks are ignored.
 2   Image stacks and float images get convolutions, huge action bounds count as no limit, masks apply, and a mask entry
     or text is left out of the observations.
+3   As 2, but the environment's `NormalizeObservation` is bypassed, and the policy always normalises vectors. The
+    learners of a new run take it if they find that wrapper. A launcher that gave it would shut out older workers.
 
 A run keeps the conventions that it started with. They are stored in conventions.json next to plan.json; a run without
 that file has conventions 1. A run that starts from a pretrained model takes that model's conventions instead, which
-each learner records in a file of the same name in its own folder.
+each learner records in a file of the same name in its own folder, as it does conventions 3.
 """
 
 from __future__ import annotations
@@ -21,6 +23,9 @@ from gala.support import atomic, safe_json
 
 ORIGINAL: Final = 1
 CURRENT: Final = 2
+"""The conventions that a launcher gives to a new run."""
+UNWRAPPED: Final = 3
+LATEST: Final = UNWRAPPED
 FORMAT: Final = 1
 """Format version of conventions.json."""
 
@@ -54,8 +59,20 @@ def read_inherited(run_dir: Path, uid: str) -> int | None:
 
     Raises: UsageError, see `read`.
     """
-    records = map(_read_file, sorted(run_dir.glob(f"learner-*/{names.CONVENTIONS_FILE}")))
+    records = _read_learners(run_dir)
     return min((int(record["conventions"]) for record in records if record.get("uid") == uid), default=None)
+
+
+def is_unwrapped(run_dir: Path) -> bool:
+    """Return whether a learner has recorded `UNWRAPPED`, under any uid: a run that is resumed may get a new one.
+
+    Raises: UsageError, see `read`.
+    """
+    return any(record.get("conventions") == UNWRAPPED for record in _read_learners(run_dir))
+
+
+def _read_learners(run_dir: Path) -> list[dict[str, Any]]:
+    return [_read_file(path) for path in sorted(run_dir.glob(f"learner-*/{names.CONVENTIONS_FILE}"))]
 
 
 def _read_file(path: Path) -> dict[str, Any]:
@@ -69,9 +86,9 @@ def _read_file(path: Path) -> dict[str, Any]:
     version, conventions = (safe_json.count(document, key) for key in ("format", "conventions"))
     if not version or (version == FORMAT and not conventions):
         raise UsageError(f"{path} is damaged; restore it: a run that this GALA started has {to_json().strip()}")
-    if version != FORMAT or (conventions or 0) > CURRENT:
+    if version != FORMAT or (conventions or 0) > LATEST:
         raise UsageError(
             f"{path} has format {version} and conventions {conventions}; this GALA reads format {FORMAT} and"
-            f" conventions {ORIGINAL} to {CURRENT}; upgrade GALA"
+            f" conventions {ORIGINAL} to {LATEST}; upgrade GALA"
         )
     return document

@@ -211,8 +211,8 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
     if name != FORMAT:
         raise CheckpointError(f"{path} is of format {name}, this GALA reads {ORIGINAL_FORMAT} and {FORMAT}; upgrade it")
     version = int(metadata["conventions"])
-    if not conventions.ORIGINAL <= version <= conventions.CURRENT:
-        known = f"{conventions.ORIGINAL} to {conventions.CURRENT}"
+    if not conventions.ORIGINAL <= version <= conventions.LATEST:
+        known = f"{conventions.ORIGINAL} to {conventions.LATEST}"
         raise CheckpointError(f"{path} has conventions {version}, this GALA knows {known}; upgrade it")
     return version
 

@@ -30,6 +30,7 @@ from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observatio
 from gala_worker.environments.creation.batched import FINAL_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
 from gala_worker.environments.creation.native import NativeEnv
+from gala_worker.environments.creation.normalisers import read_normalisers
 from gala_worker.environments.creation.registry import (
     get_time_limit,
     limit_close_time,
@@ -91,6 +92,8 @@ class VectorSimulators:
             environment, num, seed=seed, masks=masks, first_index=first_index, batch_size=batch_size
         )
         try:
+            self.normalisers = read_normalisers(env)
+            """The environment's normalising wrappers."""
             self.adapter = self._make_adapter(env, environment.conventions, seed or 0)
         except BaseException:
             self.close()

@@ -243,7 +243,8 @@ class Player(Evaluator):
         """Return `num` simulators. Others are closed first."""
         if self._simulators is None or self._num_opened != num:
             self.close()
-            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num, batch_size=num), num
+            options = {"batch_size": num} if num > self._rows else {}  # only a scene has more
+            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num, **options), num
         return self._simulators
 
     def _open_first_scene(self, num: int) -> Simulators:

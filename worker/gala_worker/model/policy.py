@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import Problem, SimulatorError, SpecError
+from gala.formats.conventions import UNWRAPPED
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
 from gala_worker.model.distributions import (
@@ -314,6 +315,8 @@ def make_policy(
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
         SpecError: the requested network does not suit the observations, or the exploration the actions.
     """
+    if conventions >= UNWRAPPED and policy.normalize_observations is False:  # it was left to the bypassed wrapper
+        policy = policy.model_copy(update={"normalize_observations": None})
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         raise SimulatorError(
             f"the environment has called torch.set_default_dtype({dtype}), but policies must be float32; "

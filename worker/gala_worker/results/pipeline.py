@@ -244,7 +244,8 @@ def write_run(run_dir: Path, plan: RunPlan) -> None:
 def write_conventions(run_dir: Path, plan: RunPlan) -> None:
     """Write the conventions of the learners' downloaded models, so that the run directory evaluates as they trained.
 
-    They differ from the plan's if the learners took them from a pretrained model that this pod cannot read.
+    They differ from the plan's if the learners took them from a pretrained model that this pod cannot read, or have
+    bypassed a wrapper.
     """
     folders = [run_dir / names.learner_directory(rank) for rank in plan.stateful_ranks]
     found = {each: model_file.read_conventions(each / names.FINAL_DIRECTORY / names.MODEL_FILE) for each in folders}
@@ -253,7 +254,7 @@ def write_conventions(run_dir: Path, plan: RunPlan) -> None:
         (run_dir / names.CONVENTIONS_FILE).unlink(missing_ok=True)
     else:
         conventions.write(run_dir, version)
-    if plan.spec.policy.pretrained is not None:
+    if plan.spec.policy.pretrained is not None or version == conventions.UNWRAPPED:
         conventions.write(next(filter(found.get, folders), folders[0]), version, uid=plan.run_uid)
 
 

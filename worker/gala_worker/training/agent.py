@@ -15,13 +15,16 @@ import torch
 from gymnasium.vector.utils import batch_space
 from torch import Tensor
 
+from gala.formats.conventions import UNWRAPPED
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, make_simulators
+from gala_worker.environments.creation.normalisers import report_normalisers
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
+from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
@@ -38,27 +41,38 @@ RANDOM_STEPS: Final = 256
 class Agent:
     """A policy and its simulators. Owned by the learner thread."""
 
-    def __init__(self, plan: RunPlan, me: LearnerPlan, *, device: torch.device, threads: int) -> None:
+    def __init__(
+        self, plan: RunPlan, me: LearnerPlan, *, device: torch.device, threads: int, may_unwrap: bool = False
+    ) -> None:
         """Create the simulators and a matching policy, initialised from the run's seed.
 
         Args:
             threads: the number of threads that this process may use.
+            may_unwrap: take the conventions `UNWRAPPED` if the environment has a wrapper that they bypass.
         Raises:
             SimulatorError: the simulators or the policy cannot be created.
         """
-        self._spec, self._me, self._device = plan.spec, me, device
+        self._me, self._device = me, device
         environment = plan.spec.environment
         num = environment.simulators
         self._simulators = make_simulators(
-            environment,
+            environment.with_conventions(UNWRAPPED) if may_unwrap else environment,
             num,
             threads=threads,
             seed=training_seed(me, num),
             first_index=training_index(num, me.rank),
             raw=bool(plan.spec.policy.raw_observations),
         )
+        normalisers = self._simulators.normalisers if isinstance(self._simulators, VectorSimulators) else ()
+        report_normalisers(environment.id, normalisers)
+        bypassed = {each.signal for each in normalisers if not each.obstacle}
+        self.conventions = UNWRAPPED if "observation" in bypassed else environment.conventions
+        self._spec = plan.spec.with_conventions(self.conventions)
+        if "reward" in bypassed:  # the user may have left the normalisation to the wrapper
+            hyperparameters = self._spec.hyperparameters.model_copy(update={"normalize_rewards": True})
+            self._spec = self._spec.model_copy(update={"hyperparameters": hyperparameters})
         spaces = self._simulators.observation_space, self._simulators.action_space
-        self._blueprint = Blueprint(plan.spec, *spaces, plan.seed, Path.cwd())
+        self._blueprint = Blueprint(self._spec, *spaces, plan.seed, Path.cwd())
         self._checks_model = me.rank == plan.ranks[-plan.num_acting]
         try:
             policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint)).to(device)

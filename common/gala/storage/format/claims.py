@@ -81,7 +81,7 @@ def read_claim(store: Store) -> Claim | None:
     where = f"{store.uri}/{claim_path(generation)}"
     document = _read_json(store, claim_path(generation))
     version, started = (safe_json.count(document, key) or 0 for key in ("format", "conventions"))
-    if version > FORMAT or started > conventions.CURRENT:
+    if version > FORMAT or started > conventions.LATEST:
         raise StorageRefusedError(f"{where} was written by a newer version of GALA; upgrade GALA")
     uids = tuple(map(str, document["uids"])) if isinstance(document.get("uids"), list) else ()
     spec = _parse_spec(document.get("spec"))

@@ -25,12 +25,14 @@ from gymnasium.envs.registration import EnvSpec
 from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 
 from gala.errors import SimulatorError, describe_exception
+from gala.formats.conventions import UNWRAPPED
 from gala.spec import Environment
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.creation import native
 from gala_worker.environments.creation.batched import SafeVectorEnv
 from gala_worker.environments.creation.games import AgentRows, GameEnv, GameSpace, is_game
 from gala_worker.environments.creation.lookup import find_spec, list_parameters, load_creator
+from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.creation.single import SafeEnvWrapper as SafeEnvWrapper
@@ -251,6 +253,7 @@ class _Recipe:
         env = Redraw(environment.id).attempt(create, create)
         with ExitStack() as unused:
             unused.callback(_close, env, environment.id)
+            bypass_normalisers(env, observations=environment.conventions >= UNWRAPPED)
             mode = env.find_autoreset_mode()
             if mode is None and env.is_scene():  # ManiSkill's declares no mode
                 mode = AutoresetMode.SAME_STEP
@@ -271,6 +274,7 @@ class _Recipe:
         def create() -> gymnasium.Env[Any, Any]:
             env = _create_wrapped(environment, spec, kwargs, is_native=self.is_native, warns=warns)
             if not is_game(env):
+                bypass_normalisers(env, observations=environment.conventions >= UNWRAPPED)
                 return env
             with _closing_on_refusal(env, environment.id):
                 env = GameEnv(env, environment, masks=self.masks, warns=warns)
