@@ -1968,7 +1968,7 @@ spec:
                     minimum: 0
                     maximum: 1000000000000000
                   episodes:
-                    description: Episodes per evaluation.
+                    description: Episodes per evaluation. A batched environment rounds it up to a multiple of its simulators.
                     type: integer
                     default: 10
                     minimum: 1

@@ -29,7 +29,10 @@ class Evaluation(Section):
         description="Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means the"
         " same, but client-side kubectl apply drops it.",
     )
-    episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(default=10, description="Episodes per evaluation.")
+    episodes: Annotated[Integer, Field(ge=1, le=10_000)] = Field(
+        default=10,
+        description="Episodes per evaluation. A batched environment rounds it up to a multiple of its simulators.",
+    )
     max_time_share: Annotated[Number, Field(gt=0, le=1)] | None = Field(
         default=None,
         description="Largest share of a learner's time during which its periodic evaluations run, once they have taken"

@@ -39,7 +39,7 @@ def test_no_process_of_a_run_creates_a_second_scene(live_run):
     environment = {"id": "batched_environments:Echo", "simulators": 8, "kwargs": {"once": True}}
     spec = {"algorithm": "GALA-PPO", "learners": 1, "totalSteps": 4000, "hyperparameters": PPO_SETTINGS}
     run = finish(live_run, spec | {"environment": environment, "evaluation": {"everySteps": 1000}})
-    assert run.card()["evaluation"]["greedy"]["returns"] == [10] * 10
+    assert run.card()["evaluation"]["greedy"]["returns"] == [10] * 16  # two for each simulator
     assert "sampled" in run.card()["evaluation"]
     assert "scene already" not in (run.directory / "learner-0/log.txt").read_text()
 
