@@ -55,7 +55,12 @@ class Predictor:
             environment_id=self._id,
         )
         self.policy = make_policy(
-            adapter.observation_space, adapter.action_space, spec.policy, seed=spec.seed, conventions=conventions
+            adapter.observation_space,
+            adapter.action_space,
+            spec.policy,
+            seed=spec.seed,
+            conventions=conventions,
+            rollout_length=spec.hyperparameters.rollout_length,
         ).eval()
 
     def __repr__(self) -> str:

@@ -98,7 +98,7 @@ def test_torchs_initialisation_covers_the_built_in_layers_and_no_custom_one():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("is_smooth", [True, False])
 def test_only_smooth_noise_finds_a_reward_that_needs_a_long_push(tmp_path, is_smooth):
-    smooth = {"stateDependentExploration": {"sampleEverySteps": 16}, "initialLogStd": -1, "initialization": "torch"}
+    smooth = {"stateDependentExploration": {}, "initialLogStd": -1, "initialization": "torch"}
     train(tmp_path, "Swing", 5000, policy=smooth if is_smooth else {}, seed=1)
     assert events(tmp_path, "notice") == []
     model = gala.load(tmp_path, Swing())
