@@ -81,6 +81,18 @@ def test_learners_that_start_from_the_seed_set_nobody_back(lost, mixing):
     assert spread(fleet) < 10
 
 
+@pytest.mark.parametrize(("seconds", "is_replaced"), [(2, False), (10, True)])
+def test_learners_that_train_apart_while_their_edges_open_are_left_alone(seconds, is_replaced):
+    fleet = Fleet(small_plan(learners=2))
+    for rank in fleet.learners:
+        train(fleet, rank)
+    fleet.network.advance(seconds)
+    fleet.connect()
+    fleet.network.advance(1)
+    assert bool(replacements(fleet)) == is_replaced
+    assert all(learner.mixings for learner in fleet.learners.values())
+
+
 def test_without_a_history_the_same_start_sets_the_ring_back():
     fleet = ring(2)
     fleet.learners[0].vector[0] = 100

@@ -22,6 +22,8 @@ MAX_LAG_FRACTION: Final = 0.25
 """The share of a young run's training that parameters may lack."""
 MAX_LAG_TIMEOUTS: Final = 2.0
 """The training time that parameters may lack, in peer timeouts."""
+MIN_LAG_TIMEOUTS: Final = 0.1
+"""The training time that they may lack even in a young run. Healthy learners train apart while their edges open."""
 
 
 class Standing(enum.Enum):
@@ -45,8 +47,11 @@ class History:
         self._rank = rank
         self.steps = dict(steps)
         """The steps in the parameters, by rank."""
-        self._near_steps = 0
+        self._near_steps = self._young_steps = 0
         self._fraction = MAX_LAG_FRACTION
+        self._began_at: float | None = None
+        self._steps_since = 0
+        """The training time at this process's first steps, and its steps since. Together they give its pace."""
 
     @classmethod
     def estimate(cls, rank: int, progress: Progress, missed: int) -> History:
@@ -69,10 +74,16 @@ class History:
         rounds = NEAR_ROUNDS + (spec.learners.bit_length() if spec.topology.type == "OnePeerExponential" else 0)
         self._near_steps = rounds * spec.learners * spec.gossip.every_updates * (update_steps or steps)
         self._fraction = max_lag_fraction(plan, wall_seconds)
+        if self._began_at is None:
+            self._began_at = wall_seconds
+        elif wall_seconds > self._began_at:
+            self._steps_since += steps
+            rate = spec.learners * self._steps_since / (wall_seconds - self._began_at)
+            self._young_steps = int(rate * MIN_LAG_TIMEOUTS * spec.gossip.peer_timeout_seconds)
 
     def is_near(self, lacking: int, total: int) -> bool:
         """Return whether parameters that lack `lacking` of `total` steps are up to date."""
-        return lacking <= max(self._near_steps, self._fraction * total)
+        return lacking <= max(self._near_steps, self._young_steps, self._fraction * total)
 
     def compare(self, other: Progress, sender: int) -> Standing:
         """Return the standing of parameters with the history `other`, from the rank `sender`."""
