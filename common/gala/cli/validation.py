@@ -13,7 +13,7 @@ import typer
 from gala import spec
 from gala.errors import Problem, SpecError
 from gala.experiment import definition, matrix
-from gala.placement import resources
+from gala.placement import memory, resources
 from gala.spec.parsing import loader
 from gala.support import safe_json
 from gala.support.installation import find_missing_modules
@@ -68,9 +68,13 @@ def _check_runs(runs: Sequence[spec.GalaRun], unknown: Mapping[str, Problem]) ->
     found += [unknown[each] for each in ids if each in unknown]
     if problems := {str(problem): problem for problem in found}:
         return SpecError(list(problems.values()))
-    warnings = [
-        each for run in runs for each in (*spec.list_warnings(run), resources.describe_gpu_starvation(run.spec))
-    ]
+    warnings: list[str | None] = []
+    for run in runs:
+        warnings += (
+            *spec.list_warnings(run),
+            resources.describe_gpu_starvation(run.spec),
+            *memory.list_warnings(run.spec),
+        )
     return list(dict.fromkeys(filter(None, warnings)))
 
 

@@ -12,6 +12,7 @@ from gala import names
 from gala.early_end import list_limits
 from gala.errors import RunError, SpecError, UsageError
 from gala.local.process import kill_orphans
+from gala.placement import memory
 from gala.run_folder.changes import (
     IMMUTABLE,
     Changes,
@@ -26,6 +27,7 @@ from gala.spec import GalaRun, RunSpec, add_name_suffix
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.format.claims import DEPLOYMENT_FIELDS
+from gala.support.cgroups import find_memory_limit
 
 TOTAL_STEPS: Final = "spec.totalSteps"
 LEARNERS: Final = "spec.learners"
@@ -60,10 +62,11 @@ def admit(
         grace_seconds: how long the orphaned workers of a killed launcher may take to exit before they are killed.
         uid: the uid of a new run. Default: a random one.
 
-    Raises: UsageError if the name is taken by a finished run, a different run or a folder that is not a run, or if the
-        document lowers the total steps.
+    Raises: UsageError if the name is taken by a finished run, a different run or a folder that is not a run, if the
+        document lowers the total steps, or if its learners cannot fit into the memory.
     """
     name = run.metadata.name
+    _check_processes_fit(run.spec)
     directory.recover_interrupted_move()
     if force and not directory.is_empty():
         if not (directory.path / names.RUN_FILE).exists():
@@ -169,6 +172,7 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
             + (f"; {suggest_pretrained()}" if is_immutable else "")
         )
     _refuse_fewer_steps(name, changes, asked)
+    _check_processes_fit(run.spec)
     _check_accepts_changes(name, directory.read_record())  # again, since the run may have begun to end meanwhile
     try:
         directory.write_run(run)
@@ -190,6 +194,11 @@ def with_defaults_of_plan(directory: RunDirectory, run: GalaRun) -> GalaRun:
 def foreign_directory_error(directory: RunDirectory) -> UsageError:
     """Return the error for a folder that exists but is not a run directory."""
     return UsageError(f"{directory.path} exists and is not a run directory; use another --name or --output")
+
+
+def _check_processes_fit(spec: RunSpec) -> None:
+    """Raise UsageError for more learners than this machine can start. They check their tensors themselves."""
+    memory.check_fit(memory.estimate_machine(spec), find_memory_limit(), "this machine")
 
 
 def _check_accepts_changes(name: str, record: RunRecord | None) -> None:

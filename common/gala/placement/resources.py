@@ -13,7 +13,7 @@ from typing import Final
 from gala import scores
 from gala.algorithms import ALGORITHMS
 from gala.placement import pods
-from gala.spec import RunSpec
+from gala.spec import Environment, RunSpec
 from gala.spec.pod.quantity import parse_quantity
 from gala.spec.pod.worker import Resources
 
@@ -86,6 +86,12 @@ def describe_gpu_starvation(spec: RunSpec, defaults: ResourceDefaults | None = B
     return None
 
 
+def is_atari(environment: Environment) -> bool:
+    """Return whether an environment is an Atari game. The operator has no Gymnasium, so the id alone must tell."""
+    name = environment.id.removeprefix("ale_py:")
+    return name.startswith("ALE/") or "NoFrameskip" in name or scores.atari_title(name) is not None
+
+
 def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     least = parse_quantity(defaults.cpu_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.cpu_per_learner)
     simulators = _count_parallel_simulators(spec, rank) * parse_quantity(defaults.cpu_per_simulator)
@@ -103,10 +109,8 @@ def _count_parallel_simulators(spec: RunSpec, rank: int) -> int:
     traits, environment = ALGORITHMS[spec.algorithm], spec.environment
     if spec.trainer is not None or traits.role(rank) == traits.server_role:
         return 0
-    # The operator has no Gymnasium, so the id alone must tell an Atari game.
-    name = environment.id.removeprefix("ale_py:")
-    is_atari = name.startswith("ALE/") or "NoFrameskip" in name or scores.atari_title(name) is not None
-    is_parallel = (is_atari and not environment.wrappers) or environment.kwargs.get("vectorization_mode") == "async"
+    is_async = environment.kwargs.get("vectorization_mode") == "async"
+    is_parallel = is_async or (is_atari(environment) and not environment.wrappers)
     return environment.simulators if is_parallel else 0
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from gala import names, spec, storage
 from gala.code import Bundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
+from gala.placement import memory
 from gala.placement.resources import describe_gpu_starvation
 from gala.remote import code
 from gala.remote.availability import check_availability
@@ -139,7 +140,8 @@ def list_warnings(run: RunView) -> list[str]:
     parsed = run.parse_document()
     if parsed is None:
         return []
-    return [*spec.list_warnings(parsed, in_cluster=True), *filter(None, [describe_gpu_starvation(parsed.spec)])]
+    of_size = [*filter(None, [describe_gpu_starvation(parsed.spec)]), *memory.list_warnings(parsed.spec)]
+    return [*spec.list_warnings(parsed, in_cluster=True), *of_size]
 
 
 def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], bundle: Bundle) -> str:

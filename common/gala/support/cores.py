@@ -10,17 +10,19 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterator
 from pathlib import Path
 
+from gala.support.cgroups import CGROUPS, PROC, list_folders, read
 
-def available_cores(proc: Path = Path("/proc"), cgroups: Path = Path("/sys/fs/cgroup")) -> int:
+
+def available_cores(proc: Path = PROC, cgroups: Path = CGROUPS) -> int:
     """Return the number of usable cores, at least 1. A quota of 1.5 cores counts as 2."""
     try:
         cores = len(os.sched_getaffinity(0))
     except AttributeError:  # not Linux
         cores = os.cpu_count() or 1
-    return max(1, min([cores, *(math.ceil(quota) for quota in _quotas(proc, cgroups))]))
+    quotas = (_quota_v2(folder) or _quota_v1(folder) for folder in list_folders("cpu", proc, cgroups))
+    return max(1, min([cores, *(math.ceil(quota) for quota in quotas if quota)]))
 
 
 def threads_per_learner(num_learners: int, cores: int) -> int:
@@ -28,41 +30,13 @@ def threads_per_learner(num_learners: int, cores: int) -> int:
     return max(1, cores // num_learners)
 
 
-def _quotas(proc: Path, cgroups: Path) -> Iterator[float]:
-    """Yield every CPU quota, in cores, from this process's cgroup up to the root. The smallest one applies."""
-    for line in _read(proc / "self/cgroup").splitlines():
-        _, _, rest = line.partition(":")
-        controllers, _, group = rest.partition(":")
-        if controllers == "":
-            root, quota_of = cgroups, _quota_v2
-        elif "cpu" in controllers.split(","):
-            root, quota_of = cgroups / "cpu", _quota_v1
-        else:
-            continue
-        # In a container the path is often the host's and does not exist. The root is then the container's cgroup.
-        here = root / group.lstrip("/")
-        for folder in (here, *here.parents):
-            quota = quota_of(folder)
-            if quota is not None:
-                yield quota
-            if folder == root:
-                break
-
-
 def _quota_v2(folder: Path) -> float | None:
-    match _read(folder / "cpu.max").split():
+    match read(folder / "cpu.max").split():
         case [quota, cpu_period] if quota != "max":
             return float(quota) / float(cpu_period)
     return None
 
 
 def _quota_v1(folder: Path) -> float | None:
-    quota, cpu_period = _read(folder / "cpu.cfs_quota_us").strip(), _read(folder / "cpu.cfs_period_us").strip()
+    quota, cpu_period = read(folder / "cpu.cfs_quota_us").strip(), read(folder / "cpu.cfs_period_us").strip()
     return float(quota) / float(cpu_period) if quota and cpu_period and float(quota) > 0 else None
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text(encoding="utf-8")
-    except OSError:
-        return ""

@@ -281,7 +281,9 @@ def _patch_cuda_module():
     cuda.current_device = lambda: 0
     cuda.set_device, cuda.synchronize = _initialise, _synchronise
     cuda.get_device_capability = lambda device=None: (8, 0)
-    cuda.get_device_properties = lambda device=None: types.SimpleNamespace(uuid="GPU-fake", name="Fake GPU")
+    cuda.get_device_properties = lambda device=None: types.SimpleNamespace(
+        uuid="GPU-fake", name="Fake GPU", total_memory=80 * 10**9
+    )
     cuda.get_rng_state = lambda device=None: torch.tensor([*_state.seed.to_bytes(16)], dtype=torch.uint8)
     cuda.set_rng_state = lambda state, device=None: setattr(_state, "seed", int.from_bytes(state.tolist()))
     cuda.manual_seed = cuda.manual_seed_all = lambda seed: setattr(_state, "seed", int(seed))

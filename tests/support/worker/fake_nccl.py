@@ -86,4 +86,6 @@ def install(fault_file, connect_seconds):
     FakeProcessGroupNCCL.fault_file = Path(fault_file)
     c10d.ProcessGroupNCCL = FakeProcessGroupNCCL
     dist.is_nccl_available = lambda: True
-    torch.cuda.get_device_properties = lambda device=None: SimpleNamespace(uuid=f"GPU-{os.getpid()}")
+    torch.cuda.get_device_properties = lambda device=None: SimpleNamespace(
+        uuid=f"GPU-{os.getpid()}", total_memory=80 * 10**9
+    )

@@ -15,7 +15,7 @@ from gala_worker.observability.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
-SOURCES: Final = ("gala_worker.environments", "gala_worker.model")
+SOURCES: Final = ("gala_worker.environments", "gala_worker.model", "gala_worker.training.memory_check")
 """The loggers whose warnings are notices. `extra={"notice_kind": ...}` gives one its kind."""
 MAX_TOPICS: Final = 256
 

@@ -32,6 +32,7 @@ from gala_worker.rollout import Collector
 from gala_worker.system.device import choose_compute_type, choose_threads
 from gala_worker.training.fresh_policy import Blueprint
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
+from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
 
 RANDOM_STEPS: Final = 256
@@ -51,10 +52,12 @@ class Agent:
             may_unwrap: take the conventions `UNWRAPPED` if the environment has a wrapper that they bypass.
         Raises:
             SimulatorError: the simulators or the policy cannot be created.
+            UsageError: they cannot fit into the memory.
         """
         self._me, self._device = me, device
         environment = plan.spec.environment
         num = environment.simulators
+        memory = MemoryCheck(plan, me.rank, device)
         self._simulators = make_simulators(
             environment.with_conventions(UNWRAPPED) if may_unwrap else environment,
             num,
@@ -75,7 +78,10 @@ class Agent:
         self._blueprint = Blueprint(self._spec, *spaces, plan.seed, Path.cwd())
         self._checks_model = me.rank == plan.ranks[-plan.num_acting]
         try:
-            policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint)).to(device)
+            memory.add_simulators(self._simulators)
+            policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint))
+            memory.add_network(policy)
+            policy.to(device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
             self.close()

@@ -1,0 +1,163 @@
+"""Lower bounds of the memory that a run needs, and the messages about a run that does not fit. No I/O.
+
+A bound counts only what every implementation of the settings must hold, so a run above a limit cannot work. Real use
+is higher, so a run above half of a limit gets a warning.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+from gala import topology
+from gala.algorithms import ALGORITHMS
+from gala.errors import UsageError
+from gala.placement import pods
+from gala.placement.resources import is_atari
+from gala.spec import RunSpec
+from gala.spec.pod.quantity import parse_quantity
+
+PROCESS_BYTES: Final = 30 * 10**6
+"""The memory that a learner's process does not share with others even as a fork, without a network."""
+ATARI_OBSERVATION_BYTES: Final = 4 * 84 * 84
+STEP_BYTES: Final = 12
+"""A transition besides its observation: action, reward and value."""
+TRAINING_COPIES: Final = 3
+"""The parameters, their gradient, and the optimiser's state."""
+LARGE_BYTES: Final = 64 * 10**9
+"""The limit for a warning where the machine is not known."""
+MANY_PEERS: Final = 128
+
+
+class Need(NamedTuple):
+    """One use of memory."""
+
+    size: int
+    """In bytes."""
+    field: str
+    """The setting that it grows with."""
+    subject: str
+    remedy: str
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Sizes:
+    """The facts about a run's tensors. Each is a lower bound, and 0 if nothing is known."""
+
+    observation_bytes: int
+    rows: int
+    """The observations of one step, which exceed the simulators if these have several agents."""
+    parameters: int
+    """The trainable ones."""
+
+
+def read_sizes(spec: RunSpec) -> Sizes:
+    """Return what the spec alone tells."""
+    environment = spec.environment
+    has_frames = is_atari(environment) and not ("-ram" in environment.id or environment.kwargs or environment.wrappers)
+    return Sizes(
+        observation_bytes=ATARI_OBSERVATION_BYTES if has_frames else 0,
+        rows=environment.simulators,
+        parameters=count_mlp_weights(spec) if spec.policy.network == "mlp" else 0,
+    )
+
+
+def estimate_tensors(spec: RunSpec, rank: int, sizes: Sizes) -> list[Need]:
+    """Return what a rank holds on its device. Nothing is known about a custom trainer."""
+    if spec.trainer is not None:
+        return []
+    traits = ALGORITHMS[spec.algorithm]
+    is_server = traits.role(rank) == traits.server_role
+    copies = TRAINING_COPIES if is_server or traits.server_role is None else 1
+    field = "spec.policy.hiddenSizes" if spec.policy.network in ("auto", "mlp") else "spec.policy.network"
+    subject = f"networks of {sizes.parameters:,} or more parameters"
+    network = Need(4 * copies * sizes.parameters, field, subject, "choose a smaller network")
+    length, size = spec.hyperparameters.rollout_length, STEP_BYTES + sizes.observation_bytes
+    subject = f"rollouts of {length:,} x {sizes.rows:,} steps of {size:,} bytes"
+    remedy = "lower it or spec.environment.simulators"
+    rollout = Need(length * sizes.rows * size, "spec.hyperparameters.rolloutLength", subject, remedy)
+    return [network] if is_server else [network, rollout]
+
+
+def estimate_messages(spec: RunSpec, sizes: Sizes) -> Need:
+    """Return a rank's buffers for gossip from other pods. Peers in its own pod share their memory with it."""
+    peers = max(0, _count_peers(spec) - (pods.pod_capacity(spec) - 1))
+    size = peers * sizes.parameters * (2 if spec.gossip.precision == "bfloat16" else 4)
+    return Need(size, "spec.topology", f"a message from each of {peers:,} peers", _suggest_fewer_peers(spec))
+
+
+def estimate_machine(spec: RunSpec, ranks: Iterable[int] = (), sizes: Sizes | None = None) -> list[Need]:
+    """Return what one machine holds for all learners' processes, and for the tensors of `ranks`."""
+    subject, remedy = f"the processes of {spec.learners:,} learners", "lower it, or use `gala submit` and a cluster"
+    total = {"spec.learners": Need(spec.learners * PROCESS_BYTES, "spec.learners", subject, remedy)}
+    for rank in ranks:
+        for need in estimate_tensors(spec, rank, sizes or read_sizes(spec)):
+            total[need.field] = need._replace(size=need.size + (total[need.field].size if need.field in total else 0))
+    return list(total.values())
+
+
+def count_mlp_weights(spec: RunSpec, inputs: int = 0) -> int:
+    """Return the weights of the hidden layers that an `mlp` has for this many inputs, with those of a critic's."""
+    policy = spec.policy
+    sizes = [policy.hidden_sizes] * (2 if policy.critic is None and not policy.recurrent else 1)
+    if policy.critic is not None and policy.critic.network in (None, "mlp"):
+        sizes.append(policy.critic.hidden_sizes or policy.hidden_sizes)
+    return inputs * sizes[0][0] + sum(one * other for each in sizes for one, other in itertools.pairwise(each))
+
+
+def check_fit(needs: Sequence[Need], limit: int | None, place: str) -> str | None:
+    """Return a warning if the needs exceed half of `limit`, the bytes of `place`. None is an unknown limit.
+
+    Raises: UsageError if they exceed it.
+    """
+    total = sum(need.size for need in needs)
+    if limit is None or total <= limit / 2:
+        return None
+    if total > limit:
+        raise UsageError(_describe(needs, f"but {place} has {_format_bytes(limit)}"))
+    return _describe(needs, f"so the {_format_bytes(limit)} of {place} may not suffice")
+
+
+def list_warnings(spec: RunSpec) -> list[str]:
+    """Return warnings about a run's size, for a machine that is not known, as `field: consequence; remedy`."""
+    warnings = []
+    sizes = read_sizes(spec)
+    if spec.policy.network == "auto" and not is_atari(spec.environment):  # an MLP, unless it turns out to see images
+        sizes = replace(sizes, parameters=count_mlp_weights(spec))
+    needs = estimate_tensors(spec, spec.learners - 1, sizes)
+    limit, place = LARGE_BYTES, "which few machines and GPUs have for one learner"
+    if (own := spec.worker.resources.limits.get("memory")) and not spec.worker.gpus and parse_quantity(own):
+        limit, place = int(parse_quantity(own)), f"but spec.worker.resources.limits.memory is {own}"
+    if sum(need.size for need in needs) > limit:
+        warnings.append(_describe(needs, place))
+    if (peers := _count_peers(spec)) > MANY_PEERS:
+        warnings.append(
+            f"spec.topology: each learner keeps {2 * peers:,} connections and, in a cluster, at least {peers:,} copies "
+            f"of the network ({_format_bytes(4 * 10**6 * peers)} for a million parameters), and the run sends "
+            f"{peers * spec.learners:,} messages for each update; {_suggest_fewer_peers(spec)}"
+        )
+    return warnings
+
+
+def _describe(needs: Iterable[Need], consequence: str) -> str:
+    largest = max(needs := list(needs))
+    total = sum(need.size for need in needs)
+    return (
+        f"{largest.field}: the run needs at least {_format_bytes(total)} of memory, {consequence}; "
+        f"{_format_bytes(largest.size)} are for {largest.subject}; {largest.remedy}"
+    )
+
+
+def _count_peers(spec: RunSpec) -> int:
+    return len(topology.all_in_peers(spec.topology, 0, spec.learners)) if ALGORITHMS[spec.algorithm].gossips else 0
+
+
+def _suggest_fewer_peers(spec: RunSpec) -> str:
+    return f"use fewer peers: the type Exponential has {(spec.learners - 1).bit_length()}"
+
+
+def _format_bytes(size: int) -> str:
+    unit, scale = ("TB", 1e12) if size >= 1e12 else ("GB", 1e9) if size >= 1e9 else ("MB", 1e6)
+    return f"{size / scale:,.1f} {unit}"

@@ -1,0 +1,97 @@
+"""A run that cannot fit into the memory is refused before it allocates, with the estimate and the field to change."""
+
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+from gala.errors import UsageError
+from gala.plan import Address, plan
+from gala_worker.training import agent, memory_check
+from local_run import a_run
+
+CPU = torch.device("cpu")
+POLE = {"id": "CartPole-v1", "simulators": 2}
+WIDE = {"hiddenSizes": [256, 256]}
+"""About 134,000 parameters: 1.6 MB for training, and 0.5 MB for a message."""
+
+
+def make_agent(monkeypatch, limit, *, host="pod", rank=0, **fields):
+    monkeypatch.setattr(memory_check, "find_memory_limit", lambda: limit)
+    address = Address(gossip=f"{host}:1", http=f"{host}:2")
+    made = plan(a_run(**{"environment": POLE, "learners": 2} | fields), address=lambda rank: address)
+    agent.Agent(made, made.learner(rank), device=CPU, threads=1).close()
+
+
+@pytest.mark.parametrize(
+    ("limit", "fields", "parts"),
+    [
+        (10**9, {"policy": {"hiddenSizes": [65_536] * 3}}, ("spec.policy.hiddenSizes: ", "206.2 GB", "1.0 GB")),
+        (
+            10**6,
+            {"environment": POLE | {"simulators": 4}, "hyperparameters": {"rolloutLength": 16_384}},
+            ("spec.hyperparameters.rolloutLength: ", "16,384 x 4 steps of 28 bytes"),
+        ),
+        (
+            10**8,
+            {"policy": WIDE, "learners": 1024, "topology": {"type": "Complete"}},
+            ("spec.topology: ", "1,023 peers", "Exponential"),
+        ),
+        (
+            62 * 10**6,
+            {"policy": WIDE, "host": "127.0.0.1"},
+            ("spec.learners: ", "63.2 MB", "this machine"),
+        ),
+    ],
+)
+def test_what_cannot_fit_is_refused_before_the_network_is_built(monkeypatch, limit, fields, parts):
+    monkeypatch.setattr(agent.Blueprint, "build", None)
+    with pytest.raises(UsageError) as error:
+        make_agent(monkeypatch, limit, **fields)
+    assert all(part in str(error.value) for part in parts), error.value
+
+
+def test_a_rollout_of_atari_frames_is_refused_before_its_simulators_are_made(monkeypatch):
+    monkeypatch.setattr(agent, "make_simulators", None)
+    fields = {"environment": {"id": "ALE/Pong-v5", "simulators": 4096}, "hyperparameters": {"rolloutLength": 16_384}}
+    with pytest.raises(UsageError, match=r"rolloutLength: .*1\.9 TB"):
+        make_agent(monkeypatch, 10**12, **fields)
+
+
+@pytest.mark.parametrize(("limit", "warnings"), [(None, 0), (5 * 10**6, 0), (3 * 10**6, 1)])
+def test_what_may_fit_gets_at_most_a_warning(monkeypatch, caplog, limit, warnings):
+    make_agent(monkeypatch, limit, policy=WIDE)
+    assert sum("spec.policy.hiddenSizes" in each for each in caplog.messages) == warnings
+
+
+def test_an_actor_needs_no_optimiser(monkeypatch):
+    make_agent(monkeypatch, 10**6, policy=WIDE, algorithm="IMPALA", rank=1)
+    with pytest.raises(UsageError, match="hiddenSizes"):
+        make_agent(monkeypatch, 10**6, policy=WIDE, algorithm="IMPALA")
+
+
+def test_a_built_network_is_compared_with_the_gpu_and_only_its_trainable_part_counts(monkeypatch):
+    monkeypatch.setattr(torch.cuda, "get_device_properties", lambda device: SimpleNamespace(total_memory=10**6))
+    check = memory_check.MemoryCheck(plan(a_run(policy={"network": "own:Net"})), 0, torch.device("cuda"))
+    network = torch.nn.Linear(500, 500)
+    with pytest.raises(UsageError, match=r"spec\.policy\.network: .*3\.0 MB.*the GPU has 1\.0 MB"):
+        check.add_network(network)
+    check.add_network(network.requires_grad_(False))
+
+
+@pytest.mark.processes
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"policy": {"hiddenSizes": [65_536] * 16}, "learners": 2}, "spec.policy.hiddenSizes"),
+        ({"learners": 1024, "topology": {"type": "Complete"}}, "spec.learners"),
+    ],
+)
+def test_gala_run_exits_with_code_2_and_restarts_nothing(live_run, fields, field):
+    if field == "spec.learners" and (memory_check.find_memory_limit() or 10**12) > 30 * 10**9:
+        pytest.skip("this machine might start that many learners")
+    spec = {"environment": POLE, "totalSteps": 10**6, **fields}
+    run = live_run({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "large"}, "spec": spec})
+    code, log = run.process.wait(250), run.log.read_text()
+    assert (code, f"{field}: " in log, "restart" in log, "Traceback" in log) == (2, True, False, False), log

@@ -1,0 +1,66 @@
+"""The check that a learner's rollout, network and messages fit into its memory, before they are allocated."""
+
+from __future__ import annotations
+
+import logging
+import math
+from dataclasses import replace
+
+import gymnasium
+import torch
+
+from gala.placement import memory, pods
+from gala.plan import RunPlan
+from gala.support.cgroups import find_memory_limit
+from gala_worker.environments import Simulators
+from gala_worker.environments.spaces.packing import MaskedSpace
+from gala_worker.model.networks.trunks import plan_trunks
+from gala_worker.system import address
+
+log = logging.getLogger(__name__)
+
+
+class MemoryCheck:
+    """Checks a rank's needs whenever more is known about them. All methods raise UsageError if it cannot fit."""
+
+    def __init__(self, plan: RunPlan, rank: int, device: torch.device) -> None:
+        """Check what the spec tells, since making thousands of simulators takes long."""
+        self._plan, self._rank, self._device = plan, rank, device
+        self._sizes = memory.read_sizes(plan.spec)
+        self._check()
+
+    def add_simulators(self, simulators: Simulators) -> None:
+        """Check the rollout, and the network if it is an MLP. Raises: also as `plan_trunks`."""
+        spec, space = self._plan.spec, simulators.observation_space
+        if not isinstance(space, gymnasium.spaces.Box):  # building the policy says what is wrong
+            return
+        inner = space.inner if isinstance(space, MaskedSpace) else space
+        actor = plan_trunks(inner, spec.policy, spec.environment.conventions)[0]
+        self._sizes = memory.Sizes(
+            observation_bytes=math.prod(space.shape) * min(space.low.itemsize, 4),  # float64 is converted
+            rows=simulators.num_simulators,
+            parameters=memory.count_mlp_weights(spec, actor.vector_size) if actor.network == "mlp" else 0,
+        )
+        self._check()
+
+    def add_network(self, network: torch.nn.Module) -> None:
+        """Check the built network, and log a warning if the learner may not fit."""
+        trainable = sum(each.numel() for each in network.parameters() if each.requires_grad)
+        self._sizes = replace(self._sizes, parameters=trainable)
+        for warning in filter(None, self._check()):
+            log.warning("%s", warning)
+
+    def _check(self) -> list[str | None]:
+        plan, spec, rank, sizes = self._plan, self._plan.spec, self._rank, self._sizes
+        tensors, warnings = memory.estimate_tensors(spec, rank, sizes), []
+        if is_on_gpu := self._device.type == "cuda":
+            limit = torch.cuda.get_device_properties(self._device).total_memory
+            warnings.append(memory.check_fit(tensors, limit, "the GPU"))
+        if address.is_loopback(
+            address.split(plan.learner(rank).address.gossip)[0]
+        ):  # the learners of `gala run` share it
+            alike = [each for each in plan.ranks if pods.uses_gpu(spec, each) == pods.uses_gpu(spec, rank)]
+            needs, place = memory.estimate_machine(spec, [] if is_on_gpu else alike, sizes), "this machine"
+        else:
+            needs, place = [memory.estimate_messages(spec, sizes), *([] if is_on_gpu else tensors)], "this pod"
+        return [*warnings, memory.check_fit(needs, find_memory_limit(), place)]
