@@ -42,7 +42,7 @@ class Counters:
     """Updates in which a non-finite gradient was discarded; see `training.skipped_updates`."""
     episodes: int = 0
     returns: deque[float] = field(default_factory=lambda: deque(maxlen=EPISODES_IN_MEAN))
-    """Undiscounted returns of this rank's last complete episodes."""
+    """Undiscounted returns of this rank's last complete episodes; with many simulators, only their mean."""
     return_statistics: ReturnStatistics = field(default_factory=ReturnStatistics)
     """Running statistics of the discounted return, for reward normalisation."""
     wall_seconds: float = 0.0
