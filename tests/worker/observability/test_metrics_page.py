@@ -11,6 +11,7 @@ import torch
 
 import gala_worker
 from gala.formats import worker_status
+from gala.formats.notices import KINDS
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.custom import CustomUpdate
@@ -86,7 +87,7 @@ def test_time_shares_are_measured_and_give_a_record_format_3(learner):
 
 def test_status_keys_are_documented(learner):
     _, status = learner
-    assert documented("Keys of /status") == {*status, *INFO, worker_status.RESULTS, worker_status.STORAGE}
+    assert documented("Keys of /status") == {*status, *INFO, worker_status.RESULTS, worker_status.STORAGE, KINDS}
 
 
 def strings(node):
