@@ -7,6 +7,7 @@ import gc
 import os
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from hypothesis import settings
@@ -98,7 +99,11 @@ def pytest_runtest_makereport(item):
 
 @pytest.fixture(scope="session", autouse=True)
 def fork_server():
-    """Start GALA's programs as forks of a process that has imported torch, unless GALA_FRESH_INTERPRETERS is 1."""
+    """Start GALA's programs as forks of a process that has imported torch, unless GALA_FRESH_INTERPRETERS is 1.
+
+    `gala run`'s own fork server would gain nothing then, and its forks could not use this one for their subprocesses.
+    """
+    os.environ.setdefault("GALA_FORK_SERVER", "0")
     with ForkServer().installed() as server:
         if "1" in (os.environ.get("GALA_FRESH_INTERPRETERS"), os.environ.get("GALA_CLUSTER_TESTS")):
             server.is_enabled = False
@@ -108,8 +113,10 @@ def fork_server():
 @pytest.fixture(autouse=True)
 def apply_fresh_interpreters_marker(request, fork_server):
     was_enabled = fork_server.is_enabled
-    fork_server.is_enabled &= request.node.get_closest_marker("fresh_interpreters") is None
-    yield
+    is_fresh = request.node.get_closest_marker("fresh_interpreters") is not None
+    fork_server.is_enabled &= not is_fresh
+    with mock.patch.dict(os.environ, GALA_FORK_SERVER="1") if is_fresh else contextlib.nullcontext():  # as for a user
+        yield
     fork_server.is_enabled = was_enabled
 
 

@@ -1,6 +1,7 @@
 """Entry point of `python -m gala_worker`, the process of one rank.
 
-Reads a `WorkerConfig` from the environment, sets up signals and logging, and calls `Worker.run`.
+Reads a `WorkerConfig` from the environment, sets up signals and logging, and calls `Worker.run`. With
+`--fork-server` it is the process that `gala run` forks its workers from.
 
 Exit codes: 0 finished, or removed from the plan; 2 usage error, printed as the last line of stderr; 128 + signal after
 a clean stop. Any other code is a crash, after which the launcher restarts the rank. A supervisor asks for another code
@@ -45,13 +46,7 @@ def main() -> int:
     signal.signal(signal.SIGINT, on_signal)
     _reset_signals_in_forks()
     open_files.raise_limit()
-    # gRPC's fork support aborts simulator subprocesses that start while the learners gossip.
-    os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
-    # By default gRPC logs every failed TLS handshake, so unauthenticated clients could fill the log.
-    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
-    # gRPC's c-ares resolver tries every search domain for the address family that the cluster lacks. Without an
-    # upstream name server that takes seconds, long enough for a restarted learner to time out on its peers.
-    os.environ.setdefault("GRPC_DNS_RESOLVER", "native")
+    _set_grpc_variables()
     try:
         from gala_worker.config import WorkerConfig
 
@@ -71,6 +66,23 @@ def main() -> int:
         logging.exception("the learner crashed")
         print(describe_exception(error), file=sys.stderr)  # noqa: T201
         return 1
+
+
+def _set_grpc_variables() -> None:
+    """Set the defaults of the variables that gRPC reads when it is imported or started."""
+    # gRPC's fork support aborts simulator subprocesses that start while the learners gossip.
+    os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
+    # By default gRPC logs every failed TLS handshake, so unauthenticated clients could fill the log.
+    os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
+    # gRPC's c-ares resolver tries every search domain for the address family that the cluster lacks. Without an
+    # upstream name server that takes seconds, long enough for a restarted learner to time out on its peers.
+    os.environ.setdefault("GRPC_DNS_RESOLVER", "native")
+
+
+def _import_worker() -> None:
+    _set_grpc_variables()
+    with without_garbage_collection():  # it also freezes the objects, so that a fork's collections do not copy them
+        import gala_worker.worker  # noqa: F401
 
 
 def _reset_signals_in_forks() -> None:
@@ -93,7 +105,11 @@ def _reset_signals_in_forks() -> None:
     )
 
 
-if __name__ == "__main__":
+if __name__ == "__main__" and sys.argv[1:] == [names.FORK_SERVER_OPTION]:
+    from gala_worker.system import fork_server
+
+    fork_server.serve(_import_worker)
+elif __name__ == "__main__":
     exit_code = main()
     if exit_code == 0:
         print(names.CLEAN_EXIT_MESSAGE, file=sys.stderr)  # noqa: T201

@@ -10,6 +10,7 @@ from gala import names
 from gala.display import remarks
 from gala.display.console import print_line
 from gala.errors import RunError, UsageError
+from gala.local.forks import ForkServer
 from gala.local.process import WorkerProcess
 from gala.local.session_state import Session
 from gala.local.stored_run import StoredRun
@@ -67,6 +68,7 @@ def _finish(session: Session) -> int:
         session.interrupts,
         on_progress=partial(_on_evaluation_progress, session),
         resume_command=session.resume_command,
+        fork_server=session.fork_server,
     )
     if not completed:
         return _report_stop(session)
@@ -145,6 +147,7 @@ def finalize(
     interrupts: Interrupts,
     on_progress: Callable[[str], None],
     resume_command: str,
+    fork_server: ForkServer | None = None,
 ) -> bool:
     """Average and evaluate the final model in a subprocess. Return False if the user interrupted it.
 
@@ -155,7 +158,7 @@ def finalize(
     """
     log, card = directory.path / FINALIZE_LOG, directory.card_file
     earlier = card.stat().st_mtime_ns if card.exists() else None
-    process = WorkerProcess([*command, str(directory.path)], environment, log)
+    process = WorkerProcess([*command, str(directory.path)], environment, log, fork_server=fork_server)
     progress = ""
 
     def has_model() -> bool:

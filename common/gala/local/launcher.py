@@ -147,7 +147,7 @@ class Launcher(Session):
 
     def run_to_end(self) -> int:
         """Start the workers, wait until they have exited and return the exit code. Call it once; raises as `start`."""
-        with contextlib.closing(self.ports), contextlib.closing(self.poller), self.interrupts, self.display:
+        with contextlib.closing(self), self.interrupts, self.display:
             warnings = preparation.prepare(self)
             if warnings is None:
                 return self.interrupts.exit_code

@@ -9,7 +9,9 @@ from gala import names
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error
 from gala.formats import conventions
 from gala.local.check import check_environment
-from gala.local.session_state import Session
+from gala.local.forks import start_fork_server
+from gala.local.process import choose_directory
+from gala.local.session_state import Commands, Session
 from gala.run_folder import summaries
 from gala.run_folder.changes import describe_changes
 from gala.support import atomic
@@ -33,6 +35,10 @@ def prepare(session: Session) -> list[str] | None:
             previous[path] = path.read_bytes() if path.exists() else None
             atomic.make_folder(path.parent)
             atomic.replace(path, content)
+        if session.commands.worker == Commands().worker:  # it imports torch while the environment is checked
+            environment = session.build_environment(0)
+            del environment[names.ENV_RANK], environment[names.ENV_INCARNATION]  # /proc would show them for all forks
+            session.fork_server = start_fork_server(environment, choose_directory(environment, session.directory.path))
         warnings = _check_environment(session)
     except (SimulatorError, UsageError) as error:
         raise type(error)(f"{error}{_undo_preparation(session, previous)}") from error

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from gala.local.forks import ForkServer
 from gala.pickled.code_file import ENV_CODE_DIRECTORY
 from gala.processes.guarded import LOG_TAIL, GuardedProcess, kill_group
 
@@ -28,21 +29,28 @@ class WorkerProcess(GuardedProcess):
         *,
         stdin: Path | None = None,
         stdout: Path | None = None,
+        fork_server: ForkServer | None = None,
     ) -> None:
-        """Start `command`. By default it has no input, and both of its output streams go to `log`."""
+        """Start `command`. By default it has no input, and both of its output streams go to `log`.
+
+        A `fork_server` starts it if it can. It takes no `stdin` or `stdout`.
+        """
         log.parent.mkdir(parents=True, exist_ok=True)
         self._log = log
         with contextlib.ExitStack() as files:
             output = files.enter_context(log.open("ab"))
             self._log_start = output.tell()
+            cwd = choose_directory(environment, log.parent)
+            if fork_server is not None and (fork := fork_server.fork(command, environment, output, cwd)):
+                self._process = fork
+                return
             super().__init__(
                 command,
                 environment,
                 stdin=subprocess.DEVNULL if stdin is None else files.enter_context(stdin.open("rb")),
                 stdout=output if stdout is None else files.enter_context(stdout.open("wb")),
                 stderr=output,
-                # The run's code finds its data files as in a pod. torch cannot start without a working directory.
-                cwd=environment.get(ENV_CODE_DIRECTORY) or (None if _has_working_directory() else log.parent),
+                cwd=cwd,
             )
 
     def _tail(self) -> str:
@@ -75,12 +83,15 @@ def kill_orphans(pids: Sequence[int], marker: Mapping[str, str], grace_seconds: 
     return killed
 
 
-def _has_working_directory() -> bool:
+def choose_directory(environment: Mapping[str, str], fallback: Path) -> Path | str | None:
+    """Return a subprocess's working directory, or None for this process's."""
+    if folder := environment.get(ENV_CODE_DIRECTORY):  # the run's code finds its data files as in a pod
+        return folder
     try:
         Path.cwd()
-    except FileNotFoundError:  # removed since this process started
-        return False
-    return True
+    except FileNotFoundError:  # removed since this process started, and torch cannot start without one
+        return fallback
+    return None
 
 
 def _has_environment(pid: int, marker: Mapping[str, str]) -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import queue
-import sys
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -19,12 +18,15 @@ from gala.errors import RunError
 from gala.local import status
 from gala.local.admission import Admission
 from gala.local.energy import EnergyMeter
+from gala.local.forks import RUN_MODULE, ForkServer
 from gala.local.process import WorkerProcess
 from gala.local.status import StatusPoller
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Supervisor
 from gala.plan import LearnerPlan
 from gala.processes import trackers
+from gala.processes.gpus import assign_gpu
+from gala.processes.guarded import complete_environment
 from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
@@ -36,12 +38,12 @@ from gala.support.cores import available_cores, threads_per_learner
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Commands:
-    """The programs that the launcher starts. `-P` keeps the working directory from shadowing a module."""
+    """The programs that the launcher starts."""
 
-    worker: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker")
-    finalize: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker.finalize")
+    worker: tuple[str, ...] = (*RUN_MODULE, "gala_worker")
+    finalize: tuple[str, ...] = (*RUN_MODULE, "gala_worker.finalize")
     """Receives the run directory as its argument."""
-    check: tuple[str, ...] = (sys.executable, "-P", "-m", "gala_worker.environments.check")
+    check: tuple[str, ...] = (*RUN_MODULE, "gala_worker.environments.check")
     """Reads the spec from stdin, takes --conventions N and writes its result to stdout. Empty for no check."""
 
 
@@ -83,6 +85,7 @@ class Session:
     ports: PortReservation = field(default_factory=PortReservation)
     poller: StatusPoller = field(default_factory=StatusPoller)
     interrupts: Interrupts = field(default_factory=Interrupts)
+    fork_server: ForkServer | None = None
     _trackers: trackers.Trackers | None = None
     _tracker_lines: queue.SimpleQueue[str] = field(default_factory=queue.SimpleQueue)
     note: str = ""
@@ -121,6 +124,13 @@ class Session:
             gpus=self.run.spec.worker.gpus > 0,
             wall_seconds=self.record.wall_seconds,
         )
+
+    def close(self) -> None:
+        """End the fork server and the polling, and free the ports."""
+        if self.fork_server is not None:
+            self.fork_server.close()
+        self.poller.close()
+        self.ports.close()
 
     def show_remarks(self, lines: Iterable[str]) -> None:
         """Show those of the lines that have not been shown yet."""
@@ -185,14 +195,20 @@ class Session:
     def _spawn(self, learner: LearnerPlan) -> WorkerProcess:
         # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.
         self._incarnation = max(self._incarnation + 1, time.time_ns() // 1_000_000)
+        environment = self.build_environment(learner.rank)
+        environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.environment))
+        log = self.directory.learner(learner.rank) / names.LOG_FILE
+        return WorkerProcess(self.commands.worker, environment, log, fork_server=self.fork_server)
+
+    def build_environment(self, rank: int) -> dict[str, str]:
+        """Return the variables that are added for a rank's worker."""
         threads = threads_per_learner(self.run.spec.learners, self.cores)
-        environment = {
+        return {
             **self.environment,
-            **build_worker_environment(learner.rank, threads, self._incarnation),
+            **build_worker_environment(rank, threads, self._incarnation),
             names.ENV_PLAN_FILE: str(self.directory.plan_file),
             names.ENV_OUTPUT_DIR: str(self.directory.path),
         }
-        return WorkerProcess(self.commands.worker, environment, self.directory.learner(learner.rank) / names.LOG_FILE)
 
     def refresh_display(self, now: float, *, always: bool = False, evaluation: str = "") -> None:
         """Poll the workers and show the run's state, if that is due."""

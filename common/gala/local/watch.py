@@ -32,6 +32,8 @@ class WatchLoop:
         first_plan = self._write_plan()
         if session.stored is not None:
             session.stored.start_mirroring()
+        if session.fork_server is not None:
+            session.fork_server.wait_until_ready(session.interrupts, session.timeouts.check)
         self._apply_plan(first_plan)
         session.start_trackers()
         while True:

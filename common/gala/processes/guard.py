@@ -18,11 +18,16 @@ import sys
 
 PR_SET_PDEATHSIG = 1
 
-if __name__ == "__main__":
-    launcher, command = int(sys.argv[1]), sys.argv[2:]
+
+def exit_with_parent(launcher: int) -> None:
+    """Arrange for SIGTERM when the parent dies, and exit now unless the parent is `launcher`."""
     if sys.platform == "linux":
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if os.getppid() != launcher:  # the launcher died before prctl took effect
         sys.exit(128 + signal.SIGTERM)
-    os.execvp(command[0], command)
+
+
+if __name__ == "__main__":
+    exit_with_parent(int(sys.argv[1]))
+    os.execvp(sys.argv[2], sys.argv[2:])

@@ -14,7 +14,7 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Any, Final
 
 GUARD: Final = Path(__file__).with_name("guard.py")
 LOG_TAIL: Final = 16_384
@@ -27,6 +27,8 @@ class GuardedProcess(ABC):
     Must be created by the launcher's main thread: the kernel ties PR_SET_PDEATHSIG to the thread that forked.
     """
 
+    _has_exited = False
+
     def __init__(
         self,
         command: Sequence[str],
@@ -38,22 +40,20 @@ class GuardedProcess(ABC):
         cwd: Path | str | None = None,
     ) -> None:
         """Start `command`, with `environment` added to this process's. The other arguments are those of `Popen`."""
-        self._process = subprocess.Popen(
+        self._process: Any = subprocess.Popen(
             [sys.executable, "-I", "-S", str(GUARD), str(os.getpid()), *command],
-            # Unbuffered, or an environment's output could follow the error message, which must be the last line.
-            env={"PYTHONUNBUFFERED": "1", **os.environ, **environment},
+            env=complete_environment(environment),
             stdin=stdin,
             stdout=stdout,
             stderr=stderr,
             process_group=0,  # Ctrl-C in a terminal is for the launcher
             cwd=cwd,
         )
-        self._has_exited = False
 
     @property
     def pid(self) -> int:
         """The worker's process id, which is also the id of its process group."""
-        return self._process.pid
+        return int(self._process.pid)
 
     def exit_code(self) -> int | None:
         """Return the exit code, which is negative after a signal as in `subprocess`, or None if it is running."""
@@ -96,6 +96,12 @@ class GuardedProcess(ABC):
     @abstractmethod
     def _tail(self) -> str:
         """Return the last `LOG_TAIL` bytes of this process's log."""
+
+
+def complete_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return all variables of a subprocess that is given `environment`."""
+    # Unbuffered, or an environment's output could follow the error message, which must be the last line.
+    return {"PYTHONUNBUFFERED": "1", **os.environ, **environment}
 
 
 def describe_signal_exit(code: int) -> str:

@@ -30,11 +30,12 @@ from typing import Any
 from gala import names
 
 STEP_SECONDS = 0.02
+RECORDED = ("GALA_", "OMP_", "CUDA_")
 
 
 class FakeWorker:
     def __init__(self, environment: Mapping[str, str], pid: int, log: Callable[[str], object]) -> None:
-        self._environment = {key: value for key, value in environment.items() if key.startswith(("GALA_", "OMP_"))}
+        self._environment = {key: value for key, value in environment.items() if key.startswith(RECORDED)}
         self._pid, self._log = pid, log
         self._rank, self._run = int(environment[names.ENV_RANK]), Path(environment[names.ENV_OUTPUT_DIR])
         self._plan = self._read_plan()

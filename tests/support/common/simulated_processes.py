@@ -28,6 +28,7 @@ from gala.experiment import machine, runner
 from gala.local import completion, session_state, status, watch
 from gala.local.process import WorkerProcess
 from gala.plan import LearnerPlan
+from gala.processes import gpus
 from gala.processes.signals import Interrupts
 
 PATIENCE_SECONDS = 120.0
@@ -48,6 +49,7 @@ class Simulation:
             patch.setattr(module, "time", clock)
         for module in (completion, machine, session_state):
             patch.setattr(module, "WorkerProcess", self._spawn)
+        patch.setattr(gpus, "_count_gpus", lambda environment: 0)
         patch.setattr(status.StatusPoller, "poll", lambda poller, learners: self._poll(poller, learners))
         patch.setattr(Interrupts, "wait", lambda interrupts, seconds: Command.current.wait(interrupts, seconds))
 

@@ -1,5 +1,6 @@
 """`python -m gala_worker.pod` as a process, with the launcher tests' fake worker for its learners."""
 
+import io
 import json
 import os
 import signal
@@ -11,6 +12,11 @@ import pytest
 
 from gala import names
 from gala.formats import access, pod_status
+from gala.plan import plan
+from gala.processes import gpus
+from gala_worker.config import WorkerConfig
+from gala_worker.pod.process import PodLog
+from gala_worker.pod.runner import PodRunner
 from local_pods import LocalPods
 from local_run import a_run
 from waiting import eventually
@@ -126,3 +132,18 @@ def test_a_missing_plan_is_a_usage_error(tmp_path):
         2,
         f"cannot read the plan {tmp_path}/plan.json: No such file or directory\n",
     )
+
+
+def test_each_learner_has_its_gpu_first(tmp_path, monkeypatch):
+    monkeypatch.setattr(gpus, "_count_gpus", lambda environment: 2)
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "GPU-a,GPU-b")
+    (file := tmp_path / "plan.json").write_text((planned := plan(shared(3))).to_json())
+    config = WorkerConfig.from_environment({"GALA_RANK": "0", "GALA_PLAN_FILE": str(file), "GALA_OUTPUT_DIR": "."})
+    runner = PodRunner(config, PodLog(log := io.BytesIO()), command=("printenv", "CUDA_VISIBLE_DEVICES"))
+    assert [runner._spawn(learner).wait() for learner in planned.learners] == [0, 0, 0]
+    eventually(lambda: log.getvalue().count(b"\n") == 3)
+    assert sorted(log.getvalue().split(b"\n")[:-1]) == [
+        b"[learner 0] GPU-a,GPU-b",
+        b"[learner 1] GPU-b,GPU-a",
+        b"[learner 2] GPU-a,GPU-b",
+    ]

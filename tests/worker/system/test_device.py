@@ -110,6 +110,8 @@ def test_learners_that_see_two_gpus_share_them_by_rank(monkeypatch: pytest.Monke
     install_gpus(monkeypatch, 2)
     assert [choose_device(rank, 1).index for rank in range(4)] == [0, 1, 0, 1]
     assert reported() == ("cuda:1", "")
+    monkeypatch.setenv("GALA_GPU_INDEX", "0")  # from a supervisor that has put the rank's GPU first
+    assert choose_device(1, 1).index == 0
 
 
 TRITON_OVERRIDE = """

@@ -21,6 +21,7 @@ from gala.errors import GalaError, UsageError
 from gala.formats import pod_status
 from gala.placement import pods
 from gala.plan import LearnerPlan, RunPlan
+from gala.processes.gpus import assign_gpu
 from gala.processes.supervisor import build_worker_environment
 from gala.spec.pod.worker import PodTemplate
 from gala.support.cores import threads_per_learner
@@ -137,11 +138,12 @@ class PodRunner:
             self._supervisor.apply_plan(plan, now)
 
     def _spawn(self, learner: LearnerPlan) -> PipedProcess:
-        """Start a learner. It chooses among the pod's GPUs by its rank."""
+        """Start a learner."""
         # A share of the full pod, because running learners keep their threads when more are added.
         threads = threads_per_learner(pods.pod_capacity(self._plan.spec), self._config.threads)
         # Counted and not timed, so that the pod's successor has higher ones even if this pod lives on beside it.
         environment = build_worker_environment(learner.rank, threads, next(self._incarnations))
+        environment |= assign_gpu(self._plan.spec, learner.rank, os.environ)
         process = PipedProcess(self._command, environment, self._output, pod_status.log_prefix(learner.rank))
         log.info("started learner %d as process %d (threads: %s)", learner.rank, process.pid, threads)
         return process

@@ -10,6 +10,7 @@ from typing import Final
 
 import torch
 
+from gala import names
 from gala_worker.system import processor
 
 log = logging.getLogger(__name__)
@@ -43,7 +44,8 @@ def current_selection() -> DeviceSelection:
 def choose_device(rank: int, gpus: int) -> torch.device:
     """Return a GPU if the run requests one and torch can use it, else the CPU.
 
-    Learners that see several GPUs spread over them by rank; learners that see one share it.
+    Learners that see several GPUs spread over them by rank, unless their supervisor has chosen one;
+    learners that see one share it.
     """
     global _selection  # a process has one device, as it has one current CUDA device
     _selection = _select_gpu(rank) if gpus > 0 else DeviceSelection()
@@ -55,7 +57,7 @@ def choose_device(rank: int, gpus: int) -> torch.device:
 def _select_gpu(rank: int) -> DeviceSelection:
     if not torch.cuda.is_available():
         return DeviceSelection(gpu_problem=_diagnose_missing_cuda())
-    device = torch.device("cuda", rank % torch.cuda.device_count())
+    device = torch.device("cuda", int(os.environ.get(names.ENV_GPU_INDEX, rank)) % torch.cuda.device_count())
     try:
         # `is_available` is true even for a GPU that the build has no code for. Only a kernel launch shows that.
         torch.ones(1, device=device).item()
