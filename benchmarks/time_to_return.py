@@ -173,7 +173,7 @@ def lose_learner(name: str, contender: Contender, rank: int, until: float) -> No
 def race(task: str, condition: str, seed: int, names: list[str]) -> list[Result]:
     """Run the contenders side by side until each has reached the threshold."""
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
-        running = {}
+        running: dict[str, Contender] = {}
         for name in names:
             running[name] = start_contender(Path(folder, str(len(running))), name, task, condition, seed)
             stack.callback(running[name].kill)
