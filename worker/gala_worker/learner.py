@@ -23,6 +23,7 @@ from torch import Tensor
 
 from gala.errors import CheckpointError
 from gala.formats import worker_status
+from gala.formats.notices import ENVIRONMENT_ON_GPU
 from gala.plan import RunPlan
 from gala.spec.checks.advice import describe_defaults_on_images
 from gala_worker.algorithms.base import Setup
@@ -89,6 +90,7 @@ class Learner:
             log.info("sending messages as float32: observation statistics lose too much precision in %s", precision)
         plan = self._plan = self._adapt_plan(plan_file.plan)
         self._me = plan.learner(config.rank)
+        self._is_in_cluster = config.is_in_cluster
         self.is_removed = False
         """Whether the plan no longer has this rank."""
         self._counters = Counters(epoch=plan.epoch)
@@ -254,6 +256,13 @@ class Learner:
         self.monitor.notices.add(describe_conventions(self._plan))
         if isinstance(self._agent, Agent) and self._agent.sees_images:
             self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
+        is_undecided = self._is_in_cluster and self._plan.spec.evaluation.gpu is None
+        if is_undecided and isinstance(self._agent, Agent) and self._agent.simulates_on_gpu:
+            self.monitor.notices.add(
+                f"{self._plan.spec.environment.id} computes on the GPU, so the final evaluation gets one too; "
+                "spec.evaluation.gpu overrides this",
+                kind=ENVIRONMENT_ON_GPU,
+            )
         self._warnings.publish(self.monitor.notices)
 
     def _between_steps(self) -> None:

@@ -1,4 +1,4 @@
-"""Environments that use what a learner uses too: its seed for torch, and its signal handlers."""
+"""Environments that use what a learner uses too: its seed for torch, its signal handlers and its GPU."""
 
 from __future__ import annotations
 
@@ -90,3 +90,11 @@ class Launcher(Noise):
             self.marker.touch()
             signal.raise_signal(self.number)
         return super().step(actions)
+
+
+class HiddenGpu(SingleNoise):
+    """Keeps a tensor on `device`, as a learned simulator does, and returns arrays."""
+
+    def __init__(self, device: str) -> None:
+        super().__init__()
+        self.weights = torch.ones(8, device=device)

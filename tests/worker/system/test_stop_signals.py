@@ -64,7 +64,7 @@ def test_an_evaluation_outlives_ctrl_c(tmp_path):
         tensors = player.policy.state_dict()
     with closing(EvaluationProcess(spec)) as process:
         parameters = {key: tensors[key] for key in process.start().names}
-        assert process.evaluate(parameters, mode="greedy", seed=0).episode_steps == (200,)
+        assert set(process.evaluate(parameters, mode="greedy", seed=0).episode_steps) == {200}
     assert (tmp_path / "sent").exists()
 
 

@@ -43,7 +43,7 @@ def protect(every_seconds: float = 0.0) -> None:
     global _restored_at
     if (now := time.monotonic()) - _restored_at < every_seconds or not _is_owner():
         return
-    _restored_at, signal.signal = now, _install_unless_reserved  # type: ignore[assignment]
+    _restored_at, signal.signal = now, _install_unless_reserved
     for number, handler in _handlers.items():
         if handler is not None:  # None: it was not installed from Python
             _install(number, handler)

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -58,6 +59,7 @@ class Agent:
         environment = plan.spec.environment
         num = environment.simulators
         memory = MemoryCheck(plan, me.rank, device)
+        allocated = self._measure_gpu_memory()
         self._simulators = make_simulators(
             environment.with_conventions(UNWRAPPED) if may_unwrap else environment,
             num,
@@ -74,6 +76,7 @@ class Agent:
         if "reward" in bypassed:  # the user may have left the normalisation to the wrapper
             hyperparameters = self._spec.hyperparameters.model_copy(update={"normalize_rewards": True})
             self._spec = self._spec.model_copy(update={"hyperparameters": hyperparameters})
+        self._simulators_have_gpu_memory = self._measure_gpu_memory() > allocated
         spaces = self._simulators.observation_space, self._simulators.action_space
         self._blueprint = Blueprint(self._spec, *spaces, plan.seed, Path.cwd())
         self._checks_model = me.rank == plan.ranks[-plan.num_acting]
@@ -108,6 +111,18 @@ class Agent:
     def simulators(self) -> Simulators:
         """The training simulators. On a rank that does not act they are closed by `begin`."""
         return self._simulators
+
+    @property
+    def simulates_on_gpu(self) -> bool:
+        """Whether the environment is known to compute on the GPU, with torch or JAX. Read it after `begin`."""
+        if self._device.type != "cuda" or not isinstance(self._simulators, VectorSimulators):
+            return False
+        jax = sys.modules.get("jax")
+        has_tensors = self._simulators_have_gpu_memory or self._simulators.returns_gpu_tensors
+        return has_tensors or (jax is not None and jax.default_backend() == "gpu")
+
+    def _measure_gpu_memory(self) -> int:
+        return torch.cuda.memory_allocated(self._device) if self._device.type == "cuda" else 0
 
     def make_algorithm(self, setup: Setup) -> Algorithm:
         """Create this rank's part of the run's algorithm."""
