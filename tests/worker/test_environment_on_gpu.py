@@ -6,7 +6,7 @@ from gala.formats.notices import ENVIRONMENT_ON_GPU, EVENT_KIND
 from gpu_process import on_gpu
 from worker_harness import WorkerHarness
 
-pytestmark = [pytest.mark.gpu, pytest.mark.slow, pytest.mark.usefixtures("gpu_processes"), pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.gpu, pytest.mark.slow, pytest.mark.usefixtures("gpu_processes")]
 
 
 @pytest.mark.parametrize("device", ["cpu", "cuda"])

@@ -16,8 +16,6 @@ from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.spec import load
 from local_machine import DOCUMENT, Machine, ignores_sigterm
 
-pytestmark = pytest.mark.timeout(240)
-
 BACK = "; the previous run has been restored"
 
 

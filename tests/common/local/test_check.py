@@ -19,8 +19,6 @@ from gala.formats import conventions
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
 
-pytestmark = pytest.mark.timeout(240)
-
 WORKER = (sys.executable, str(FAKE_GALA.with_name("fake_worker.py")))
 REFUSE = """
 import json, sys

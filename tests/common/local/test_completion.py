@@ -13,8 +13,6 @@ from gala.plan import RunPlan
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
 
-pytestmark = pytest.mark.timeout(240)
-
 
 def test_a_run_past_its_deadline_fails(machine: Machine) -> None:
     launcher = machine.gala()

@@ -10,7 +10,7 @@ import pytest
 from local_machine import Machine, alive, frozen, ignores_sigterm
 from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.processes
 
 
 def test_workers_stop_when_their_launcher_is_killed_and_the_run_resumes(machine: Machine) -> None:

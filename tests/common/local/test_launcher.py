@@ -15,8 +15,6 @@ import pytest
 from gala.processes.signals import DUPLICATE_SECONDS
 from local_machine import Machine, alive, ignores_sigterm
 
-pytestmark = pytest.mark.timeout(240)
-
 
 @pytest.mark.processes
 def test_a_run_that_reaches_its_steps_ends_with_scores_and_hints(machine: Machine) -> None:
@@ -135,6 +133,7 @@ def test_a_run_keeps_a_former_default_until_it_starts_over(machine: Machine) -> 
 
 
 @pytest.mark.processes
+@pytest.mark.smoke
 def test_ctrl_c_stops_cleanly_and_the_same_command_resumes(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

@@ -14,7 +14,7 @@ from local_machine import DOCUMENT, Machine
 from stored_runs import make_spec, read_run_file, read_run_files, store_folder, take_lease, write_checkpoint
 from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(240)]
+pytestmark = pytest.mark.processes
 
 ENVIRONMENT = {"environment": {"id": "CartPole-v1", "simulators": 4}}
 

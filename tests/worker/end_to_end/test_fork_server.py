@@ -19,7 +19,7 @@ from gala.processes.signals import Interrupts
 from local_machine import alive
 from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 PROBE = """
 import json, os, sys

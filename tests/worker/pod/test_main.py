@@ -21,7 +21,7 @@ from local_pods import LocalPods
 from local_run import a_run
 from waiting import eventually
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.processes
 
 FAKE_WORKER = Path(__file__).parents[2] / "support/common/fake_worker.py"
 WITH_SIMULATOR = ("sh", "-c", 'sleep 600 & echo "simulator $!"; exec "$@"', "sh", sys.executable, str(FAKE_WORKER))

@@ -80,7 +80,6 @@ def test_a_built_network_is_compared_with_the_gpu_and_only_its_trainable_part_co
 
 
 @pytest.mark.processes
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("fields", "field"),
     [
