@@ -28,7 +28,7 @@ def reasons() -> set[str]:
     """Return every constant that the code uses as the reason of a condition, an outcome, a stuck pod or an event."""
     found: set[str] = set()
     for path in (*CODE.rglob("*.py"), SCHEMA):
-        defines_reasons = path.parent.name == "reconcile" or path == SCHEMA
+        defines_reasons = path == SCHEMA or "reconcile" in path.relative_to(CODE).parts
         tree = ast.parse(path.read_text())
         for node in ast.walk(tree):
             if isinstance(node, ast.keyword) and node.arg == "reason":
