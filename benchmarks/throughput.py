@@ -95,7 +95,7 @@ spec:
   totalSteps: 1000000000
   hyperparameters:
     {{rolloutLength: {rollout}, epochs: {epochs}, minibatches: {minibatches}, learningRate: 1.0e-3, clipRange: 0.2,
-     learningRateSchedule: constant, recomputeAdvantages: false}}
+     learningRateSchedule: constant, recomputeAdvantages: false, rollingWindow: false}}
   policy: {{hiddenSizes: {hidden}, activation: relu}}
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}

@@ -6,12 +6,13 @@ metadata:
   name: ppo-scaling
 spec:
   description: >-
-    Steps per learner to a training return, with 8 simulators per learner. GALA-PPO has its default learning rate for all
-    sizes, and synchronous PPO a higher one. The best single learners of the search have momentum or the higher rate.
+    Steps per learner to a training return, with 8 simulators per learner. GALA-PPO learns from whole rollouts, at its
+    default learning rate for all sizes, and synchronous PPO at a higher one. The best single learners have momentum
+    or the higher rate.
   figures: [scaling]
   base:
     environment: {simulators: 8}
-    hyperparameters: {recomputeAdvantages: true, learningRateSchedule: constant}
+    hyperparameters: {recomputeAdvantages: true, learningRateSchedule: constant, rollingWindow: false}
     policy: {initialLogStd: -0.5}
     worker: {gpus: 0}
     evaluation: {everySteps: 0, episodes: 1}
