@@ -15,8 +15,9 @@ def test_the_chart_has_the_version():
     assert (chart["version"], chart["appVersion"]) == (VERSION, VERSION), "run `make manifests`"
 
 
-def test_the_changelog_begins_with_the_version():
-    assert re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == VERSION
+def test_the_changelogs_newest_release_is_the_version():
+    headings = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert headings[headings[0] == "Unreleased"] == VERSION
 
 
 def test_the_commands_of_the_manual_tag_the_images_with_the_version():
