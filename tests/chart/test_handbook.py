@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from gala.crd import status_schema
 from gala.crd.status_schema import CONDITIONS, STATES
 
@@ -47,6 +49,7 @@ def reasons() -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_every_reason_is_explained() -> None:
     found = reasons()
     assert {

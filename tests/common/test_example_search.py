@@ -84,6 +84,7 @@ def test_ctrl_c_ends_the_search_and_keeps_completed_trials(
     assert (study.best_value, study.best_trial.intermediate_values) == (11, {0: 10, 1: 11})
 
 
+@pytest.mark.slow
 def test_a_mistake_in_the_document_ends_the_search_with_one_line(tmp_path: Path) -> None:
     ended = subprocess.run([sys.executable, str(SEARCH), "away.yaml"], cwd=tmp_path, capture_output=True, text=True)
     assert ended.returncode == 2

@@ -93,6 +93,7 @@ def test_the_imitation_of_windows_fails_linux_code(statement: str, error: str) -
     assert error in run(sys.executable, "-c", f"__name__ = 'gala.sample'; {statement}", code=1)[1]
 
 
+@pytest.mark.slow
 def test_windows_validates_a_project_and_prints_the_manifests_that_linux_prints(
     gala, folder: Path, monkeypatch
 ) -> None:
@@ -108,6 +109,7 @@ def test_windows_validates_a_project_and_prints_the_manifests_that_linux_prints(
     assert list(yaml.safe_load_all(out))[-1]["spec"]["environment"] == environment
 
 
+@pytest.mark.slow
 def test_windows_submits_and_follows_a_run_until_ctrl_c(cluster: FakeCluster, file: str) -> None:
     run(*GALA, "submit", file)
     assert "pole" in run(*GALA, "status")[0]
@@ -121,6 +123,7 @@ def test_windows_submits_and_follows_a_run_until_ctrl_c(cluster: FakeCluster, fi
     assert follower.returncode == 130
 
 
+@pytest.mark.slow
 def test_windows_refuses_to_train_before_it_writes_anything(file: str, folder: Path) -> None:
     (line,) = run(*GALA, "run", file, code=2)[1].splitlines()
     assert all(words in line for words in ("error: ", "Windows", "WSL 2", "gala submit"))

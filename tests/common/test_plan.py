@@ -32,6 +32,7 @@ def runs(draw: st.DrawFn) -> GalaRun:
     return a_run(learners=draw(st.integers(1, 24)), seed=draw(st.integers(0, 2**31 - 1)), topology={"type": kind})
 
 
+@pytest.mark.slow
 @given(runs(), st.integers(0, 5), st.uuids(), st.none() | st.integers(1, 10**15))
 def test_the_plan_survives_its_file(run: GalaRun, epoch: int, uid: object, ends_at: int | None) -> None:
     made = plan(run, epoch=epoch, uid=str(uid), address=local, ends_at=ends_at)
@@ -47,6 +48,7 @@ def test_a_run_ends_early_at_the_first_score_that_reaches_the_threshold() -> Non
     assert plan(a_run(totalSteps=1000), ends_at=300).total_steps == 300
 
 
+@pytest.mark.slow
 @given(runs())
 def test_two_launchers_make_the_same_plan_but_for_addresses(run: GalaRun) -> None:
     here, there = json.loads(plan(run, address=local).to_json()), json.loads(plan(run).to_json())

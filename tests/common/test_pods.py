@@ -15,6 +15,7 @@ from gala.plan import RunPlan, plan
 from run_documents import with_spec
 
 
+@pytest.mark.slow
 @given(learners=st.integers(1, 70), per_pod=st.integers(1, names.MAX_LEARNERS_PER_POD), added=st.integers(1, 9))
 def test_every_rank_has_one_pod_and_its_own_ports_and_keeps_them(learners: int, per_pod: int, added: int) -> None:
     run, larger = (

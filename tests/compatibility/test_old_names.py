@@ -88,6 +88,7 @@ def test_every_old_module_path_and_name_warns(package):
                 getattr(importlib.import_module(old), name)
 
 
+@pytest.mark.slow
 def test_the_documented_names_have_not_moved():
     program = """
 from gala.cli import main

@@ -7,6 +7,8 @@ import pytest
 import gala
 from remote_cluster import FakeCluster
 
+pytestmark = pytest.mark.slow
+
 
 class Pruned(Exception):
     pass

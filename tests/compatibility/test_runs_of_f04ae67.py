@@ -50,6 +50,7 @@ def test_the_plan_is_read_and_written_back_unchanged(run):
     assert json.loads(RunPlan.from_json(json.dumps(stored)).to_json()) == stored
 
 
+@pytest.mark.slow
 def test_the_report_reads_the_stored_records(run):
     stored = [record for record in read_records(run) if record["kind"] == "train"]
     assert stored

@@ -20,6 +20,8 @@ from gala_operator.poller import parse_learner_progress, parse_results_progress
 from gala_operator.reconcile.decide import decide
 from gala_operator.settings import OperatorSettings
 
+pytestmark = pytest.mark.slow
+
 REQUESTS = ("get", "create", "apply", "delete_pod", "delete_run", "annotate_pod", "patch_status")
 UNHEARD = ApiError(500, "InternalError", "etcd is away")
 ANSWER_LOST = ApiError(0, "ServerDisconnectedError", "the connection broke")

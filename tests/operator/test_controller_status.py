@@ -120,6 +120,7 @@ LEAVES = st.sampled_from([0, 1, "", "a", [], [0], [0, 1], {}])
 DOCUMENTS = st.dictionaries(KEYS, LEAVES | st.dictionaries(KEYS, LEAVES | st.dictionaries(KEYS, LEAVES)))
 
 
+@pytest.mark.slow
 @given(before=DOCUMENTS, after=DOCUMENTS)
 def test_a_merge_patch_transforms_its_input_and_is_empty_only_for_equal_values(before: Any, after: Any) -> None:
     patch = compute_merge_patch(before, after)

@@ -9,10 +9,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 from aiohttp import web
 
 from api_objects import run_raw
 from gala_operator.kinds import RESOURCES, RUN, WATCHED_KINDS, Resource
+
+pytestmark = pytest.mark.slow
 
 NESTED = 9_900
 """A real API server accepts 10,000."""

@@ -382,6 +382,7 @@ def test_silent_learners_are_polled_less_often_unless_they_are_starting(conditio
 NUMBERS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=3) | st.lists(st.integers())
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(sorted(status(0))), NUMBERS))
 def test_any_response_is_parsed_into_finite_numbers_or_ignored(changes: dict[str, Any]) -> None:
     progress = parse_learner_progress({**status(0), **changes}, rank=0, pod_uid="u")

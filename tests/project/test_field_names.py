@@ -84,6 +84,7 @@ def test_the_search_tells_wrong_fields_from_right_ones():
     assert find_unknown(" ".join(f"set `{name}`." for name in (*wrong, *right))) == wrong
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "pattern",
     [

@@ -30,17 +30,20 @@ def test_a_source_root_is_no_package(folder: str) -> None:
     assert not (ROOT / folder / "__init__.py").exists()
 
 
+@pytest.mark.slow
 def test_the_operator_and_the_common_part_import_without_torch() -> None:
     modules = ("gala.spec", "gala.plan", "gala.cli", "gala.crd", "gala.local", "gala_operator.__main__")
     done = import_without(WITHOUT_TORCH, *modules)
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_the_worker_imports_without_kubernetes() -> None:
     done = import_without(WITHOUT_KUBERNETES, "gala_worker.worker", "gala_worker.evaluate", "gala_worker.finalize")
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_the_command_line_imports_without_kubernetes_and_aiohttp() -> None:
     done = import_without((*WITHOUT_KUBERNETES, "aiohttp"), "gala.cli", "gala.remote.client", "gala.remote.fetch")
     assert done.returncode == 0, done.stderr

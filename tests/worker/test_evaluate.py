@@ -48,6 +48,7 @@ def test_the_score_that_a_trainer_gives_is_one_line_however_long(capsys: pytest.
     assert capsys.readouterr().out.endswith("at 800,000 steps: score 1.5, mean of 2\n")
 
 
+@pytest.mark.slow
 def test_ctrl_c_while_torch_is_imported_ends_it_without_a_traceback(run: Run, tmp_path: Path) -> None:
     """Uses a slow fake torch that turns an interrupt into an ImportError."""
     # In short sleeps: Python handles a signal that comes just before one begins when it is over.
@@ -65,6 +66,7 @@ def test_ctrl_c_while_torch_is_imported_ends_it_without_a_traceback(run: Run, tm
     assert (playing.returncode, message) == (130, "")
 
 
+@pytest.mark.slow
 def test_the_documented_program_runs_a_trained_policy(
     run: Run, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -187,6 +187,7 @@ def test_the_onnx_model_gives_the_same_actions_as_the_policy(
         np.testing.assert_allclose(alone[name][0], together[name][0], rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("network", ["undecided", "of_two"])
 def test_a_network_that_cannot_be_exported_is_reported_in_one_line(
     network: str, capfd: pytest.CaptureFixture[str]
@@ -199,6 +200,7 @@ def test_a_network_that_cannot_be_exported_is_reported_in_one_line(
     assert capfd.readouterr() == ("", "")
 
 
+@pytest.mark.slow
 def test_the_documented_program_runs_without_gala_and_torch(
     run: Run, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

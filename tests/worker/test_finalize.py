@@ -335,6 +335,7 @@ def test_stateless_ranks_are_not_reported_missing(tmp_path: Path, lines: list[di
     assert "missing" not in [line["event"] for line in lines]
 
 
+@pytest.mark.slow
 def test_threads_and_processes_left_by_an_environment_do_not_block_the_exit(tmp_path: Path) -> None:
     (tmp_path / "litter.py").write_text(
         """

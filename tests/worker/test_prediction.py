@@ -62,6 +62,7 @@ def test_a_model_of_the_first_release_plays_its_stored_score(name, file):
     assert play(gala.load(STORED / name / file, env), env, evaluation_seed(plan)) == expected
 
 
+@pytest.mark.slow
 def test_the_environment_is_not_created_in_the_callers_process(tmp_path, monkeypatch):
     shutil.copy(STORED / "lamp.py", tmp_path)
     shutil.copytree(STORED / "images", tmp_path / "runs/images")
@@ -145,6 +146,7 @@ def test_a_bad_observation_is_a_gala_error_and_a_value_error(save, observation, 
     assert isinstance(raised.value, ValueError)
 
 
+@pytest.mark.slow
 def test_what_cannot_be_loaded_is_refused(save, tmp_path):
     path, env = save(VECTOR, spaces.Box(-1, 1, (1,)))
     for arguments, error, words in [

@@ -251,6 +251,7 @@ def test_a_time_limit_is_bootstrapped_from_the_last_observation_that_is_known(fi
     assert caplog.text.count("gives no info['final_obs']") == (not final)
 
 
+@pytest.mark.slow
 @pytest.mark.gpu
 @pytest.mark.usefixtures("gpu_processes")
 @on_gpu

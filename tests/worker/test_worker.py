@@ -184,6 +184,7 @@ def test_an_unusable_rng_state_is_replaced_on_resume(harness, caplog, size: int)
     assert not torch.equal(drawn, state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("environment", "said", "clips", "normalises"),
     [
@@ -218,6 +219,7 @@ def test_return_statistics_survive_a_restart(harness):
     assert known[0] == 0 < known[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("environment", "expected"), [("CartPole-v1", 1), ("ALE/Pong-v5", 2)])
 def test_the_thread_count_depends_on_the_network(harness, environment, expected):
     harness.write_plan(environment={"id": environment, "simulators": 2})
@@ -328,6 +330,7 @@ class Clock:
         return self.now
 
 
+@pytest.mark.slow
 def test_a_finished_worker_holds_its_result_while_its_status_is_polled(harness, monkeypatch):
     clock = Clock()
     monkeypatch.setattr(server, "time", clock)

@@ -47,6 +47,7 @@ def test_a_crash_ends_stderr_with_the_whole_error_in_one_line(
     assert last.startswith(f"ValueError: my simulator broke see its manual ({__file__}:")
 
 
+@pytest.mark.slow
 def test_a_forked_child_dies_of_sigterm_although_the_learner_handles_it() -> None:
     program = """
 import multiprocessing, signal, threading

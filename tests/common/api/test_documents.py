@@ -43,6 +43,7 @@ def resolve(name):
     return code_file.find_object(name.removeprefix("gala.pickled:"))
 
 
+@pytest.mark.slow
 def test_importing_gala_loads_no_third_party_package():
     program = (
         "import sys; before = set(sys.modules); import gala; print(gala.__version__);"

@@ -86,6 +86,7 @@ def test_every_kind_of_setting_is_named(load):
     )
 
 
+@pytest.mark.slow
 def test_the_modules_behind_a_pickled_class_are_checked_and_its_own_attributes_travel(load):
     (tables,) = load("tables")
 

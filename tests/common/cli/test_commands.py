@@ -92,6 +92,7 @@ def test_validate_lists_every_problem_of_every_file(gala: Gala, tmp_path: Path) 
     assert third.startswith("missing.yaml: ")
 
 
+@pytest.mark.slow
 def test_validate_judges_experiments_by_all_their_runs(gala: Gala, tmp_path: Path) -> None:
     files = sorted(str(path) for path in PAPER.glob("*.yaml"))
     code, out, err = gala("validate", *files)
@@ -277,12 +278,14 @@ def test_a_misspelt_option_is_a_usage_error() -> None:
     assert "Traceback" not in ended.output
 
 
+@pytest.mark.slow
 def test_the_crd_is_the_committed_one(gala: Gala) -> None:
     code, out, _ = gala("crd")
     assert code == 0
     assert out == (EXAMPLES.parent / "crds/galarun.yaml").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [("crd",), ("--help",), ("plan", "cartpole.yaml"), ("validate", "cartpole.yaml")])
 def test_a_full_output_device_is_a_one_line_error(arguments: tuple[str, ...]) -> None:
     with Path("/dev/full").open("w") as full:
@@ -311,6 +314,7 @@ def test_an_unencodable_character_is_printed_as_a_question_mark_in_the_c_locale(
     assert (done.returncode, done.stdout) == (0, b"1 ? 2\n")
 
 
+@pytest.mark.slow
 def test_closed_standard_streams_are_reserved() -> None:
     """Otherwise the next file to be opened would get the descriptor of the closed stream."""
     program = "from gala.support import streams; import os, sys; streams.prepare(); print(os.open('/dev/null', 0) > 2)"
@@ -331,6 +335,7 @@ def test_without_a_file_the_commands_use_galarun_yaml(gala: Gala, tmp_path: Path
     assert "spec.runPolicy.suspend" in gala("run")[2]
 
 
+@pytest.mark.slow
 def test_no_help_text_assumes_the_source_tree(gala: Gala) -> None:
     for command in [[], *([name] for name in get_command(cli.app).commands)]:
         out = gala(*command, "--help")[1]

@@ -287,6 +287,7 @@ def test_what_depends_on_an_unknown_image_is_a_warning(project):
     assert found == ["names an", "needs git", "must allow"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "needs", "expected"),
     [
@@ -304,6 +305,7 @@ def test_a_module_that_its_shipped_package_lacks_is_refused(project):
         pack_needs(project, "unknown", module="maze_rl.typo")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "needs", "warned"),
     [("mini_grid.a", "Mini-Grid", []), ("pluggy", "pytest", []), ("yaml", "", []), ("a", "unknown", ["a"])],
@@ -312,6 +314,7 @@ def test_a_module_that_a_requirement_or_the_image_may_provide_passes(project, mo
     assert re.findall(r"module (\S+) is not", " ".join(pack_needs(project, needs, module=module).notes)) == warned
 
 
+@pytest.mark.slow
 def test_an_import_that_no_pod_could_make_is_warned_of(project):
     source = "import os, numpy, humanize, PIL.Image, rules\ntry:\n    import optional\nexcept ImportError: ..."
     notes = pack(write_files(project, {"maze.py": source, "rules.py": ""}), "maze").notes

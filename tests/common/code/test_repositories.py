@@ -39,6 +39,7 @@ def test_a_folder_below_the_top_has_the_repositorys_tracked_files(project):
     assert pack(write_files(project, touch("sub/b.csv")), "sub").files == ("a.csv",)
 
 
+@pytest.mark.slow
 def test_nested_repositories_and_submodules_have_their_own_rules(project, tmp_path, monkeypatch):
     library = commit_files(tmp_path / "library", {".gitignore": "*.log", **touch("a.csv", "kept.log")})
     commit_files(project, {".gitignore": "*.csv\nvendor/\nprivate/\n", ".galaignore": "*.md"})

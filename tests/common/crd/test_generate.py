@@ -45,6 +45,7 @@ def test_the_committed_file_is_what_the_models_generate(file: str, generated: An
     assert (ROOT / file).read_text() == generated(), "run `make manifests`"
 
 
+@pytest.mark.slow
 def test_the_file_is_the_definition() -> None:
     assert yaml.safe_load(crd.render()) == DEFINITION
 

@@ -178,6 +178,7 @@ LEVELS = st.one_of(st.integers(-5, 10**6), st.booleans(), st.text("aAbB/-_. é:1
 
 
 class TestNames:
+    @pytest.mark.slow
     @given(
         st.text("abcdefghijklmnopqrstuvwxyz", min_size=1, max_size=40),
         st.lists(st.fixed_dictionaries({"seed": LEVELS, "x": LEVELS}), min_size=1, max_size=20),
@@ -380,6 +381,7 @@ class TestIndex:
 PAPER = sorted((Path(__file__).parents[3] / "benchmarks" / "paper").glob("*.yaml"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PAPER, ids=lambda path: path.stem)
 def test_the_papers_experiments_are_valid_at_every_scale(path: Path) -> None:
     data = yaml.safe_load(path.read_text())

@@ -173,6 +173,7 @@ class TestSteps:
         assert read_steps(tmp_path) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", ["full", "small", "toy"])
 def test_curves_and_scores_are_of_the_same_runs_with_the_same_report(scale: definition.Scale) -> None:
     """They share a name, so running one also completes the other and keeps its figures."""
@@ -182,6 +183,7 @@ def test_curves_and_scores_are_of_the_same_runs_with_the_same_report(scale: defi
     assert [run.document for run in curves.runs] == [run.document for run in scores.runs]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", [b"[" * 100_000, b"\xff", b"[]", b'{"format": 1}', b"null"])
 def test_a_damaged_index_does_not_hide_the_runs(tmp_path: Path, content: bytes) -> None:
     made = matrix.expand(definition.parse(yaml.safe_load((PAPER / "curves.yaml").read_text())), "toy")
@@ -190,6 +192,7 @@ def test_a_damaged_index_does_not_hide_the_runs(tmp_path: Path, content: bytes) 
     assert [entry.state for entry in made.index.runs] == ["waiting"] * len(made.runs)
 
 
+@pytest.mark.slow
 def test_a_run_from_a_version_with_other_fields_counts_as_finished(tmp_path: Path) -> None:
     made = matrix.expand(definition.parse(yaml.safe_load((PAPER / "curves.yaml").read_text())), "toy")
     folder, run = ExperimentFolder(tmp_path), made.runs[0]

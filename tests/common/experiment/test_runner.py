@@ -371,6 +371,7 @@ def test_mistakes_are_one_line_each(workspace: Workspace, arguments: list[str], 
     assert not workspace.experiment.exists()
 
 
+@pytest.mark.slow
 def test_notices_are_shown_once_and_a_model_without_a_score_is_named(workspace: Workspace) -> None:
     workspace.define("1..3", "1..2")
     workspace.script("all", 'status {"notices": ["no episode ends"]}')

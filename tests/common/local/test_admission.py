@@ -341,6 +341,7 @@ def test_a_change_whose_plan_cannot_be_written_leaves_the_run_unchanged(machine:
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.slow
 def test_an_ignored_edit_does_not_count_as_applied(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -361,6 +362,7 @@ def test_an_ignored_edit_does_not_count_as_applied(machine: Machine) -> None:
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.slow
 def test_only_the_command_line_can_lower_the_total_steps_of_a_live_run(machine: Machine) -> None:
     launcher = machine.gala("--set", "spec.totalSteps=2000000")
     machine.wait_for_start(0, 1)
@@ -377,6 +379,7 @@ def test_only_the_command_line_can_lower_the_total_steps_of_a_live_run(machine: 
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.slow
 def test_a_live_run_refuses_changes_that_need_a_restart(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

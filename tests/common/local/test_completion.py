@@ -142,6 +142,7 @@ def test_a_final_score_below_min_return_fails_the_run_and_keeps_its_results(
         machine.wait_for_exit(machine.gala("--set", "spec.evaluation.minReturn=19"), 0)
 
 
+@pytest.mark.slow
 def test_reaching_stop_at_return_ends_the_run(machine: Machine) -> None:
     command = ("--set", "spec.evaluation.stopAtReturn=20", "--set", "spec.evaluation.everySteps=300")
     launcher = machine.gala(*command)

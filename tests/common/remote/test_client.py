@@ -27,6 +27,7 @@ from remote_cluster import FakeCluster, Gala
 pytestmark = pytest.mark.usefixtures("cluster")
 
 
+@pytest.mark.slow
 def test_an_unreachable_cluster_is_a_one_line_error(gala: Gala, tmp_path: Path) -> None:
     with socket.socket() as reserved:
         reserved.bind(("127.0.0.1", 0))
@@ -182,6 +183,7 @@ def test_a_forbidden_port_forward_is_not_reported_as_unreachable(tmp_path: Path,
         connected._request_json(refused)
 
 
+@pytest.mark.slow
 def test_a_missing_kubernetes_client_is_reported_with_the_install_command(file: str) -> None:
     program = "import sys\nsys.modules['kubernetes'] = None\nsys.argv[0] = 'gala'\nfrom gala import cli\ncli.main()\n"
     done = subprocess.run(

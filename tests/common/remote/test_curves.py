@@ -76,6 +76,7 @@ def follow(notes: list[str]) -> curves.ClusterEvents:
     return curves.ClusterEvents(cluster, RunView.from_document(cluster.get("pole")), notes.append)
 
 
+@pytest.mark.slow
 def test_the_curves_grow_and_outlast_an_outage_of_the_api_server(
     learners: ServingLearners, cluster: Any, tmp_path: Path
 ) -> None:
@@ -92,6 +93,7 @@ def test_the_curves_grow_and_outlast_an_outage_of_the_api_server(
     assert not list((tmp_path / "tmp").glob("gala-*"))
 
 
+@pytest.mark.slow
 def test_a_folder_is_shown_and_a_taken_port_is_refused(learners: ServingLearners, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])

@@ -70,11 +70,13 @@ class TestLoop:
         harness.run_experiment(expansion(), keep=True)
         assert len(fetched) == len(harness.cluster.objects) == 3
 
+    @pytest.mark.slow
     def test_jobs_limits_concurrent_runs(self, harness: ExperimentHarness, fetched: list[str]) -> None:
         harness.run_experiment(expansion("1..8"), jobs=2)
         assert harness.cluster.max_active == 2
         assert len(fetched) == 8
 
+    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("stuck", "where"),
         [
@@ -113,6 +115,7 @@ class TestLoop:
         assert harness.cluster.submitted.count("poles-s2") == 2
         assert set(harness.states().values()) == {"finished"}
 
+    @pytest.mark.slow
     def test_runs_to_be_retried_count_as_left(self, harness: ExperimentHarness, fetched: list[str]) -> None:
         for name in ("poles-s2", "poles-s3"):
             harness.cluster.scripts[name] = [{"state": "Failed"}]
@@ -285,6 +288,7 @@ class TestLoop:
         assert "could not be deleted from the cluster: permission denied" in harness.written.getvalue()
         assert "has failed" not in harness.written.getvalue()
 
+    @pytest.mark.slow
     def test_a_run_that_starts_over_is_fetched_anew(self, harness: ExperimentHarness, fetched: list[str]) -> None:
         assert harness.run_experiment(expansion(steps=1000)) == 0
         assert harness.run_experiment(expansion(steps=2000), force=True) == 0

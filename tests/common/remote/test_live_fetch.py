@@ -36,6 +36,7 @@ def learner_files(folder: Path) -> dict[Path, bytes]:
     return {path.relative_to(folder): path.read_bytes() for path in folder.glob("learner-*/**/*") if path.is_file()}
 
 
+@pytest.mark.slow
 def test_every_learners_files_the_best_model_and_a_report_arrive(gala: Gala, learners: ServingLearners) -> None:
     learners.save_best(0, 999, uid="an earlier run on the same volume")
     learners.save_best(1, 30)

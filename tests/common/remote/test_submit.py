@@ -165,6 +165,7 @@ def test_a_run_that_is_being_deleted_is_waited_for_and_not_taken_for_the_new_one
     assert [method for method, *_ in cluster.requests] == ["GET", "GET", "GET", "PATCH"]
 
 
+@pytest.mark.slow
 def test_a_server_that_is_busy_after_the_submission_does_not_fail_the_wait(gala: Gala, cluster: Any, file: str) -> None:
     cluster.scripts["pole"] = [cluster.status("Running"), cluster.status("Succeeded")]
     cluster.answers = Busy(cluster, "PATCH")
@@ -241,6 +242,7 @@ def test_the_suggested_command_selects_the_same_cluster_and_namespace(gala: Gala
     assert out.endswith("watch it with: gala status pole --follow --namespace team --context here\n")
 
 
+@pytest.mark.slow
 def test_ctrl_c_leaves_the_run_alone_and_says_how_to_watch_it(cluster: Any, file: str, tmp_path: Path) -> None:
     cluster.scripts["pole"] = [cluster.status("Running", message="2 of 2 learners train")]
     environment = {**os.environ, "KUBECONFIG": cluster.kubeconfig(tmp_path / "config"), "PYTHONUNBUFFERED": "1"}
@@ -373,6 +375,7 @@ def test_pickled_classes_travel_in_the_bundle(gala: Gala, cluster: Any, file: st
     assert ": code.pkl\n" in err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--dry-run",)])
 def test_a_module_that_nothing_provides_is_warned_of_once(gala: Gala, file: str, flags: tuple[str, ...]) -> None:
     arguments = ("submit", file, "--set", "spec.environment.id=maze:Maze", *flags)

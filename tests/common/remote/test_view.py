@@ -173,6 +173,7 @@ def test_logs_of_the_results_point_to_the_learner_that_made_them(gala: Gala, clu
     assert "learner pod pole-1" in err
 
 
+@pytest.mark.slow
 def test_logs_can_be_followed_to_the_end_of_a_run(gala: Gala, cluster: Any) -> None:
     uid = cluster.add_run(
         "pole", SPEC, cluster.status("Running"), cluster.status("Running"), cluster.status("Succeeded")
@@ -182,6 +183,7 @@ def test_logs_can_be_followed_to_the_end_of_a_run(gala: Gala, cluster: Any) -> N
     assert gala("logs", "pole", "--follow")[:2] == (0, "[0] one\n[0] two\n")
 
 
+@pytest.mark.slow
 def test_following_logs_continues_with_a_replacement_pod(gala: Gala, cluster: Any) -> None:
     uid = cluster.add_run("pole", SPEC, cluster.status("Running"))
     cluster.add_pod("pole-0", "pole", uid, rank=0, running=False)

@@ -16,6 +16,8 @@ from gala.errors import UsageError
 from gala.report import experiment
 from synthetic_experiment import SyntheticExperiment, summary, write
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("value", ['"x"', "null", "[]", "1e999", "-1", "NaN", str(10**400), '{"a": [1]}'])
 def test_wrong_types_anywhere_in_the_index_are_left_out(tmp_path: Path, value: str) -> None:

@@ -12,6 +12,8 @@ from gala.report import facts, read, series
 from report_page import assert_self_contained, write
 from synthetic_run import FILES, SyntheticRun
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_line_that_is_being_written_is_left_out(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, learners=1, seconds=50, finished=False)

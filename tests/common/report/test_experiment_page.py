@@ -15,6 +15,8 @@ from gala.errors import UsageError
 from gala.report import experiment
 from synthetic_experiment import SyntheticExperiment, captions, summary, write
 
+pytestmark = pytest.mark.slow
+
 
 def test_the_page_loads_nothing_and_has_unique_ids(cartpole: SyntheticExperiment) -> None:
     source = (cartpole.directory / "report.html").read_text()

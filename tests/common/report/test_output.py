@@ -64,6 +64,7 @@ def test_an_output_that_cannot_be_written_is_refused_and_leaves_nothing_behind(t
     assert sorted(path.name for path in tmp_path.iterdir()) == ["file", "folder", "runs"]
 
 
+@pytest.mark.slow
 def test_pipes_are_rejected_and_symlinks_are_followed(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path / "runs", learners=1, seconds=20)
     os.mkfifo(tmp_path / "pipe")

@@ -25,6 +25,7 @@ def pong(tmp_path_factory: pytest.TempPathFactory) -> tuple[SyntheticRun, Page]:
     return run, write(root, run)
 
 
+@pytest.mark.slow
 def test_a_run_page_has_every_plot_and_the_summary(pong: tuple[SyntheticRun, Page]) -> None:
     _, page = pong
     assert page.headings()[:12] == [
@@ -65,6 +66,7 @@ def test_figures_take_every_colour_from_the_page(pong: tuple[SyntheticRun, Page]
     assert "font-family" not in body
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["GALA-A2C", "IMPALA"])
 @pytest.mark.usefixtures("no_figures")
 def test_skipped_updates_are_shown_only_if_there_are_any(tmp_path: Path, algorithm: str) -> None:
@@ -79,6 +81,7 @@ def test_skipped_updates_are_shown_only_if_there_are_any(tmp_path: Path, algorit
     assert re.search("Skipped updates .* not finite .* log", page)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_a_run_stopped_at_its_target_score_is_finished_and_has_no_step_budget(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50)
@@ -131,6 +134,7 @@ def test_events_and_edges_are_listed(pong: tuple[SyntheticRun, Page]) -> None:
     assert "3 → 0 done" in page.text  # the run has finished
 
 
+@pytest.mark.slow
 def test_more_runs_than_colours_get_distinct_styles(tmp_path: Path) -> None:
     labels = [f"run-{i}" for i in range(2 * len(SERIES) + 1)]
     runs = [clock.load_run(SyntheticRun(tmp_path, name, learners=1, seconds=60).directory) for name in labels]
@@ -143,6 +147,7 @@ def test_more_runs_than_colours_get_distinct_styles(tmp_path: Path) -> None:
     assert len(set(re.findall(r'<i class="swatch ([^"]*)">', table))) == len(runs)
 
 
+@pytest.mark.slow
 def test_several_runs_are_compared_and_shown_each(tmp_path: Path) -> None:
     runs = [
         SyntheticRun(tmp_path, "first", learners=2, seconds=100),
@@ -160,6 +165,7 @@ def test_several_runs_are_compared_and_shown_each(tmp_path: Path) -> None:
     assert_self_contained(page)
 
 
+@pytest.mark.slow
 def test_compared_runs_use_the_same_number_of_episodes_for_any_number_of_learners(tmp_path: Path) -> None:
     """A learner's last 100 episodes reach further back, the more learners a run has."""
     few, many = (SyntheticRun(tmp_path, f"of-{learners}", learners=learners, seconds=50) for learners in (1, 4))
@@ -168,6 +174,7 @@ def test_compared_runs_use_the_same_number_of_episodes_for_any_number_of_learner
     assert " 6 G " in write(tmp_path, few, many).text  # at the y axis
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_equal_run_names_are_disambiguated_and_mixed_environments_are_flagged(tmp_path: Path) -> None:
     here = SyntheticRun(tmp_path / "a", "pong", learners=1, seconds=50)
@@ -184,6 +191,7 @@ def test_frames_are_mentioned_only_for_atari(tmp_path: Path) -> None:
     assert "4 frames" not in page.text.split("Reading this page")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_custom_trainer_runs_mention_no_actions_frames_or_score_deviation(
     tmp_path: Path,
@@ -204,6 +212,7 @@ def test_custom_trainer_runs_mention_no_actions_frames_or_score_deviation(
     assert not re.search("most likely action|4 frames|paper preset", text)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_bypass_edges_and_lost_edges_have_distinct_styles(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50, finished=False)
@@ -226,6 +235,7 @@ def test_bypass_edges_and_lost_edges_have_distinct_styles(tmp_path: Path) -> Non
     assert "0 → 2: healed, 7 messages sent" in page.text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_an_edge_to_a_finished_neighbour_is_done(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, learners=2, seconds=50)
@@ -235,6 +245,7 @@ def test_an_edge_to_a_finished_neighbour_is_done(tmp_path: Path) -> None:
     assert "1 → 0: done" in page.text
 
 
+@pytest.mark.slow
 def test_the_same_run_gives_the_same_page(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, learners=2, seconds=50)
     assert write(tmp_path, run).source == write(tmp_path, run).source
@@ -267,6 +278,7 @@ def test_the_timeline_marks_a_peer_as_gone_unless_it_has_finished(tmp_path: Path
     assert (("mark-peer-gone", "peer lost") in drawn.legend) == is_missed
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_edges_of_an_earlier_plan_are_omitted(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path, seconds=50, finished=False)
@@ -280,6 +292,7 @@ def test_edges_of_an_earlier_plan_are_omitted(tmp_path: Path) -> None:
     assert "2 of 2" in write(tmp_path, run).text
 
 
+@pytest.mark.slow
 def test_the_unit_is_the_step_and_captions_are_short(pong: tuple[SyntheticRun, Page], tmp_path: Path) -> None:
     run, page = pong
     comparison = write(tmp_path, run, SyntheticRun(tmp_path, "other", learners=2, seconds=50))

@@ -37,6 +37,7 @@ def test_a_thinned_run_keeps_even_steps_the_ends_of_each_process_and_all_other_r
     assert [learner.unreadable_lines for learner in thinned.learners] == [1, 0]
 
 
+@pytest.mark.slow
 def test_thinning_changes_neither_the_summary_nor_the_gaps(long_run):
     thinned = load_run(long_run.directory)
     whole = align_clocks(read.read_run(long_run.directory).learners)

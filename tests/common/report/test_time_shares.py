@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from gala.formats.worker_status import TimeShares
 from gala.report.clock import load_run
 from gala.report.run_figures.time_shares import render_time_shares
@@ -9,6 +11,7 @@ from report_page import assert_self_contained, write
 from synthetic_run import SyntheticRun
 
 
+@pytest.mark.slow
 def test_a_partly_fetched_run_shows_mean_shares_and_the_bottleneck(tmp_path):
     run = SyntheticRun(tmp_path, learners=3, seconds=20, finished=False)
     for name in ("run.json", "galarun.yaml", "learner-2/metrics.jsonl"):

@@ -215,6 +215,7 @@ def test_a_setting_that_never_starts_is_one_problem_at_its_field(field: str, set
     assert "None" not in str(problem).replace("got None", "")
 
 
+@pytest.mark.slow
 def test_a_stored_run_or_plan_with_such_settings_still_opens(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     for _, settings in (*REFUSED_IN_A_POD[:-1], *NEVER_RUNS):  # the last one is larger than a YAML file may be
@@ -262,6 +263,7 @@ def test_an_error_in_another_section_does_not_hide_these_problems() -> None:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["GalaRun", "GalaExperiment"])
 def test_validate_exits_with_2_for_a_problem_and_0_for_a_warning(tmp_path: Path, kind: str) -> None:
     def validate(**worker: Any) -> tuple[int, list[str]]:
@@ -296,6 +298,7 @@ def test_a_bad_generate_name_is_reported_with_the_other_problems() -> None:
     assert "45" in prefix.message
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=300, deadline=None, derandomize=True, database=None)
 @given(st.sampled_from(ACCEPTED), st.data())
 def test_a_damaged_setting_never_raises_anything_but_a_spec_error(valid: dict[str, Any], data: st.DataObject) -> None:

@@ -155,6 +155,7 @@ def test_unreadable_files_are_named(tmp_path: Path) -> None:
         assert str(error.value).startswith(f"{path}: {sentence}")
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None, derandomize=True, database=None)
 @given(st.text(alphabet="ab:-[]{}&*!|>'\"#%,.0?<\t\n ~=@`", max_size=40))
 def test_no_text_gets_anything_but_a_mapping_or_a_spec_error(text: str) -> None:

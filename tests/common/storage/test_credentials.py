@@ -99,6 +99,7 @@ def test_a_profile_gives_keys_and_an_endpoint_to_the_real_server(s3, configure, 
     assert store.read("a") == content
 
 
+@pytest.mark.slow
 def test_variables_come_before_the_default_profile_whose_rotated_keys_are_read_again(bucket, configure, monkeypatch):
     configure("[default]\nregion = eu-north-1\n", "")
     configure(f"[default]\n{KEYS}", "", "credentials")

@@ -77,6 +77,7 @@ def race(uri, folder, monkeypatch, *, successor, pause_at, kinds=("list", "read"
     return bool(seen)
 
 
+@pytest.mark.slow
 def test_a_pause_before_any_request_is_harmless_on_a_file_system(tmp_path, monkeypatch):
     monkeypatch.setattr(writing, "MAX_LOOSE_SEGMENTS", 2)  # A also merges segments, and deletes them
     for pause_at in itertools.count():

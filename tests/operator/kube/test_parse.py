@@ -313,6 +313,7 @@ STATUS_KEYS = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @given(status=st.dictionaries(STATUS_KEYS, JSON), labels=JSON, annotations=JSON, extra=JSON)
 def test_no_object_that_a_cluster_may_deliver_raises(status: Any, labels: Any, annotations: Any, extra: Any) -> None:
     cache = Cache()

@@ -48,6 +48,7 @@ def hash_of(manifest: Manifest) -> str:
 WITH_CLAIMS = {"checkpoint": {"volume": {"size": "10Gi", "storageClassName": "fast"}}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
 @pytest.mark.parametrize(("monitoring", "algorithm"), [("", "GALA-A2C"), ("prometheus", "A2C")])
 def test_every_child_fits_the_kubernetes_schema(server: str, monitoring: str, algorithm: str) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 from datetime import timedelta
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -16,6 +17,8 @@ from gala.formats.pod_status import FAILED, RUNNING, STARTING
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile.decide import decide
 from simulated_shared_cluster import SharedCluster
+
+pytestmark = pytest.mark.slow
 
 
 class SharedLifeCycle(RuleBasedStateMachine):

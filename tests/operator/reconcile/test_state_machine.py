@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 from datetime import timedelta
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -18,6 +19,8 @@ from gala.formats.worker_status import Score
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.decide import decide
 from simulated_cluster import SimulatedCluster
+
+pytestmark = pytest.mark.slow
 
 
 class RunLifeCycle(RuleBasedStateMachine):

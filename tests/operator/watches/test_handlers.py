@@ -153,6 +153,7 @@ def test_text_logs_name_the_run_too() -> None:
     assert stream.getvalue().endswith("hello [lab/pong]\n")
 
 
+@pytest.mark.slow
 def test_invalid_settings_exit_with_code_2_and_a_message() -> None:
     command = [sys.executable, "-P", "-m", "gala_operator"]
     done = subprocess.run(command, env={"GALA_OPERATOR_WORKERS": "none"}, capture_output=True, text=True, check=False)

@@ -101,6 +101,7 @@ def test_the_default_weight_of_ppo_follows_the_number_of_learners(train, learner
     assert not is_same(default, train(learners=learners, **ppo(momentumWeight=weight + 0.1)))
 
 
+@pytest.mark.slow
 def test_ppo_on_images_has_momentum_only_if_a_weight_is_set(train):
     atari = {"environment": {"id": "ALE/Pong-v5", "simulators": 1}}
     assert OUTER_MOMENTUM not in train(**atari, **ppo()).tensors

@@ -52,6 +52,7 @@ def pair(loop_thread: LoopThread) -> Iterator[list[Rank]]:
         yield learners
 
 
+@pytest.mark.slow
 def test_learners_exchange_progress_even_without_mixing(pair: list[Rank]) -> None:
     one, other = pair
     other.until(lambda: one.counters.progress.get(1, 0) > 0, one)
@@ -59,6 +60,7 @@ def test_learners_exchange_progress_even_without_mixing(pair: list[Rank]) -> Non
     assert one.algorithm.stats().mixes == 0
 
 
+@pytest.mark.slow
 def test_a_learner_stopped_during_a_rollout_knows_the_latest_progress(
     pair: list[Rank], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -113,6 +115,7 @@ def test_a_learner_without_state_waits_for_one_that_resumes(loop_thread: LoopThr
             assert state.result() is not None
 
 
+@pytest.mark.slow
 def test_learners_that_begin_together_have_missed_nothing(pair: list[Rank]) -> None:
     one, other = pair
     other.step()
@@ -122,6 +125,7 @@ def test_learners_that_begin_together_have_missed_nothing(pair: list[Rank]) -> N
     assert one.counters.missed == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["GALA-A2C", "GALA-PPO"])
 def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: LoopThread, algorithm: str) -> None:
     with ExitStack() as stack:

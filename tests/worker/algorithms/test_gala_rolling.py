@@ -149,6 +149,7 @@ def test_one_learner_has_the_update_of_plain_ppo_until_the_run_grows(start):
     assert not rolls(learner)
 
 
+@pytest.mark.slow
 def test_learners_that_take_turns_mix_and_are_never_caught_up(start):
     """Each is a whole rollout ahead in turn, which is many exchanges."""
     pair = start(0), start(1)

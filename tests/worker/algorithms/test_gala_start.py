@@ -69,6 +69,7 @@ def ring(loop_thread: LoopThread) -> Iterator[Callable[..., list[Learner]]]:
         yield make
 
 
+@pytest.mark.slow
 def test_in_lock_step_no_learner_begins_before_the_last_one_does(ring: Callable[..., list[Learner]]) -> None:
     learners = ring()
     last = learners[2]

@@ -19,7 +19,7 @@ from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.rollout import Collector
 from gpu_process import on_fake_gpu, on_gpu
 
-pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
+pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 
 T = 12
 

@@ -84,6 +84,7 @@ def test_a_non_finite_gradient_changes_neither_parameters_nor_average():
     assert torch.equal(learner.optimizer.momentum.average, average)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [4, 16])
 def test_the_mean_of_n_learners_moves_as_far_as_one_learner_with_their_batches(n):
     """Gradients are a weak constant signal plus noise. The mean of all learners is what gossip preserves."""

@@ -197,6 +197,7 @@ def test_each_epoch_sees_every_transition_once(recurrent: bool, monkeypatch: pyt
         assert all(part.shape == (8, 2) for part in seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("normalized", [True, False])
 @pytest.mark.parametrize("recurrent", [False, True])
 def test_one_epoch_of_one_minibatch_is_one_step_of_torch_adam_on_the_policy_gradient(
@@ -370,6 +371,7 @@ def test_momentum_extends_the_whole_update_within_a_limit_on_its_kl(rate: float,
     assert replay(learner)[0] < 1.5 * limit
 
 
+@pytest.mark.slow
 def test_ppo_learns_which_action_pays() -> None:
     """A bandit: action 1 pays 1, action 0 nothing."""
 

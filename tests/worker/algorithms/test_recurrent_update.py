@@ -22,6 +22,8 @@ from gala_worker.model import make_policy
 from gala_worker.rollout import Collector
 from toy_environments import Make
 
+pytestmark = pytest.mark.slow
+
 T, B, SEED = 6, 3, 5
 DISCOUNT, LAMBDA, CLIP = 0.9, 0.8, 0.1
 INITIAL_STATE = torch.zeros(4).double()

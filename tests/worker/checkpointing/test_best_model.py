@@ -55,6 +55,7 @@ def test_the_best_model_of_all_learners_is_published(
     model_file.load_pretrained(str(best), run.flat)
 
 
+@pytest.mark.slow
 def test_the_card_names_the_best_model_only_if_it_beats_the_final_one(run: Run, played: list[float]) -> None:
     """Both are compared on the final evaluation's episodes, whatever score the model was selected for."""
     run.export(0, 0.25)

@@ -53,6 +53,7 @@ def same(one: Any, other: Any) -> bool:
     return bool(one == other)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None, derandomize=True, database=None)
 @given(STATES)
 def test_any_supported_state_round_trips(state: Any) -> None:

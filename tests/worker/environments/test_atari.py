@@ -20,6 +20,8 @@ from gala_worker.environments import Episode, Simulators, Transition, make_simul
 from gala_worker.environments.atari import simulators as atari_module
 from waiting import eventually
 
+pytestmark = pytest.mark.slow
+
 NOOP, FIRE = 0, 1  # in every set of actions used here
 
 Make = Callable[..., Simulators]

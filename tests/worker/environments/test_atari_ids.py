@@ -57,11 +57,13 @@ def play(environment_id: str, steps: int = 40, **kwargs: object) -> np.ndarray:
     return np.concatenate(seen)
 
 
+@pytest.mark.slow
 def test_the_emulator_in_python_shows_what_the_native_one_shows() -> None:
     native, in_python = play("PongNoFrameskip-v4", noop_max=0), play("ALE/Pong-v5", noop_max=0, difficulty=0)
     assert np.abs(native.astype(int) - in_python).max() <= 1
 
 
+@pytest.mark.slow
 def test_ram_is_a_vector_and_the_difficulty_changes_the_game() -> None:
     easy, hard = play("ALE/Pong-ram-v5"), play("ALE/Pong-v5", obs_type="ram", difficulty=3)
     assert easy.shape == hard.shape == (41, 128)
@@ -72,6 +74,7 @@ def test_colour_frames_are_stacked_as_channels() -> None:
     assert play("ALE/Pong-v5", 1, grayscale=False).shape == (2, 12, 84, 84)
 
 
+@pytest.mark.slow
 def test_a_random_frame_skip_is_recorded_and_reaches_the_time_limit() -> None:
     kwargs = {"max_num_frames_per_episode": 120, "noop_max": 0}
     simulator, source = make_rendered_simulator(Environment.model_validate({"id": "Pong-ram-v4", "kwargs": kwargs}))
@@ -85,6 +88,7 @@ def test_a_random_frame_skip_is_recorded_and_reaches_the_time_limit() -> None:
     simulator.close()
 
 
+@pytest.mark.slow
 def test_with_wrappers_a_game_is_created_without_preprocessing() -> None:
     environment = Environment.model_validate({"id": "PongNoFrameskip-v4", "wrappers": [{"id": "GrayscaleObservation"}]})
     simulators = make_simulators(environment, 1)

@@ -35,6 +35,7 @@ def step(simulators, times=1):
     return transition
 
 
+@pytest.mark.slow
 def test_one_scene_of_tensors_is_trained_and_evaluated() -> None:
     assert train_and_score(make_spec(ECHO)) == 10
 
@@ -106,6 +107,7 @@ def test_numbers_are_read_from_a_scenes_tensors() -> None:
         assert [episode.info for episode in simulators.pop_episodes()] == [short, long, short]
 
 
+@pytest.mark.slow
 @pytest.mark.gpu
 @on_gpu
 def test_a_scene_on_a_gpu_is_trained_there_and_evaluated_from_the_cpu() -> None:
@@ -114,6 +116,7 @@ def test_a_scene_on_a_gpu_is_trained_there_and_evaluated_from_the_cpu() -> None:
     assert train_and_score(spec, updates=4, device="cuda") == 10
 
 
+@pytest.mark.slow
 @pytest.mark.gpu
 @pytest.mark.parametrize(
     "shapes", [{"joints": [[2, 3], "float64"]}, {"rgb": [[36, 40, 3], "uint8"], "depth": [[2, 36, 36], "float32"]}]

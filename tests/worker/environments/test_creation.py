@@ -337,6 +337,7 @@ def test_the_check_in_a_subprocess_covers_evaluation_and_changes_nothing_here(mi
         check_in_subprocess(RunSpec.model_validate(document | {"evaluation": {"kwargs": {"colour": 1}}}))
 
 
+@pytest.mark.slow
 @pytest.mark.fresh_interpreters
 def test_the_check_as_a_command_answers_in_json_without_torch(tmp_path: Path) -> None:
     (tmp_path / "noisy.py").write_text("import sys\nprint('torch' in sys.modules)\n")

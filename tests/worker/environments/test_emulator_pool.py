@@ -10,6 +10,8 @@ from ale_py.vector_env import AtariVectorEnv
 
 from gala_worker.environments.atari.emulator_pool import EmulatorPool
 
+pytestmark = pytest.mark.slow
+
 SEEDS = np.array([5, 6, 7])
 
 

@@ -56,6 +56,7 @@ class SuperSuitVector(gymnasium.vector.VectorEnv):
         return self.reset()[0] if over.all() else shown, rewards, over.astype(np.uint8), cut.astype(np.uint8), infos
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "creator", [Echo, lambda: parallel_to_aec(Echo()), lambda: SuperSuitVector(), lambda num_envs: SuperSuitVector()]
 )
@@ -189,6 +190,7 @@ def test_an_agent_that_respawns_at_once_plays_every_move(masks, caplog) -> None:
     assert not caplog.text
 
 
+@pytest.mark.slow
 def test_agents_that_respawn_at_once_are_trained_and_scored() -> None:
     deaths = {"a": [2, 4, 6, 8], "b": [1, 3, 5, 7, 9]}
     spec = make_spec({"id": "game_environments:Respawning", "simulators": 4, "kwargs": {"deaths": deaths}})

@@ -41,6 +41,7 @@ class Indexed(Count):
         self.index, self.first_seed = simulator_index, simulator_seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["sync", "async"])
 def test_no_two_simulators_of_a_run_share_an_index(mine, monkeypatch, mode) -> None:
     mine.Env = Indexed

@@ -48,6 +48,7 @@ def test_a_simulator_is_dismissed_after_its_quota() -> None:
     assert simulators.dismissals == [(4, [False, False, True]), (6, [True, False, True]), (20, [True, True, True])]
 
 
+@pytest.mark.slow
 def test_dismissed_atari_simulators_are_neither_emulated_nor_evaluated(monkeypatch: pytest.MonkeyPatch) -> None:
     emulated, seen = [], []
     send, forward = AtariVectorEnv.send, ConvolutionCache.forward
@@ -98,6 +99,7 @@ def test_a_stopped_evaluation_ends_at_once() -> None:
         score(Scripted([[10**9]]), episodes=1, stop=stop)
 
 
+@pytest.mark.slow
 def test_greedy_takes_the_likeliest_action_and_sampled_varies_with_the_seed_only() -> None:
     simulators = Scripted([[400]])
     policy = policy_for(simulators)
@@ -113,6 +115,7 @@ def test_greedy_takes_the_likeliest_action_and_sampled_varies_with_the_seed_only
     assert set(actions("sampled", 1)) == {0, 1}
 
 
+@pytest.mark.slow
 def test_actions_match_the_plain_forward_pass_over_several_atari_episodes(monkeypatch: pytest.MonkeyPatch) -> None:
     environment = Environment(id="ALE/Breakout-v5", kwargs={"max_num_frames_per_episode": 150})
     with closing(make_simulators(environment, 2, for_evaluation=True)) as simulators:
@@ -175,6 +178,7 @@ def test_the_same_seed_gives_the_same_episodes_in_a_real_environment() -> None:
     assert first.episode_steps == tuple(int(value) for value in first.returns)
 
 
+@pytest.mark.slow
 def test_the_episode_log_does_not_grow_across_evaluations() -> None:
     simulators = make_simulators(spec().environment, 2, for_evaluation=True)
     policy = policy_for(simulators)
@@ -188,6 +192,7 @@ def test_the_episode_log_does_not_grow_across_evaluations() -> None:
     simulators.close()
 
 
+@pytest.mark.slow
 def test_atari_returns_match_the_simulators_episode_log() -> None:
     """Raw returns of complete episodes, across lost lives and the FIRE that follows them."""
     simulators = make_simulators(spec("ALE/Breakout-v5").environment, 2, for_evaluation=True)
@@ -250,6 +255,7 @@ def score_idle_breakout(mode="greedy", **kwargs):
         return evaluate(policy, simulators, environment_id="X-v0", episodes=2, mode=mode, seed=0, with_info=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kwargs", [{}, {"difficulty": 0}], ids=["native", "python"])
 def test_a_stuck_greedy_episode_is_cut_and_reported_and_the_next_one_starts_afresh(monkeypatch, kwargs) -> None:
     monkeypatch.setattr(loops, "LOOP_STEPS", 100)
@@ -260,6 +266,7 @@ def test_a_stuck_greedy_episode_is_cut_and_reported_and_the_next_one_starts_afre
     assert "2 of 2 greedy evaluation episodes were stuck" in result.describe_problems()["stuck episodes"]
 
 
+@pytest.mark.slow
 def test_a_sampled_episode_may_leave_a_loop_and_is_not_cut(monkeypatch) -> None:
     monkeypatch.setattr(loops, "LOOP_STEPS", 20)
     result = score_idle_breakout("sampled", max_num_frames_per_episode=400)

@@ -23,7 +23,7 @@ from gala_worker.worker import Worker
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
-pytestmark = pytest.mark.usefixtures("one_compute_thread")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 ALWAYS = 2**62
 
 

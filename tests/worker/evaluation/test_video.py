@@ -101,6 +101,7 @@ def test_a_gif_has_a_captioned_frame_for_every_step(tmp_path: Path) -> None:
     assert greys[-1] - greys[0] > 150
 
 
+@pytest.mark.slow
 def test_an_mp4_plays(tmp_path: Path) -> None:
     record(make_spec("GalaTestCorridor-v0"), tmp_path / "play.mp4")
     num_frames, seconds = imageio_ffmpeg.count_frames_and_secs(str(tmp_path / "play.mp4"))
@@ -117,6 +118,7 @@ def test_a_long_episode_is_recorded_up_to_the_limit(tmp_path: Path, monkeypatch:
         assert gif.n_frames == 5
 
 
+@pytest.mark.slow
 def test_atari_is_recorded_in_colour_and_matches_the_policys_episode() -> None:
     """With sticky actions, two emulators that did not share their RNG would soon diverge."""
     made = make_spec("ALE/Pong-v5", preset="modern")
@@ -135,6 +137,7 @@ def test_atari_is_recorded_in_colour_and_matches_the_policys_episode() -> None:
     assert camera.frames_per_second == 15.0
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("default")
 def test_a_recording_process_can_be_terminated() -> None:
     program = (

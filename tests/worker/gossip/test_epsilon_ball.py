@@ -20,6 +20,8 @@ from gala.report.read import read_run
 from gala_worker.gossip.diagnostics import DiagnosticsRecorder
 from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 
+pytestmark = pytest.mark.slow
+
 P = 12
 """The trainable elements, out of 16. The others are gossiped but are not parameters."""
 

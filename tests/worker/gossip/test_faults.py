@@ -84,6 +84,7 @@ def test_the_ring_recovers_from_a_bad_message(script, num_elements, refused, tra
     assert all(torch.isfinite(learner.vector).all() for learner in fleet.learners.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transfer_mode", ["chunks"], indirect=True)
 def test_the_ring_recovers_from_a_message_corrupted_in_transit(transfer_mode):
     faults = FaultScript().nan(0, 1, times=3)
@@ -134,6 +135,7 @@ def test_while_a_learner_is_refused_its_parameters_go_to_the_next_one():
     assert not faults.unfired()
 
 
+@pytest.mark.slow
 def test_a_slow_peer_throttles_its_edge_but_not_the_other_learners():
     fleet = Fleet(small_plan(gossip={"peerTimeoutSeconds": TIMEOUT}))
     fleet.network.slowness[2] = 10.0
@@ -152,6 +154,7 @@ def test_a_slow_peer_throttles_its_edge_but_not_the_other_learners():
     assert_memory_is_bounded(fleet)
 
 
+@pytest.mark.slow
 def test_the_ring_closes_without_a_dead_peer_at_once_and_takes_it_back():
     fleet = running_fleet()
     fleet.network.advance(1.0)
@@ -253,6 +256,7 @@ def test_a_receiver_that_takes_nothing_is_waited_for_once():
     assert fleet.network.now < 4 * TIMEOUT
 
 
+@pytest.mark.slow
 def test_half_of_the_ring_may_die_at_once():
     fleet = running_fleet(learners=8)
     fleet.network.advance(1.0)
@@ -264,6 +268,7 @@ def test_half_of_the_ring_may_die_at_once():
     assert_all_mix(fleet, [0, 4, 5, 7])
 
 
+@pytest.mark.slow
 def test_more_lost_peers_than_are_dialled_at_once_do_not_keep_the_ring_open(monkeypatch):
     monkeypatch.setattr(out_peers, "MAX_DIALS", 2)
     fleet = Fleet(small_plan(learners=8, topology={"type": "Ring"}))
@@ -286,6 +291,7 @@ def test_the_last_learner_continues_alone():
     assert fleet.learners[2].peer.stats().out_peers == ()
 
 
+@pytest.mark.slow
 def test_two_identical_runs_have_identical_histories():
     def history():
         faults = FaultScript().drop(0, 1, version=5).truncate(2, 3, times=2)

@@ -62,6 +62,7 @@ def test_a_working_ring_of_uneven_learners_only_mixes(learners, topology, mixing
     assert min(len(learner.mixings) for learner in fleet.learners.values()) > 25
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", MIXINGS)
 @pytest.mark.parametrize("lost", [[1], [1, 2]], ids=["one", "two neighbours"])
 def test_learners_that_start_from_the_seed_set_nobody_back(lost, mixing):
@@ -101,6 +102,7 @@ def test_without_a_history_the_same_start_sets_the_ring_back():
     assert lowest_while_advancing(fleet, [0], 1) < 80
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", MIXINGS)
 def test_a_learner_that_was_frozen_for_a_small_part_of_a_long_run_sets_nobody_back(mixing):
     fleet = ring(3, mixing)

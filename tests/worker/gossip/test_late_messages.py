@@ -33,6 +33,7 @@ def one_step(learner: FleetLearner) -> None:
     learner.vector += 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Ring", "Exponential", "Complete"])
 def test_late_messages_undo_little_of_the_progress(kind):
     pace = {}

@@ -195,6 +195,7 @@ def test_a_restart_whose_clock_is_behind_is_let_in_after_the_timeout():
     assert isinstance(ScriptedPeer(fleet).send(hello(incarnation=0))[0], Welcome)
 
 
+@pytest.mark.slow
 def test_excess_pending_handshakes_are_rejected_and_the_rest_time_out():
     fleet = running_fleet(2)
     clients = [ScriptedPeer(fleet) for _ in range(3 * timeouts.MAX_PENDING_HANDSHAKES)]

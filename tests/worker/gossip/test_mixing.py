@@ -12,6 +12,7 @@ from gala_worker.gossip.mixing import distance, mix_
 from gala_worker.gossip.push_sum import push_sum_mix_
 
 
+@pytest.mark.slow
 @given(peers=st.integers(1, 4), size=st.integers(1, 40), seed=st.integers(0, 99), bfloat16=st.booleans())
 def test_mixing_is_the_uniform_average(peers, size, seed, bfloat16):
     generator = torch.Generator().manual_seed(seed)

@@ -119,6 +119,7 @@ def test_bfloat16_on_the_wire_mixes_to_its_precision():
     assert 0 < error < 4 * 2**-8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", ["average", "push-sum"])
 def test_updates_far_smaller_than_the_steps_of_bfloat16_messages_add_up_all_the_same(mixing):
     gossip = {"precision": "bfloat16", "mixing": mixing}
@@ -129,6 +130,7 @@ def test_updates_far_smaller_than_the_steps_of_bfloat16_messages_add_up_all_the_
     torch.testing.assert_close(fleet.mean(), before * (1 + 3e-4) ** 100, rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 @settings(max_examples=20)
 @given(
     shape=st.sampled_from([{"type": "Ring"}, {"type": "Ring", "peers": 2}, {"type": "Exponential"}]),

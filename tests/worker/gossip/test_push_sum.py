@@ -69,6 +69,7 @@ def test_mixing_uses_the_available_messages_without_waiting_for_every_in_peer():
 # ------------------------------------------------------------------ asynchrony
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shape", "size"), SHAPES)
 @pytest.mark.parametrize(
     ("transfer_mode", "staleness"), [("chunks", 3), ("handles", None), ("mailboxes", 3)], indirect=["transfer_mode"]
@@ -129,6 +130,7 @@ def fault_script(transfer_mode: str) -> FaultScript:
     return script
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transfer_mode", ["chunks", "handles"], indirect=True)
 def test_where_messages_are_late_lost_and_streams_break_push_sum_keeps_the_mean_and_averaging_does_not(
     transfer_mode,
@@ -152,6 +154,7 @@ def test_where_messages_are_late_lost_and_streams_break_push_sum_keeps_the_mean_
     assert drifts["average"] > 1.0, drifts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transfer_mode", "shape", "staleness"),
     [

@@ -29,6 +29,7 @@ from scripted_peer import ScriptedPeer
 # ------------------------------------------------------------------ arithmetic
 
 
+@pytest.mark.slow
 @given(
     local_weight=st.floats(1e-6, 1e3),
     weights=st.lists(st.floats(1e-6, 1e3), min_size=1, max_size=4),
@@ -151,6 +152,7 @@ STEPS = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(st.sampled_from(STEPS), max_size=60))
 def test_no_sequence_of_edge_events_loses_or_duplicates_weight(steps):

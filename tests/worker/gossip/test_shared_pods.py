@@ -5,6 +5,8 @@ import pytest
 from gala.plan import Address, plan
 from local_run import a_run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("per_pod", "shared"), [(1, set()), (3, {(0, 1), (1, 2), (3, 4)})])
 def test_only_the_edges_between_pods_cross_the_network(ring, per_pod, shared):

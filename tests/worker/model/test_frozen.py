@@ -205,6 +205,7 @@ def test_it_learns_resumes_and_is_loaded_whole(tmp_path, network):
     assert unchanged == seeded.schema.frozen & stored.keys()
 
 
+@pytest.mark.slow
 def test_synchronous_a2c_trains_a_frozen_network_with_a_privileged_critic(tmp_path):
     policy = {"network": "network_cases:frozen", "critic": {"privileged": ["critic"]}}
     train(tmp_path, "Hidden", 200, algorithm="A2C", hyperparameters={}, policy=policy, seed=1)

@@ -29,6 +29,7 @@ vectors = st.integers(1, 5).map(lambda size: spaces.Box(-math.inf, math.inf, (si
 images = st.tuples(*[st.integers(1, 6)] * 3).map(lambda shape: spaces.Box(0, 255, shape, np.uint8))
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=2), vectors | images, min_size=1), st.integers(1, 3), st.integers(1, 7))
 def test_packed_observations_survive_a_round_trip(parts: dict[str, Any], batch: int, smallest: int) -> None:
     space = PackedSpace(parts)

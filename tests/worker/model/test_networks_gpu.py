@@ -12,7 +12,7 @@ from gala_worker.model import make_policy
 from gala_worker.rollout import Collector
 from gpu_process import on_gpu
 
-pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
+pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 
 
 @pytest.mark.parametrize(("network", "raw"), [("Gated", True), ("frozen", False)])

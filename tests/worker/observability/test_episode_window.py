@@ -35,6 +35,7 @@ def train(counters: Counters, num: int, steps: int, **kwargs: Any) -> Iterator[T
             yield telemetry
 
 
+@pytest.mark.slow
 def test_the_return_is_level_between_the_time_limits_of_simulators_that_started_together() -> None:
     counters = Counters()
     for step, telemetry in enumerate(train(counters, 2048, 70, **FALLS), start=1):

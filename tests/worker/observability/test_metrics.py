@@ -265,6 +265,7 @@ def test_tensorboard_reads_the_curves(tmp_path: Path, make_writer) -> None:
     assert points[2][1] == {"return/evaluation_greedy"}
 
 
+@pytest.mark.slow
 def test_metrics_import_no_tensorflow_even_where_it_is_installed(tmp_path: Path) -> None:
     (tmp_path / "tensorflow.py").write_text("raise SystemExit('tensorflow was imported')")
     code = (

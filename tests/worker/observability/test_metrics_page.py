@@ -108,6 +108,7 @@ def events_in_source():
                     yield entries.pop("event").value, set(entries)
 
 
+@pytest.mark.slow
 def test_events_and_their_keys_are_documented(learner):
     records, _ = learner
     common = {"event", *documented("Keys of every record")}

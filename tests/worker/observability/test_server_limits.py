@@ -80,6 +80,7 @@ def test_idle_connections_are_closed_when_there_are_too_many(monkeypatch: pytest
     serve(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [MODEL, "/metrics"])
 def test_readers_that_have_stopped_are_cut_off_when_there_are_too_many_connections(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, path: str
@@ -111,6 +112,7 @@ def test_a_download_survives_idle_connections(monkeypatch: pytest.MonkeyPatch, t
     serve(scenario)
 
 
+@pytest.mark.slow
 def test_a_new_client_is_served_when_all_connections_are_downloads(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -147,6 +149,7 @@ def test_a_stalled_reader_is_disconnected_after_the_write_timeout(
     serve(scenario)
 
 
+@pytest.mark.slow
 def test_a_server_that_stops_waits_for_no_reader(tmp_path: Path) -> None:
     async def scenario(worker: Worker, session: aiohttp.ClientSession) -> None:
         holding(worker, tmp_path)

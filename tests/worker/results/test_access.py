@@ -102,6 +102,7 @@ def test_a_port_forward_needs_no_token_and_a_sidecar_is_not_taken_for_one(run, a
         assert ask(server.port, "/files", headers, host=host, source=source) == status
 
 
+@pytest.mark.slow
 def test_the_results_pod_collects_with_the_token_and_guards_the_result(run, access, monkeypatch):
     with pytest.raises(RunError, match="HTTP 401"):
         run.collect(run.loop)
@@ -117,6 +118,7 @@ def test_the_results_pod_collects_with_the_token_and_guards_the_result(run, acce
     assert pipeline.finished_card(run.directory, run.plan)["averaged"] == [0, 1, 2]
 
 
+@pytest.mark.slow
 def test_a_host_collects_with_the_token_and_a_results_pod_copies_its_result(run, access, tmp_path):
     host, results = run.learners[0], HostedResults(run.plan, run.learners[0].directory.parent, access)
     host.server.hold(Downloads(host.directory), host.released.set, results)

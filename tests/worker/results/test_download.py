@@ -57,6 +57,7 @@ def test_a_record_appended_after_the_listing_does_not_fail_the_download(run: Run
     assert (run.directory / "learner-1" / "metrics.jsonl").read_text() == announced
 
 
+@pytest.mark.slow
 def test_the_download_fails_if_no_learner_responds(run: Run, loop: LoopThread) -> None:
     with pytest.raises(RunError, match=r"final model.*rank 0: it has not finished"):
         run.collect(loop)
@@ -106,6 +107,7 @@ def test_an_incomplete_download_leaves_no_model_to_average(run: Run, loop: LoopT
         assert not (run.directory / "learner-0" / "final" / "model.safetensors").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arrives", [True, False])
 def test_only_the_top_best_model_is_downloaded_and_it_is_optional(run: Run, loop: LoopThread, arrives: bool) -> None:
     """All of them would need as much disk space as the final models."""

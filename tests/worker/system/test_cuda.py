@@ -51,6 +51,7 @@ def test_the_gradient_on_a_gpu_is_the_one_on_the_cpu(dtype: torch.dtype, toleran
     assert float((gradient("cuda", dtype) - reference).norm() / reference.norm()) < tolerance
 
 
+@pytest.mark.slow
 @on_gpu
 def test_a_learner_on_a_gpu_makes_updates_that_are_finite() -> None:
     device = torch.device("cuda")
@@ -137,6 +138,7 @@ gymnasium.register("Outer-v0", entry_point=lambda: UNPICKLABLE and make())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("for_evaluation", [False, True])
 @pytest.mark.parametrize("registered_by", ["module", "caller"])
 @on_gpu

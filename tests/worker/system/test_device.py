@@ -134,6 +134,7 @@ print(is_overridden())
 """
 
 
+@pytest.mark.slow
 def test_preparing_a_gpu_removes_tritons_bmm_from_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("TORCH_DISABLE_NATIVE_JIT", raising=False)
     result = subprocess.run([sys.executable, "-P", "-c", TRITON_OVERRIDE], capture_output=True, text=True, check=False)

@@ -171,6 +171,7 @@ def test_a_run_whose_model_cannot_be_uploaded_still_ends(tmp_path, server):
     assert (is_sent, "no_such_client" in said[-1], server.states) == (False, True, ["finished"])
 
 
+@pytest.mark.slow
 def test_a_long_run_is_thinned_alike_by_every_process_and_keeps_its_end_and_rare_values(tmp_path, server, monkeypatch):
     monkeypatch.setattr(thinning, "RUN_RESOLUTION", 1)  # as for the learners of a large run
     rare = {"kind": "train", "globalSteps": 2001, "time": 5.0, "incarnation": 1, "measures": {"level": 3}}

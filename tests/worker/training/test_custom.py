@@ -263,6 +263,7 @@ def test_a_trainer_that_rejects_its_checkpointed_state_is_an_error(
         learner().resume({**state, ACTION_GENERATOR: torch.Generator().get_state()})
 
 
+@pytest.mark.slow
 def test_a_learner_that_joins_gets_a_state_much_larger_than_the_model(learner: Make) -> None:
     """For example with a replay buffer. Starting from the seed instead would set the peers back."""
     run, size = run_of(learners=2), 65 << 20

@@ -83,6 +83,7 @@ class Split:
         return (self.kept * 10 ** torch.arange(10)).sum()
 
 
+@pytest.mark.slow
 def test_an_evaluation_gets_the_same_random_split_while_training_draws_concurrently(monkeypatch, tmp_path) -> None:
     spec = use(monkeypatch, Split)
     imports = "from __future__ import annotations\nimport torch\nfrom torch import nn\n"

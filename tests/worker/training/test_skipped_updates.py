@@ -81,6 +81,7 @@ class LocalLearner:
         return self.learner.update(self.learns_from(self.collector.collect()), 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("anything", [np.nan, -999.0])
 @pytest.mark.parametrize("recurrent", [False, True])
 @pytest.mark.parametrize("algorithm", ["GALA-A2C", "GALA-PPO", "IMPALA"])
@@ -272,6 +273,7 @@ def test_a_learner_whose_batches_all_lack_a_gradient_fails_instead_of_waiting_fo
         skipped.check_update(update, None, counters)
 
 
+@pytest.mark.slow
 def test_one_good_rollout_resets_the_consecutive_count() -> None:
     flawed, sound, counters = LocalLearner("IMPALA", reward=np.nan), LocalLearner("IMPALA"), Counters(updates=1)
     skipped = skipped_updates("IMPALA", 1, Events(), lambda: 0.0)
@@ -296,6 +298,7 @@ def test_a_gossip_learner_with_only_bad_data_fails_and_sooner_if_it_never_had_ot
         run_updates(skipped, learner, counters, 1)
 
 
+@pytest.mark.slow
 def test_a_gossip_learner_whose_gradient_overflows_continues_but_does_not_end_as_trained() -> None:
     learner, counters = LocalLearner(reward=1e30), Counters()
     skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)

@@ -53,6 +53,7 @@ def test_a_split_message_is_reassembled(size, seed):
 FIVE = chunks_of(bytes(4 * CHUNK_BYTES + 4))
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.lists(st.sampled_from(range(5)), max_size=8))
 def test_every_order_of_chunks_but_the_right_one_is_refused_or_incomplete(order):

@@ -37,6 +37,7 @@ def run_in_threads(made: Ring, learner: Callable[[int], None]) -> None:
         thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", ["average", "push-sum"])
 @pytest.mark.parametrize(("shape", "size"), [("Ring", 4), ("OnePeerExponential", 6)])
 @pytest.mark.parametrize("one_machine", [True, False])
@@ -68,6 +69,7 @@ def test_synchronous_rounds_over_the_network_equal_the_product_of_the_mixing_mat
     np.testing.assert_allclose(torch.stack(list(vectors.values())).double().numpy(), expected, atol=1e-5)
 
 
+@pytest.mark.slow
 def test_a_waiting_learner_returns_when_give_up_is_true(ring):
     made = ring(2, gossip={"maxStaleness": 0, "peerTimeoutSeconds": 300})
     made.connect()
@@ -106,6 +108,7 @@ def test_synchronous_one_peer_rounds_continue_without_a_lost_learner(ring, size,
         assert stats.waited_seconds < 10, stats
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", ["average", "push-sum"])
 @pytest.mark.parametrize("ahead", [-7, -1, 1, 7])
 def test_synchronous_one_peer_rounds_continue_with_an_offset_update_count(ring, ahead, mixing):
@@ -251,6 +254,7 @@ def test_a_node_without_ipv6_is_listened_on_all_the_same(monkeypatch):
     assert address.listening_address("run-0.run.default.svc:7070") == "0.0.0.0:7070"
 
 
+@pytest.mark.slow
 def test_a_network_that_is_cut_is_waited_for_as_long_as_the_plan_says(ring):
     made = ring(2)
     made.connect()

@@ -39,6 +39,7 @@ def hello(memory: SharedMemory | None) -> Hello:
 # ------------------------------------------------------------------ mapping
 
 
+@pytest.mark.slow
 def test_what_one_process_writes_another_one_reads_without_a_copy():
     segment = Segment(16)
     segment.tensor(torch.float32).copy_(torch.tensor([1.0, 2.0, 3.0, 4.0]))
@@ -59,6 +60,7 @@ def test_what_one_process_writes_another_one_reads_without_a_copy():
         assert other.communicate("\n")[0] == "[9.0, 2.0, 3.0, 4.0]\n"
 
 
+@pytest.mark.slow
 def test_a_mapping_outlives_its_segment(mapper):
     segment = Segment(16)
     segment.tensor(torch.float32).fill_(7.0)
@@ -70,6 +72,7 @@ def test_a_mapping_outlives_its_segment(mapper):
     assert seen.tolist() == [7.0] * 4
 
 
+@pytest.mark.slow
 def test_a_descriptor_that_is_used_again_is_not_taken_for_the_memory_before(mapper):
     gc.collect()  # otherwise garbage from earlier tests would free other descriptors below
     first = Segment(16)

@@ -198,6 +198,7 @@ def test_a_joiner_that_is_stopped_does_not_wait_for_the_rest_of_a_state(ring, mo
     assert time.monotonic() - began < WAIT_SECONDS / 2
 
 
+@pytest.mark.slow
 def test_a_closing_learner_completes_transfers_in_progress(ring, monkeypatch):
     made, encode, has_begun = ring(2), framing.encode_state, threading.Event()
 

@@ -6,9 +6,13 @@ import asyncio
 import gc
 from unittest.mock import Mock
 
+import pytest
+
 from gala_worker.transport.grpc.stream import GrpcLink, Stream, StreamDriver
 from gala_worker.transport.grpc.transport import GOSSIP
 from gala_worker.transport.messages import Heartbeat
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_stream_that_breaks_during_shutdown_logs_nothing(caplog):

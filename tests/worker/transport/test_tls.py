@@ -53,6 +53,7 @@ def count_logged(caplog: pytest.LogCaptureFixture, text: str) -> int:
     return sum(text in record.getMessage() for record in caplog.records)
 
 
+@pytest.mark.slow
 def test_neighbours_gossip_over_mutual_tls_and_other_clients_are_rejected_and_logged_once(
     ring: Any, folder: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,6 +89,7 @@ def test_the_operators_certificate_admits_its_run_and_no_other_of_the_namespace(
     assert probe(made, {**theirs, "ca.crt": ours["ca.crt"]}) is grpc.StatusCode.UNAVAILABLE
 
 
+@pytest.mark.slow
 def test_a_renewed_certificate_applies_to_new_connections_and_keeps_existing_ones(
     ring: Any, folder: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -157,6 +159,7 @@ def without(secret: dict[str, bytes], name: str) -> dict[str, bytes]:
     return {key: value for key, value in secret.items() if key != name}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "exit_code", "text"),
     [

@@ -156,6 +156,7 @@ GRAPHS = st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(graph=GRAPHS, n=st.integers(2, 7), rounds=st.integers(1, 30), seed=st.integers(0, 2**16))
 def test_in_the_synchronous_mode_both_bounds_hold_and_the_measured_one_is_tighter(
@@ -171,6 +172,7 @@ def test_in_the_synchronous_mode_both_bounds_hold_and_the_measured_one_is_tighte
     assert below(ball.bound, ball.synchronous_bound)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(n=st.integers(1, 6), steps=st.integers(1, 150), seed=st.integers(0, 2**16))
 def test_with_delays_skips_and_changing_neighbours_the_radius_is_below_the_bound_at_every_point(
@@ -181,6 +183,7 @@ def test_with_delays_skips_and_changing_neighbours_the_radius_is_below_the_bound
     assert below(ball.radius, ball.bound)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(n=st.integers(2, 5), steps=st.integers(20, 150), seed=st.integers(0, 2**16), lost=st.integers(0, 6))
 def test_where_learners_crash_and_traces_lose_their_ends_the_bounds_that_are_given_hold(
@@ -216,6 +219,7 @@ def test_the_weights_reproduce_the_parameters() -> None:
     np.testing.assert_allclose(3.0 + weights.matrix @ u, np.stack([r.x for r in recorders]), atol=1e-9)
 
 
+@pytest.mark.slow
 def test_dropped_columns_still_count_in_the_bound(monkeypatch: pytest.MonkeyPatch) -> None:
     recorders = synchronous(3, RING, 900, seed=1, every=300)
     exact = {v: compute_delay_bound(w) for v, w in propagate(traces(recorders), {900}) if isinstance(w, UpdateWeights)}
@@ -232,6 +236,7 @@ def test_dropped_columns_still_count_in_the_bound(monkeypatch: pytest.MonkeyPatc
     )
 
 
+@pytest.mark.slow
 def test_the_rows_are_bounded_however_long_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(propagation, "MAX_BYTES", 8 * 64 * 1024)
     recorders = synchronous(4, GossipGraph("Exponential", None), 2000, seed=3, every=500)

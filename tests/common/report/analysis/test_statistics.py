@@ -153,6 +153,7 @@ def test_the_bootstrap_agrees_with_exhaustive_resampling() -> None:
     assert high == pytest.approx(np.percentile(exact, 97.5), abs=0.26)
 
 
+@pytest.mark.slow
 def test_the_bootstrap_has_nominal_coverage_with_many_runs_and_less_with_few() -> None:
     """Count how often the interval contains the true mean in 400 seeded experiments of three tasks each."""
 

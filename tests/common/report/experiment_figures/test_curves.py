@@ -15,6 +15,8 @@ from gala.report.render.formats import THIN
 from gala.report.series import Curve, get_recent_return, sample_step_function
 from synthetic_experiment import STARTED, SyntheticExperiment, captions, summary, write
 
+pytestmark = pytest.mark.slow
+
 
 def test_recent_return_is_preferred_to_the_learners_mean_return() -> None:
     assert get_recent_return({"meanReturn": 1.0, "recentReturn": 2.0}) == 2.0

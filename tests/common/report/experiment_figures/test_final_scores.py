@@ -15,7 +15,7 @@ from gala.report.read import get_number
 from gala.report.render.formats import THIN
 from synthetic_experiment import SyntheticExperiment, captions, summary, write
 
-pytestmark = pytest.mark.usefixtures("no_figures")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_figures")]
 
 
 def test_convergence_counts_runs_whose_greedy_return_reaches_the_threshold(cartpole: SyntheticExperiment) -> None:

@@ -29,6 +29,8 @@ from synchronous_ranks import (
     run_concurrently,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ranks(loop_thread: LoopThread, tmp_path: Path) -> Iterator[Callable[..., Synchronous]]:

@@ -41,6 +41,7 @@ def train(ranks, updates):
     run_concurrently(*(partial(rank.train, updates) for rank in ranks))
 
 
+@pytest.mark.slow
 def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(ranks, monkeypatch):
     # The likeliest actions, so that equal parameters act alike however the simulators are spread.
     monkeypatch.setattr(
@@ -65,6 +66,7 @@ def test_two_ranks_make_the_update_of_one_worker_with_twice_the_simulators(ranks
     assert_identical(*two)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", ["constant", "adaptive"])
 def test_ranks_follow_a_target_kl_together_and_a_failed_one_rejoins(ranks, schedule):
     hyper = {"rolloutLength": 16, "epochs": 4, "minibatches": 2, "targetKl": 1e-4, "learningRateSchedule": schedule}

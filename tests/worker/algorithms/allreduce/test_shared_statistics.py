@@ -52,6 +52,7 @@ def test_merged_statistics_are_those_of_one_process_that_saw_everything(processe
     )
 
 
+@pytest.mark.slow
 def test_merged_statistics_do_not_drift_in_a_long_run_of_many_ranks() -> None:
     generator = torch.Generator().manual_seed(1)
     policy = make()

@@ -87,6 +87,7 @@ def make_run(loop_thread):
 # ------------------------------------------------------------------ oracles
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reduction", ["mean", "sum"])
 def test_one_actor_that_waits_for_each_application_makes_the_updates_of_plain_a2c(make_run, reduction):
     made = make_run(2, lossReduction=reduction, learningRateSchedule="linear", maxGradientNorm=0.5)
@@ -115,6 +116,7 @@ def test_one_actor_that_waits_for_each_application_makes_the_updates_of_plain_a2
     assert moved > 0.1  # the parameters moved, so the comparison is meaningful
 
 
+@pytest.mark.slow
 def test_the_server_s_parameters_are_those_of_shared_rmsprop_in_the_order_of_arrival(make_run):
     """Several actor-learners at their own pace; the oracle is NumPy in float64, one element-wise formula per line."""
     made = make_run(4, maxGradientNorm=0.5, rmsPropEpsilon=1e-4, learningRateSchedule="linear")
@@ -182,6 +184,7 @@ def test_the_server_s_parameters_are_those_of_shared_rmsprop_in_the_order_of_arr
 # ------------------------------------------------------------------ waiting
 
 
+@pytest.mark.slow
 def test_an_actor_continues_while_its_gradients_are_queued_and_stops_only_without_credit(make_run):
     made = make_run(2)
     server, actor = made.join(0), made.join(1)
@@ -199,6 +202,7 @@ def test_an_actor_continues_while_its_gradients_are_queued_and_stops_only_withou
     assert server.counters.progress == {1: num_steps}
 
 
+@pytest.mark.slow
 def test_an_actor_waits_for_the_first_parameters_and_reports_it(make_run):
     made = make_run(2)
     actor = made.join(1)

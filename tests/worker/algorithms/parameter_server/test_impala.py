@@ -199,6 +199,7 @@ def test_the_learning_rate_decays_with_the_steps_learned_from(make_run: Callable
     assert learner.until_step().learning_rate == pytest.approx(hyper.learning_rate / 4)
 
 
+@pytest.mark.slow
 def test_an_update_waits_for_enough_whole_contributions(make_run: Callable[..., ImpalaRun]) -> None:
     run = make_run(hyperparameters={"rolloutLength": T, "batchRollouts": 2 * B + 1})
     learner, actor = run.begin(0), run.begin(1)
@@ -220,6 +221,7 @@ def test_the_actors_are_notified_of_the_end_of_the_run(
     assert actor.counters.global_steps == learner.counters.global_steps
 
 
+@pytest.mark.slow
 def test_an_unsent_rollout_does_not_keep_an_actor_from_finishing(
     make_run: Callable[..., ImpalaRun], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -234,6 +236,7 @@ def test_an_unsent_rollout_does_not_keep_an_actor_from_finishing(
     assert actor.counters.global_steps == learner.counters.global_steps
 
 
+@pytest.mark.slow
 def test_an_actor_or_learner_without_the_other_waits(make_run: Callable[..., ImpalaRun]) -> None:
     run = make_run()
     actor = run.begin(1)

@@ -204,6 +204,7 @@ def test_an_actor_does_not_update_the_observation_statistics() -> None:
     assert torch.equal(flat.vector, before)
 
 
+@pytest.mark.slow
 def test_images_are_learned_from_in_bfloat16_in_about_the_same_direction() -> None:
     observations, actions, _ = KINDS["images, choices"]
     simulators = RandomSimulators(observations, actions)

@@ -125,6 +125,7 @@ def test_gradients_equal_autograd(space: spaces.Box, recurrent: bool) -> None:
         torch.testing.assert_close(found[name], expected[name], rtol=1e-3, atol=1e-4 * scale, msg=name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 def test_a_chunked_backward_pass_equals_an_unchunked_one(dtype: torch.dtype, monkeypatch: pytest.MonkeyPatch) -> None:
     policy, flat = build(ATARI)
@@ -143,6 +144,7 @@ def test_a_chunked_backward_pass_equals_an_unchunked_one(dtype: torch.dtype, mon
         assert not torch.equal(other, whole)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recurrent", [False, True])
 def test_bfloat16_gradients_point_where_float32_ones_do(recurrent: bool) -> None:
     policy, flat = build(ATARI, recurrent=recurrent)
@@ -157,6 +159,7 @@ def test_bfloat16_gradients_point_where_float32_ones_do(recurrent: bool) -> None
     assert not torch.equal(*gradients)
 
 
+@pytest.mark.slow
 def test_sparse_convolution_is_used_while_images_are_static_and_gives_the_same_results() -> None:
     policy, flat = build(ATARI)
     busy, starts = rollout(ATARI)
