@@ -96,6 +96,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     later_keys = {1: set(), 2: {"format", "successRate", "info"}, 3: {"format", "timeShares", "gpuUtilization"}}
     later_keys[3] |= later_keys[2]
     later_keys[4] = later_keys[3] | {"approxKl", "clipFraction", "explainedVariance", "actionStd"}
+    later_keys[6] = later_keys[4] | {"lastEpisodes"}
     trained = [record for record in appended if record["kind"] == "train"]
     written_keys = {key for record in trained for key in record.keys() - later_keys[record.get("format", 1)]}
     assert written_keys <= train_keys
@@ -104,4 +105,4 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     assert state.keys() == stored_state.keys()
     added = card.keys() - read_json(STORED / "finished/final/card.json").keys() - {"best"}
     assert card.keys() >= read_json(STORED / "finished/final/card.json").keys()
-    assert card.get("format", 1) == (4 if added else 1)
+    assert card.get("format", 1) == (5 if added else 1)
