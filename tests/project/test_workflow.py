@@ -103,5 +103,6 @@ def test_the_published_chart_names_the_published_images(runner, helm):
     assert push == f"helm push {chart} oci://{registry}/charts"
 
     assert {f"v{VERSION}", chart, f"dist/gala_rl-{VERSION}-py3-none-any.whl"} <= set(release.split())
-    section = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
-    assert (runner.temporary / "notes.md").read_text() == section.partition("\n")[2] + "\n"
+    section = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {VERSION}\n")[2].partition("\n## ")[0]
+    assert section
+    assert (runner.temporary / "notes.md").read_text() == section + "\n"
