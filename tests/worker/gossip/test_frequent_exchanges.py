@@ -16,6 +16,8 @@ def start_fleet(learners, topology, mixing, delay, update):
     """Start learners whose periods differ up to fourfold. `delay` is the latency, in the shortest period."""
     plan = small_plan(learners=learners, topology={"type": topology}, gossip={"mixing": mixing})
     fleet, draw = Fleet(plan, num_elements=4, latency_seconds=delay * PERIOD), random.Random(0)
+    if learners > 2:  # some links are slow, whatever the others are
+        fleet.network.slowness[0] = max(1.0, 3 / delay)
     fleet.connect(seconds=20.0)
 
     def run(learner, period):
@@ -54,7 +56,8 @@ def test_mixing_never_leaves_the_range_of_the_learners_at_any_delay(learners, to
     assert (seen >= first.amin(0) - 1e-6).all()
     last = torch.stack([learner.vector for learner in fleet.learners.values()])
     assert (last.std(0) < 0.6 * first.std(0)).all()
-    assert all(learner.mixings for learner in fleet.learners.values())
+    for learner in fleet.learners.values():
+        assert {version for mixed in learner.mixings for version in mixed.own_versions} == {None}, "no correction"
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ CHANGED_TAG: Final = "gala.changed."
 NAME_TAG: Final = "gala.name."
 """Followed by a metric's key that differs from its name in GALA, which is the value."""
 ENDED_TAG: Final = "gala.endedBy"
-"""Who has set the run's last status: `learner`, whose word is provisional, or `run`. Empty while it is running."""
+"""The source of the run's last status: `learner`, which is provisional, or `run`. Empty while it is running."""
 MAX_METRICS: Final = 900
 MAX_PARAMETERS: Final = 100
 MAX_TAGS: Final = 100
