@@ -14,7 +14,8 @@ from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.grpc.transport import GrpcTransport
 from ports import hold_port
 
-TIMEOUT = 1.0
+TIMEOUT = 4.0
+"""The peer timeout, in real time. With 1 s, healthy peers seemed silent on a busy machine."""
 WAIT_SECONDS = 60.0
 """The timeout for a test's condition, generous enough for a busy machine."""
 GOSSIP = {"peerTimeoutSeconds": TIMEOUT}

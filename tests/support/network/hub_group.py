@@ -15,7 +15,7 @@ from gala_worker.transport.stats import EdgeStats
 from ports import hold_port
 from waiting import PATIENCE_SECONDS
 
-TIMEOUT_SECONDS = 1.0
+TIMEOUT_SECONDS = 4.0
 SIZE = 24
 """The size of a contribution in bytes."""
 
