@@ -57,6 +57,7 @@ def test_two_launchers_make_the_same_plan_but_for_addresses(run: GalaRun) -> Non
     assert here == there
 
 
+@pytest.mark.slow
 @given(runs())
 def test_every_rank_is_planned_once_with_the_topologys_peers(run: GalaRun) -> None:
     made = plan(run)

@@ -67,6 +67,7 @@ def test_one_peer_exponential_takes_the_powers_in_turn() -> None:
     assert topology.all_out_peers(graph, 5, 6) == (0, 1, 3)
 
 
+@pytest.mark.slow
 @given(topologies(), SIZES, ROUNDS)
 def test_every_rank_has_as_many_in_peers_as_out_peers_and_never_itself(graph: Topology, size: int, round: int) -> None:
     degrees = set()
@@ -78,6 +79,7 @@ def test_every_rank_has_as_many_in_peers_as_out_peers_and_never_itself(graph: To
     assert len(degrees) == 1
 
 
+@pytest.mark.slow
 @given(topologies(), SIZES, ROUNDS)
 def test_in_peers_are_the_out_peers_seen_from_the_other_end(graph: Topology, size: int, round: int) -> None:
     pushed = {(i, j) for i in range(size) for j in topology.out_peers(graph, i, size, round)}
@@ -97,6 +99,7 @@ def test_every_rank_reaches_every_other_within_a_period(graph: Topology, size: i
     assert reached == set(range(size))
 
 
+@pytest.mark.slow
 @given(topologies(), SIZES, ROUNDS)
 def test_mixing_matrices_are_doubly_stochastic_and_uniform(graph: Topology, size: int, round: int) -> None:
     matrix = np.array(topology.mixing_matrix(graph, size, round))

@@ -32,6 +32,7 @@ from toy_environments import Flawed
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
 
+@pytest.mark.slow
 def test_a_finished_run_is_evaluated_as_its_card_says(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     run.export(0)
     card = finalize.finalize(run.directory)
@@ -83,6 +84,7 @@ def test_the_documented_program_runs_a_trained_policy(
     assert said.startswith("final model\n[Episode(return_=")
 
 
+@pytest.mark.slow
 def test_the_table_shows_every_episode_and_the_mean(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     run.export(0)
     card = finalize.finalize(run.directory)
@@ -92,6 +94,7 @@ def test_the_table_shows_every_episode_and_the_mean(run: Run, capsys: pytest.Cap
     assert "greedy" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "source"), [(1000, "final model"), (1001, "average of 1 of 3 learners' checkpoints")]
 )
@@ -113,6 +116,7 @@ def test_a_later_checkpoint_of_a_straggler_is_not_taken_for_a_newer_state(run: R
         assert load_newest(player, run.directory, run.plan) == ("final model", total)
 
 
+@pytest.mark.slow
 def test_an_ascii_or_full_stdout_causes_no_traceback(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -197,6 +201,7 @@ def test_an_unreadable_final_model_is_reported(run: Run, monkeypatch: pytest.Mon
             load_newest(player, run.directory, run.plan)
 
 
+@pytest.mark.slow
 def test_a_run_with_non_finite_rewards_has_no_score(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -222,6 +227,7 @@ def test_a_run_with_non_finite_rewards_has_no_score(
     assert re.fullmatch(message, said.err)
 
 
+@pytest.mark.slow
 def test_a_failing_environment_is_reported_in_one_line(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -49,6 +49,7 @@ def test_with_push_sum_the_final_model_is_the_mean_that_gossip_has_kept(run: Run
     assert torch.allclose(final_vector(run), run.start + (0.25 * 0.5 + 0.5 * 2.0) / 3)
 
 
+@pytest.mark.slow
 def test_a_network_with_shared_weights_and_buffers_that_torch_does_not_save_has_a_final_model(
     tmp_path: Path, lines: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -67,6 +68,7 @@ def test_a_network_with_shared_weights_and_buffers_that_torch_does_not_save_has_
     assert torch.equal(final_vector(run), run.start + 0.25)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weight", [-1.0, 0.0, 1e30, float("nan"), "heavy", None, [1.0]])
 def test_an_invalid_weight_counts_as_one(run: Run, lines: list[dict[str, Any]], weight: Any) -> None:
     run.export(0, 0.0, weight=weight)
@@ -75,6 +77,7 @@ def test_an_invalid_weight_counts_as_one(run: Run, lines: list[dict[str, Any]], 
     assert torch.allclose(final_vector(run), run.start + 0.25)
 
 
+@pytest.mark.slow
 def test_models_in_a_folder_whose_name_is_not_utf_8_are_read(run: Run, lines: list[dict[str, Any]]) -> None:
     run.export(0, 0.0)
     moved = run.directory.rename(run.directory.with_name(os.fsdecode(b"q\xff")))
@@ -82,6 +85,7 @@ def test_models_in_a_folder_whose_name_is_not_utf_8_are_read(run: Run, lines: li
     assert model_file.load_model(moved / "final" / "model.safetensors").record["globalSteps"] == 1000
 
 
+@pytest.mark.slow
 def test_the_final_model_is_the_learners_average(run: Run, lines: list[dict[str, Any]]) -> None:
     for rank, offset in enumerate([0.0, 0.25, 0.5]):
         run.export(rank, offset)
@@ -98,6 +102,7 @@ def test_the_final_model_is_the_learners_average(run: Run, lines: list[dict[str,
     ]
 
 
+@pytest.mark.slow
 def test_the_card_describes_the_model_and_its_scores(run: Run, lines: list[dict[str, Any]]) -> None:
     for rank in range(3):
         run.export(rank, global_steps=1000 + rank)
@@ -114,6 +119,7 @@ def test_the_card_describes_the_model_and_its_scores(run: Run, lines: list[dict[
     assert card["human"] is None
 
 
+@pytest.mark.slow
 def test_model_files_do_not_contain_environment_variables(tmp_path: Path, lines: list[dict[str, Any]]) -> None:
     run = Run(tmp_path, make_plan(learners=1, worker={"env": [{"name": "TOKEN", "value": "hunter2"}]}))
     run.export(0)
@@ -123,6 +129,7 @@ def test_model_files_do_not_contain_environment_variables(tmp_path: Path, lines:
     assert not [path for path in written if b"hunter2" in path.read_bytes()]
 
 
+@pytest.mark.slow
 def test_observation_statistics_are_part_of_the_final_model(run: Run, lines: list[dict[str, Any]]) -> None:
     run.export(0)
     finalized(run, lines)
@@ -205,6 +212,7 @@ def spoil_by_age(run: Run) -> str:
     return "ended at 500 of 1,000 steps"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "spoil",
     [
@@ -236,6 +244,7 @@ def test_a_model_that_cannot_be_used_is_named_and_left_out(
     assert reason in entry["reason"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "value"),
     [
@@ -265,6 +274,7 @@ def test_a_run_without_any_model_is_an_error(run: Run, capsys: pytest.CaptureFix
     assert not (run.directory / "final").exists()
 
 
+@pytest.mark.slow
 def test_the_command_prints_json_lines(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     run.export(0)
     assert finalize.main([str(run.directory)]) == 0
@@ -328,6 +338,7 @@ def test_a_learner_that_reached_the_total_steps_is_averaged_however_far_others_o
     assert {"event": "refused", "rank": 2, "reason": "it ended at 900 of 1,000 steps"} in lines
 
 
+@pytest.mark.slow
 def test_stateless_ranks_are_not_reported_missing(tmp_path: Path, lines: list[dict[str, Any]]) -> None:
     run = Run(tmp_path, make_plan(algorithm="IMPALA"))
     run.export(0)

@@ -100,6 +100,7 @@ def test_the_modules_behind_a_pickled_class_are_checked_and_its_own_attributes_t
     assert "in them: tables.PRICES;" in check(environment="Pendulum-v1", callbacks=[Lessons])
 
 
+@pytest.mark.slow
 def test_a_library_s_environment_is_checked_too(monkeypatch):
     cartpole = importlib.import_module("gymnasium.envs.classic_control.cartpole")
     monkeypatch.setattr(cartpole.CartPoleEnv, "reset", lambda self: None)

@@ -73,6 +73,7 @@ def test_help_imports_nothing_heavy() -> None:
     assert ended.stderr == "[]\n"
 
 
+@pytest.mark.slow
 def test_valid_documents_are_valid(gala: Gala) -> None:
     files = [str(path) for folder in (EXAMPLES, ZOO) for path in sorted(folder.glob("*.yaml"))]
     code, out, err = gala("validate", *files)
@@ -325,6 +326,7 @@ def test_closed_standard_streams_are_reserved() -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 def test_without_a_file_the_commands_use_galarun_yaml(gala: Gala, tmp_path: Path) -> None:
     for command in ("run", "validate", "plan"):
         code, _, error = gala(command)

@@ -214,6 +214,7 @@ def test_a_run_that_fails_does_not_stop_the_others_and_is_tried_again(workspace:
     assert workspace.states()["poles-s2"] == "finished"
 
 
+@pytest.mark.slow
 def test_a_run_with_a_former_default_is_not_a_changed_one(workspace: Workspace) -> None:
     workspace.define("learners: 1", "learners: 2\n    algorithm: A3C")
     workspace.script("all", "finish")

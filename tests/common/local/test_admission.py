@@ -19,6 +19,7 @@ from local_machine import DOCUMENT, Machine, ignores_sigterm
 BACK = "; the previous run has been restored"
 
 
+@pytest.mark.slow
 def test_a_finished_run_is_not_overwritten_without_force(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -61,6 +62,7 @@ def test_a_finished_run_resumes_with_more_total_steps(machine: Machine) -> None:
     assert [len(machine.events(rank, "started")) for rank in (0, 1)] == [2, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["mistake", "crash", "broken folder", "Ctrl-C"])
 def test_a_replaced_run_is_restored_if_its_successor_never_trained(machine: Machine, end: str) -> None:
     launcher = machine.gala()
@@ -214,6 +216,7 @@ def test_a_run_with_checkpoints_refuses_changed_immutable_fields(machine: Machin
     assert len(error.splitlines()) == 1
 
 
+@pytest.mark.slow
 def test_editing_the_stored_document_does_not_bypass_immutable_fields(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -274,6 +277,7 @@ def test_a_second_call_changes_the_ring_of_a_live_run_without_restarts(machine: 
     assert "learner 3 has left the ring" in machine.wait_for_exit(launcher, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["spec.learners=3", "spec.runPolicy.suspend=true"])
 def test_the_resume_command_preserves_live_changes(machine: Machine, change: str) -> None:
     launcher = machine.gala()

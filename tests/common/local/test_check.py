@@ -109,6 +109,7 @@ def test_a_custom_trainer_is_not_checked(machine: Machine) -> None:
     machine.wait_for_exit(machine.gala("--set", "spec.algorithm=GALA", "--set", "spec.trainer.id=mine:Custom"), 0)
 
 
+@pytest.mark.slow
 def test_only_a_new_or_forced_run_gets_the_current_conventions(machine: Machine) -> None:
     finish_a_run(machine)
     assert conventions.read(machine.run) == conventions.CURRENT
@@ -119,6 +120,7 @@ def test_only_a_new_or_forced_run_gets_the_current_conventions(machine: Machine)
     assert conventions.read(machine.run) == conventions.CURRENT
 
 
+@pytest.mark.slow
 def test_python_spellings_in_kwargs_are_refused_unless_the_run_has_trained_with_them(machine: Machine) -> None:
     option = ("--set", "spec.environment.kwargs.limit=None")
     code, _, error = machine.call(*option)

@@ -14,6 +14,7 @@ from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
 
 
+@pytest.mark.slow
 def test_a_run_past_its_deadline_fails(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
@@ -54,6 +55,7 @@ def test_a_failing_final_evaluation_is_an_error_that_the_same_command_repeats(ma
     assert machine.record()["state"] == "finished"
 
 
+@pytest.mark.slow
 def test_the_resume_command_omits_force(machine: Machine) -> None:
     resume = "gala run runs/pole/galarun.yaml"
     launcher = machine.gala("--force")
@@ -166,6 +168,7 @@ def test_reaching_stop_at_return_ends_the_run(machine: Machine) -> None:
     assert (code, "N above 1000000" in error) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_run_that_ended_early_resumes_only_with_a_higher_target_or_more_steps(machine: Machine) -> None:
     def command(enough: float, least: float) -> tuple[str, ...]:
         fields = {"everySteps": 300, "stopAtReturn": enough, "minReturn": least}
@@ -199,6 +202,7 @@ def test_a_callback_ends_the_run_and_a_change_of_kwargs_is_offered_its_model(mac
         assert (code, f"--set spec.policy.pretrained={machine.run}/final/model.safetensors" in error) == (2, True)
 
 
+@pytest.mark.slow
 def test_finish_ends_an_active_run_from_another_process_and_refuses_a_stopped_one(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

@@ -115,6 +115,7 @@ def test_progress_is_plain_lines_where_there_is_no_terminal(machine: Machine) ->
     machine.wait_for_exit(launcher, 130)
 
 
+@pytest.mark.slow
 def test_a_run_keeps_a_former_default_until_it_starts_over(machine: Machine) -> None:
     def read_epsilon() -> float:
         return json.loads((machine.run / "plan.json").read_text())["spec"]["hyperparameters"]["rmsPropEpsilon"]
@@ -414,6 +415,7 @@ def test_a_folder_that_cannot_be_written_does_not_end_the_training(machine: Mach
     assert machine.record()["state"] == "finished"
 
 
+@pytest.mark.slow
 def test_suspending_a_live_run_stops_its_workers_until_it_is_lifted(machine: Machine) -> None:
     launcher = machine.gala()
     machine.wait_for_start(0, 1)

@@ -154,6 +154,7 @@ def test_an_earlier_run_that_cannot_be_set_aside_stays_whole(tmp_path: Path, mon
     directory.release()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["aside", "back"])
 def test_an_interrupted_move_is_recovered_by_the_next_launcher(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str

@@ -56,6 +56,7 @@ def harness(tmp_path: Path) -> ExperimentHarness:
 
 
 class TestLoop:
+    @pytest.mark.slow
     def test_runs_are_submitted_watched_fetched_and_removed(
         self, harness: ExperimentHarness, fetched: list[str]
     ) -> None:
@@ -103,6 +104,7 @@ class TestLoop:
             f"{harness.cluster.submitted[submitted_before + 1]} starts"
         )
 
+    @pytest.mark.slow
     def test_a_run_that_fails_says_why_and_starts_over_the_next_time(
         self, harness: ExperimentHarness, fetched: list[str]
     ) -> None:
@@ -205,6 +207,7 @@ class TestLoop:
         assert fetched == ["poles-s1"]
         assert "the runs in the cluster continue; 1 of 3 runs are done" in harness.written.getvalue()
 
+    @pytest.mark.slow
     def test_fetching_runs_that_ended_earlier_reports_each_one(
         self, harness: ExperimentHarness, fetched: list[str], monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -252,6 +255,7 @@ class TestLoop:
         sight = backend.sight(run)
         assert (sight.state, sight.changes) == ("running", "")
 
+    @pytest.mark.slow
     def test_a_slow_deletion_does_not_block_other_runs(self, harness: ExperimentHarness, fetched: list[str]) -> None:
         """The deleted run's learners write a last checkpoint; one on a lost node may never finish."""
         harness.cluster.scripts["poles-s1"] = [{"state": "Failed"}]

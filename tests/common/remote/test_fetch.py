@@ -127,6 +127,7 @@ def test_the_report_is_written_over_what_was_fetched(
     assert "report          runs/pole/report.html" in gala("fetch", "pole")[1]
 
 
+@pytest.mark.slow
 def test_a_second_fetch_refreshes_the_same_run_but_does_not_replace_another(
     gala: Gala, uid: str, cluster: Any, tmp_path: Path
 ) -> None:
@@ -142,6 +143,7 @@ def test_a_second_fetch_refreshes_the_same_run_but_does_not_replace_another(
     assert gala("fetch", "pole", "--force")[0] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("there", ["nothing", "an earlier fetch", "another run"])
 def test_a_killed_fetch_leaves_no_partial_run_and_can_be_repeated(
     gala: Gala, uid: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, there: str
@@ -190,6 +192,7 @@ def test_an_interrupted_fetch_keeps_the_previous_contents(
     assert files(tmp_path / "runs") == before
 
 
+@pytest.mark.slow
 def test_a_later_fetch_keeps_what_the_user_has_added_or_changed(
     gala: Gala, uid: str, cluster: Any, tmp_path: Path
 ) -> None:

@@ -16,6 +16,8 @@ import gala
 from gala.remote import watch
 from remote_cluster import SPEC
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, cluster: Any) -> None:
@@ -31,7 +33,6 @@ def list_shipped(cluster: Any) -> list[str]:
         return bundle.getnames()
 
 
-@pytest.mark.slow
 def test_a_run_is_submitted_awaited_read_and_deleted(cluster: Any, capsys: pytest.CaptureFixture[str]) -> None:
     seen: list[str] = []
     run = gala.submit(
@@ -56,7 +57,6 @@ def test_a_run_is_submitted_awaited_read_and_deleted(cluster: Any, capsys: pytes
         run.fetch()
 
 
-@pytest.mark.slow
 def test_a_callback_that_returns_false_is_told_once_how_to_end_the_run(
     cluster: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -66,7 +66,6 @@ def test_a_callback_that_returns_false_is_told_once_how_to_end_the_run(
     assert capsys.readouterr().err.count("returned False, which has no effect; call run.finish()") == 1
 
 
-@pytest.mark.slow
 def test_the_callbacks_of_a_module_and_of_a_notebook_are_shipped(cluster: Any, tmp_path: Path) -> None:
     class Local:
         def on_update(self, learner: Any) -> None: ...
@@ -77,7 +76,6 @@ def test_the_callbacks_of_a_module_and_of_a_notebook_are_shipped(cluster: Any, t
     assert (ids, list_shipped(cluster)) == (["lessons:Lessons", "gala.pickled:Local"], ["code.pkl", "lessons.py"])
 
 
-@pytest.mark.slow
 def test_a_file_takes_fields_and_progress_can_be_silent(
     cluster: Any, file: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -93,7 +91,6 @@ def test_a_file_takes_fields_and_progress_can_be_silent(
     assert capsys.readouterr().out == ""
 
 
-@pytest.mark.slow
 def test_a_handle_never_acts_on_a_later_run_of_its_name(cluster: Any, file: str) -> None:
     gala.submit(file)
     old = gala.ClusterRun("pole")
@@ -105,7 +102,6 @@ def test_a_handle_never_acts_on_a_later_run_of_its_name(cluster: Any, file: str)
     assert new.status().uid == new.uid != old.uid
 
 
-@pytest.mark.slow
 def test_a_class_of_a_notebook_is_shipped(cluster: Any) -> None:
     class Maze: ...
 

@@ -55,6 +55,7 @@ def test_every_learners_files_the_best_model_and_a_report_arrive(gala: Gala, lea
         assert words in out
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("without_report")
 def test_a_later_fetch_updates_the_folder_and_keeps_a_lost_pods_files(
     gala: Gala, learners: ServingLearners, cluster: Any

@@ -56,6 +56,7 @@ def test_the_namespace_comes_from_where_kubectl_would_take_it(
     assert cluster.requests[-1][3]["metadata"] == {"name": "pole", "namespace": namespace}
 
 
+@pytest.mark.slow
 def test_a_second_submit_updates_an_active_run(gala: Gala, cluster: Any, file: str) -> None:
     gala("submit", file)
     assert gala("submit", file)[1].startswith("pole unchanged")
@@ -96,6 +97,7 @@ def test_an_update_that_races_with_the_end_of_the_run_says_so(
     assert expected in out + err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [(), ("--force",)])
 def test_server_set_fields_are_removed_from_a_submitted_document(
     gala: Gala, cluster: Any, file: str, arguments: tuple[str, ...]

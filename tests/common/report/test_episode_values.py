@@ -32,6 +32,7 @@ def training(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_an_unfinished_run_shows_its_network_notices_and_training_values(tmp_path, training):
     page = write(tmp_path, training)
     for expected in ("Network: small CNN, 12,345 parameters", "Success rate 40 %", "<fuel> 40.0 latest training"):

@@ -53,6 +53,7 @@ def test_an_unreadable_directory_is_rejected(tmp_path: Path, monkeypatch: pytest
         load_run(tmp_path)
 
 
+@pytest.mark.slow
 def test_an_output_that_cannot_be_written_is_refused_and_leaves_nothing_behind(tmp_path: Path) -> None:
     run = SyntheticRun(tmp_path / "runs", learners=1, seconds=20)
     (tmp_path / "folder").mkdir()

@@ -185,6 +185,7 @@ def test_equal_run_names_are_disambiguated_and_mixed_environments_are_flagged(tm
     assert "cannot be compared" in page.text
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_figures")
 def test_frames_are_mentioned_only_for_atari(tmp_path: Path) -> None:
     page = write(tmp_path, SyntheticRun(tmp_path, learners=1, seconds=50, environment="CartPole-v1"))

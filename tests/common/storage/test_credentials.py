@@ -125,6 +125,7 @@ def test_a_profile_without_credentials_leaves_the_metadata_service_to_its_switch
         check_failure(open_store().list, 2, "metadata service responds with 404")
 
 
+@pytest.mark.slow
 def test_sso_asks_for_a_login_and_then_uses_it(bucket, service, configure, tmp_path, monkeypatch, caplog):
     from botocore.tokens import SSOTokenProvider
 
@@ -144,6 +145,7 @@ def test_sso_asks_for_a_login_and_then_uses_it(bucket, service, configure, tmp_p
     assert caplog.records == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "exit_code"),
     [(Response(503), 1), (build_error(400, "Throttling"), 1), (build_error(403, "AccessDenied"), 2)],
@@ -309,6 +311,7 @@ def test_githubs_token_is_exchanged_once_for_that_of_a_service_account(bucket, p
     assert [request.headers["Authorization"] for request in bucket.requests] == ["Bearer account"] * 2
 
 
+@pytest.mark.slow
 def test_a_service_account_is_impersonated(bucket, private_server, federate, monkeypatch):
     iam, authority = private_server
     monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(authority))

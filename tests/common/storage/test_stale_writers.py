@@ -14,6 +14,8 @@ from gala.storage.writer import writing
 from gala.storage.writer.restoring import refuse_separate_history
 from stored_runs import read_run_files, store_folder, take_lease, write_checkpoint
 
+pytestmark = pytest.mark.slow
+
 AT_ONCE = storage.LeaseTimes(renew=3600, expiry=0)
 FINAL = "final/model.safetensors"
 
@@ -77,7 +79,6 @@ def race(uri, folder, monkeypatch, *, successor, pause_at, kinds=("list", "read"
     return bool(seen)
 
 
-@pytest.mark.slow
 def test_a_pause_before_any_request_is_harmless_on_a_file_system(tmp_path, monkeypatch):
     monkeypatch.setattr(writing, "MAX_LOOSE_SEGMENTS", 2)  # A also merges segments, and deletes them
     for pause_at in itertools.count():

@@ -30,6 +30,7 @@ def test_the_generated_code_asks_for_no_more_than_the_floors_of_the_worker_extra
     assert services[1] == floor("grpcio")
 
 
+@pytest.mark.slow
 def test_the_generated_modules_import_with_warnings_as_errors():
     code = "import " + ", ".join(f"gala.wire.{wire}_pb2, gala.wire.{wire}_pb2_grpc" for wire in WIRES)
     subprocess.run([sys.executable, "-P", "-W", "error", "-c", code], check=True)

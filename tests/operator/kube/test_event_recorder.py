@@ -90,6 +90,7 @@ def test_different_events_of_the_same_moment_have_different_names() -> None:
     assert [event["reason"] for event in world.events] == ["RingFormed", "Scaled", "Resumed"]
 
 
+@pytest.mark.slow
 def test_events_beyond_the_queue_limit_are_dropped(caplog: pytest.LogCaptureFixture) -> None:
     world = ControllerHarness()
     for number in range(MAX_WAITING + 3):

@@ -62,6 +62,7 @@ def test_a_reconcile_with_a_stale_status_counts_the_same_failure(scene: Any) -> 
     assert again.delete == ()
 
 
+@pytest.mark.slow
 def test_back_off_begins_with_a_second_and_doubles_to_its_bound(scene: Any) -> None:
     run = scene(runPolicy={"backoffLimit": 20}).start()
     for number, wait in enumerate((1, 10, 20, 40, 80, 160, 300, 300), start=1):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
@@ -83,7 +84,7 @@ class NodeLifeCycle(RuleBasedStateMachine):
             assert {pod["name"] for pod in cluster.run.status.get("lostPods", ())} <= {"pong-results"}
 
 
-TestNodes = NodeLifeCycle.TestCase
+TestNodes = pytest.mark.slow(NodeLifeCycle.TestCase)
 TestNodes.settings = settings(
     max_examples=40, stateful_step_count=12, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )

@@ -115,6 +115,7 @@ def test_ppo_that_began_without_momentum_resumes_without(train, tmp_path):
     assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/1"
 
 
+@pytest.mark.slow
 def test_ppo_resumes_with_its_average_and_the_rule_that_it_began_with(train, tmp_path):
     path = checkpoint.save(tmp_path, train(**ppo()))
     assert json.loads((path / "state.json").read_text())["format"] == "gala-checkpoint/4"

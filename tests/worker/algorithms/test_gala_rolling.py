@@ -115,6 +115,7 @@ def test_some_settings_keep_whole_rollouts_and_asking_for_the_window_then_warns(
     assert obstacle in warning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("began", [{"rollingWindow": False}, {"momentumWeight": 0}], ids=["0.2.0", "0.1.1"])
 def test_a_run_that_began_with_whole_rollouts_keeps_them_unless_it_asks_for_the_window(start, began):
     first = start(hyperparameters=began)

@@ -70,6 +70,7 @@ def test_ram_is_a_vector_and_the_difficulty_changes_the_game() -> None:
     assert (easy != hard).any()
 
 
+@pytest.mark.slow
 def test_colour_frames_are_stacked_as_channels() -> None:
     assert play("ALE/Pong-v5", 1, grayscale=False).shape == (2, 12, 84, 84)
 

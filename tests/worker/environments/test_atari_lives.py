@@ -13,6 +13,8 @@ from ale_py.vector_env import AtariVectorEnv
 from gala.spec import Environment
 from gala_worker.environments import Transition, make_simulators
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def scripted(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., list[Transition]]]:
@@ -45,7 +47,6 @@ def test_lives_left_at_a_time_limit_are_not_lost_in_the_next_episode(scripted: C
     assert [transition.truncated[0] for transition in transitions] == [False, True, False, False]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("game", "valid"), [("Breakout", [False, False]), ("MsPacman", [False, True])])
 def test_an_end_and_a_lost_life_in_one_step_do_not_hide_each_other(
     scripted: Callable[..., list[Transition]], game: str, valid: list[bool]

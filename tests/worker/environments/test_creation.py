@@ -296,6 +296,7 @@ class Drawing(Count):
         return [self.layout, random.random(), np.random.rand(), torch.rand(()).item()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["sync", "async"])
 def test_global_rngs_differ_between_simulators_and_repeat_with_the_seed(mine, start, mode) -> None:
     mine.Env = Drawing

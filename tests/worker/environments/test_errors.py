@@ -85,6 +85,7 @@ def test_an_environment_whose_close_hangs_times_out(
     assert caplog.text.count("GalaCount-v0 cannot be closed: TimeoutError: close() timed out (") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::UserWarning")  # Gymnasium reports a subprocess's error as a warning
 @pytest.mark.parametrize("mode", ["sync", "async"])
 def test_an_environment_that_ends_its_process_is_an_error_that_names_it(
@@ -102,6 +103,7 @@ def test_an_environment_that_ends_its_process_is_an_error_that_names_it(
     assert "GalaExiting-v0 cannot be closed: SystemExit: " in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "expected"),
     [("raise", r"Failure: no such level at 50 % \(.*toy_environments.py:"), ("die", "a simulator's process died")],

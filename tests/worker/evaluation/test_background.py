@@ -148,6 +148,7 @@ def test_a_failed_evaluation_is_logged_and_does_not_raise(make_background, caplo
         assert f"evaluation at {steps} steps failed" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_failed_evaluation_does_not_affect_the_next(make_background, monkeypatch) -> None:
     made: list[Any] = []
     outcomes: queue.SimpleQueue[int | str] = queue.SimpleQueue()

@@ -27,6 +27,7 @@ def test_progress_of_a_trainer_shows_neither_episodes_nor_steps() -> None:
     assert EvaluationProgress(1200).description == "scores so far: 1,200"
 
 
+@pytest.mark.slow
 def test_the_final_evaluation_prints_progress_lines_that_the_launcher_recognises(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -41,6 +42,7 @@ def test_the_final_evaluation_prints_progress_lines_that_the_launcher_recognises
     assert told[-1] == f"final model, sampled: 2 of 2 episodes after {2 * sampled['meanEpisodeSteps']:.0f} steps"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_terminal", [True, False])
 def test_gala_evaluate_shows_progress_only_on_a_terminal_and_not_on_stdout(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_terminal: bool

@@ -120,6 +120,7 @@ def test_a_learner_that_has_resumed_has_a_state_to_give_before_its_first_update(
     assert fleet.learners[0].peer.fetch_state(5.0) == b"its checkpoint"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["an older plan", "not started"])
 def test_an_added_learner_waits_for_neighbours_to_receive_the_new_plan(obstacle):
     fleet = running_fleet(3)

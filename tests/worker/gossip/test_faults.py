@@ -96,6 +96,7 @@ def test_the_ring_recovers_from_a_message_corrupted_in_transit(transfer_mode):
     assert all(torch.isfinite(learner.vector).all() for learner in fleet.learners.values())
 
 
+@pytest.mark.slow
 def test_non_finite_parameters_do_not_spread():
     fleet = running_fleet()
     fleet.learners[0].vector[-1] = float("nan")
@@ -178,6 +179,7 @@ def test_the_ring_closes_without_a_dead_peer_at_once_and_takes_it_back():
     assert_memory_is_bounded(fleet)
 
 
+@pytest.mark.slow
 def test_a_hung_peer_times_out_on_both_sides():
     fleet = running_fleet(period=SLOW_PERIOD)
     fleet.network.advance(1.0)
@@ -201,6 +203,7 @@ def test_a_hung_peer_times_out_on_both_sides():
     assert_all_mix(fleet, range(4))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "hang"])
 def test_synchronous_learners_wait_for_a_lost_one_no_longer_than_the_timeout(how):
     fleet = Fleet(small_plan(gossip={"peerTimeoutSeconds": TIMEOUT, "maxStaleness": 0}))

@@ -51,6 +51,7 @@ def spread(fleet: Fleet) -> float:
     return float((vectors - vectors.mean(0)).abs().max())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", MIXINGS)
 @pytest.mark.parametrize(("learners", "topology"), [(2, "Ring"), (8, "Ring"), (16, "OnePeerExponential")])
 def test_a_working_ring_of_uneven_learners_only_mixes(learners, topology, mixing):
@@ -189,6 +190,7 @@ def test_messages_of_a_release_without_histories_are_mixed():
 histories = st.dictionaries(st.integers(0, 3), st.integers(0, 2000))
 
 
+@pytest.mark.slow
 @given(histories, histories)
 def test_two_learners_never_both_drop_each_others_parameters(one, other):
     plan, learners = small_plan(learners=4), [History(0, one), History(1, other)]

@@ -7,7 +7,7 @@ import torch
 
 from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 
-pytestmark = pytest.mark.usefixtures("transfer_mode")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("transfer_mode")]
 
 PERIOD = 0.02
 
@@ -33,7 +33,6 @@ def one_step(learner: FleetLearner) -> None:
     learner.vector += 1.0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["Ring", "Exponential", "Complete"])
 def test_late_messages_undo_little_of_the_progress(kind):
     pace = {}

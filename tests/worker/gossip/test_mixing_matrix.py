@@ -46,6 +46,7 @@ def scatter(fleet, seed=0):
         learner.vector.copy_(torch.randn(fleet.num_elements, generator=generator))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shape", "size"), TOPOLOGIES)
 def test_fifty_synchronous_rounds_equal_the_product_of_the_mixing_matrices(shape, size):
     fleet = synchronous_fleet(shape, size, num_elements=16)

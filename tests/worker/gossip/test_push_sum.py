@@ -11,7 +11,7 @@ from gala_worker.testing.faults import FaultScript
 from gala_worker.testing.fleet import Fleet
 from push_sum_fleet import SHAPES, TIMEOUT, Ledger, fleet_of, pace, radius, run_at_uneven_paces, weighted_mean
 
-pytestmark = pytest.mark.usefixtures("transfer_mode")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("transfer_mode")]
 
 # ------------------------------------------------------------------ in lock step
 
@@ -69,7 +69,6 @@ def test_mixing_uses_the_available_messages_without_waiting_for_every_in_peer():
 # ------------------------------------------------------------------ asynchrony
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shape", "size"), SHAPES)
 @pytest.mark.parametrize(
     ("transfer_mode", "staleness"), [("chunks", 3), ("handles", None), ("mailboxes", 3)], indirect=["transfer_mode"]
@@ -130,7 +129,6 @@ def fault_script(transfer_mode: str) -> FaultScript:
     return script
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transfer_mode", ["chunks", "handles"], indirect=True)
 def test_where_messages_are_late_lost_and_streams_break_push_sum_keeps_the_mean_and_averaging_does_not(
     transfer_mode,
@@ -154,7 +152,6 @@ def test_where_messages_are_late_lost_and_streams_break_push_sum_keeps_the_mean_
     assert drifts["average"] > 1.0, drifts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transfer_mode", "shape", "staleness"),
     [

@@ -12,6 +12,7 @@ import pytest
 from gala_worker.testing.fleet import Fleet, small_plan
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.parametrize("mixing", ["average", "push-sum"]),
     pytest.mark.parametrize(
         ("shape", "size"),
@@ -87,7 +88,6 @@ def test_a_restarted_learner_does_not_slow_the_others_permanently(shape, size, m
     assert_full_speed(fleet)
 
 
-@pytest.mark.slow
 def test_a_lost_connection_costs_no_pause_and_no_speed(shape, size, mixing):
     fleet = synchronous_fleet(shape, size, mixing)
     for _ in range(3):
@@ -118,7 +118,6 @@ def slowest(fleet):
     return min(learner.updates for learner in fleet.learners.values())
 
 
-@pytest.mark.slow
 def test_all_learners_return_to_full_speed_after_random_disruptions(shape, size, mixing):
     fleet = synchronous_fleet(shape, size, mixing)
     rng = random.Random(f"{shape}{size}{mixing}")

@@ -67,6 +67,7 @@ def test_random_bytes_are_a_frame_of_the_hub_or_a_message_error(data, prefix):
         framing.decode(prefix + data)
 
 
+@pytest.mark.slow
 @given(chunks, st.integers(1, 400))
 def test_a_truncated_chunk_of_the_hub_is_refused(chunk, cut):
     data = framing.encode(chunk)

@@ -76,6 +76,7 @@ def test_each_image_of_a_multi_input_observation_has_separate_statistics() -> No
         torch.testing.assert_close(eye.normalisation.mean, images.float().mean(0), atol=1.5, rtol=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("dtype", "error"), [(torch.float32, 1e-3), (torch.bfloat16, 0.1)])
 def test_acting_and_learning_equal_a_plain_network_on_normalised_images(
     dtype: torch.dtype, error: float, monkeypatch: pytest.MonkeyPatch
@@ -129,6 +130,7 @@ def final_mean(harness: WorkerHarness, *, rank: int = 0, updates: int = 1) -> Te
     return load_model(final_model(harness, rank)).tensors["trunk.eyes.0.normalisation.mean"]
 
 
+@pytest.mark.slow
 def test_all_learners_measure_the_same_statistics_and_count_no_episodes_for_it(harness: WorkerHarness) -> None:
     write_plan(harness)
     mean = final_mean(harness)
@@ -145,6 +147,7 @@ def test_a_parameter_server_measures_although_it_does_not_act(
     assert final_mean(harness).all()
 
 
+@pytest.mark.slow
 def test_checkpoints_and_pretrained_models_keep_the_statistics_that_they_were_trained_with(
     harness: WorkerHarness,
 ) -> None:

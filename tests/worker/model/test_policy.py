@@ -125,6 +125,7 @@ def test_equal_seeds_give_equal_parameters_and_leave_the_global_rng_alone() -> N
     assert not all(map(torch.equal, first.parameters(), other.parameters()))
 
 
+@pytest.mark.slow
 def test_auto_is_the_convolutions_for_images_and_the_mlp_for_vectors_and_tiny_images() -> None:
     assert isinstance(build(ATARI).trunk, Nature32)
     assert isinstance(build(spaces.Box(0, 255, (1, 84, 84), np.uint8)).trunk, Nature32)

@@ -100,6 +100,7 @@ def test_a_pickled_file_is_refused_with_its_conversion(tmp_path):
         load_pretrained(str(tmp_path / "own.pt"), FlatState(mlp(4)))
 
 
+@pytest.mark.slow
 def test_a_run_starts_from_a_cloned_policy(tmp_path):
     torch.manual_seed(0)
     network = mlp(64, 64)

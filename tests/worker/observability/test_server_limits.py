@@ -96,6 +96,7 @@ def test_readers_that_have_stopped_are_cut_off_when_there_are_too_many_connectio
     serve(scenario)
 
 
+@pytest.mark.slow
 def test_a_download_survives_idle_connections(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(http_server, "MAX_CONNECTIONS", 4)
 

@@ -33,6 +33,8 @@ from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.system.access import Access
 from gala_worker.system.loop_thread import LoopThread
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def run(tmp_path: Path) -> Iterator[Run]:
@@ -89,7 +91,6 @@ def unpacked(archive: Archive) -> dict[str, bytes]:
     return found
 
 
-@pytest.mark.slow
 def test_the_learners_files_are_collected_averaged_and_laid_out_like_a_local_run(run: Run) -> None:
     for learner in run.learners:
         learner.hold()
@@ -105,7 +106,6 @@ def test_the_learners_files_are_collected_averaged_and_laid_out_like_a_local_run
     assert (record.uid, record.state, record.start_time, record.wall_seconds) == ("uid-1", "finished", 1.7e9, 60.0)
 
 
-@pytest.mark.slow
 def test_the_best_intermediate_model_is_in_the_archive(run: Run) -> None:
     run.keep_best(1, 1000.0)
     for learner in run.learners:
@@ -115,7 +115,6 @@ def test_the_best_intermediate_model_is_in_the_archive(run: Run) -> None:
     assert found == ["best/model.json", "best/model.safetensors"]
 
 
-@pytest.mark.slow
 def test_the_learners_events_and_the_code_are_in_the_archive(run: Run) -> None:
     events, bundle = "tensorboard/events.out.tfevents.1700000000.tiny-1.7.0", "code/ab12.tar.gz"
     for path in (run.learners[1].directory / events, run.directory / bundle):
@@ -150,7 +149,6 @@ def test_models_of_an_earlier_run_of_that_name_are_not_averaged(run: Run) -> Non
     assert read_run(run.directory).card["averaged"] == [0, 2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("gathered", [True, False])
 def test_folders_of_ranks_that_only_an_earlier_run_had_are_moved_aside(run: Run, gathered: bool) -> None:
     """The earlier run had five ranks. Ranks 5 to 7 were removed from this run; the owner of 8 is unknown."""
@@ -202,7 +200,6 @@ def test_a_result_that_is_there_is_served_without_asking_the_learners(run: Run) 
     assert (run.directory / "final" / "card.json").read_bytes() == before
 
 
-@pytest.mark.slow
 def test_a_result_of_fewer_steps_than_the_run_has_been_given_since_is_made_anew(run: Run) -> None:
     for learner in run.learners:
         learner.hold()

@@ -89,6 +89,7 @@ def test_a_non_blocking_download_arrives_only_at_the_next_synchronisation():
     assert pinned.tolist() == [1] * 4
 
 
+@pytest.mark.slow
 @on_fake_gpu
 def test_a_forked_child_cannot_use_the_gpu():
     ones(1)

@@ -20,7 +20,7 @@ from plain_path import plain_path
 from ranks import Agent
 from worker_harness import WorkerHarness
 
-pytestmark = pytest.mark.usefixtures("one_compute_thread")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 
 
 class Bonus(gymnasium.Env):
@@ -94,7 +94,6 @@ def choose(agent, observations):
         return agent.policy(torch.from_numpy(np.float32(observations))).parameters.argmax(1).tolist()
 
 
-@pytest.mark.slow
 def test_a_rare_bonus_is_not_given_up_for_a_small_reward():
     agent = make_agent("Bonus", learningRate=1e-3, epochs=4)
     train(agent, 20)
@@ -118,7 +117,6 @@ def test_missing_readings_and_large_units_are_learnt_from(readings):
     assert choose(agent, readings) == [0, 1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kwargs", "steps", "message"),
     [

@@ -130,6 +130,7 @@ def test_a_callback_sees_the_training_and_changes_the_simulators(harness, module
     assert (last["episodes"], last["measures"]) == (6, {"mean": pytest.approx(16 / 3)})
 
 
+@pytest.mark.slow
 def test_states_are_resumed_by_class_and_a_new_callback_starts_fresh(harness, module):
     train(harness, "Levels")
     (saved, *_) = checkpoint.list_checkpoints(harness.learner() / "checkpoints")

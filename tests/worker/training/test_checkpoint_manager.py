@@ -246,6 +246,7 @@ def test_checkpoints_are_also_written_by_elapsed_time(harness, monkeypatch):
     assert saved == [7, 10, 13, 14]
 
 
+@pytest.mark.slow
 def test_the_parameters_with_the_best_score_so_far_are_kept_over_restarts(harness, scores):
     def learn(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
         algorithm.setup.flat.vector.fill_(counters.updates)

@@ -11,7 +11,7 @@ from gala_worker.testing.fleet import small_plan
 from gala_worker.training import custom
 from gpu_process import on_gpu
 
-pytestmark = [pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
+pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 
 
 @pytest.mark.parametrize(("device", "expected"), [("cuda", 1), ("cpu", 2)])

@@ -226,6 +226,7 @@ def run_rollouts(skipped: SkippedUpdates, learner: LocalLearner, counters: Count
         skipped.check_update(None, learner.collector, counters)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reward", "observation", "message"),
     [
@@ -289,6 +290,7 @@ def run_updates(skipped: SkippedUpdates, learner: LocalLearner, counters: Counte
         skipped.check_update(learner.step(), learner.collector, counters)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("earlier", "limit"), [(0, MAX_FIRST_SKIPS), (1, MAX_CONSECUTIVE_SKIPS)])
 def test_a_gossip_learner_with_only_bad_data_fails_and_sooner_if_it_never_had_other(earlier: int, limit: int) -> None:
     learner, counters = LocalLearner(reward=np.nan), Counters(updates=earlier)

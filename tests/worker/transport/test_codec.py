@@ -37,6 +37,7 @@ def receive(reassembler: codec.Reassembler, target: bytearray, chunks: list[Chun
 sizes = st.one_of(st.integers(0, 40), st.integers(CHUNK_BYTES - 4, CHUNK_BYTES + 4), st.just(3 * CHUNK_BYTES + 8))
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(size=sizes, seed=st.integers(0, 99))
 def test_a_split_message_is_reassembled(size, seed):

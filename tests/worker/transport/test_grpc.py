@@ -83,6 +83,7 @@ def test_a_waiting_learner_returns_when_give_up_is_true(ring):
     assert not waits.is_alive()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mixing", ["average", "push-sum"])
 @pytest.mark.parametrize("size", [3, 4, 6])
 def test_synchronous_one_peer_rounds_continue_without_a_lost_learner(ring, size, mixing):
@@ -166,6 +167,7 @@ def test_push_sum_over_the_network_keeps_the_weighted_mean(ring, one_machine):
     assert all(peer.stats().mixes > 5 for peer in made.peers.values())
 
 
+@pytest.mark.slow
 def test_a_disconnected_learner_is_bypassed_and_rejoins_with_a_neighbour_s_state(ring):
     made = ring(4)
     made.connect()
@@ -190,6 +192,7 @@ def test_neighbours_are_reached_directly_where_the_environment_names_a_proxy(rin
     ring(2).connect()
 
 
+@pytest.mark.slow
 def test_a_worker_uses_the_system_resolver():
     """Only the system resolver treats 127.1 as an address; gRPC's built-in resolver would query DNS for it."""
     program = """

@@ -5,12 +5,14 @@ from __future__ import annotations
 import random
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from gala_worker.transport import ring
 
 
+@pytest.mark.slow
 @given(size=st.integers(2, 12), peers=st.integers(1, 4), data=st.data())
 def test_the_healed_ring_uses_live_ranks_once_and_the_nearest_first(size, peers, data):
     members = list(range(0, 3 * size, 3))  # ranks may have gaps

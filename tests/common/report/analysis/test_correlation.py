@@ -253,6 +253,7 @@ def test_a_single_learner_has_radius_zero_and_no_correlation(tmp_path: Path) -> 
     assert ball.numbers["lines"][0]["runs"][0]["radius"] == [0.0] * 6
 
 
+@pytest.mark.slow
 def test_an_unreadable_run_is_omitted_and_named(tmp_path: Path) -> None:
     trace_of(write_run(tmp_path / "broken", seed=1), 0).write_text("{}\n")
     write_run(tmp_path / "whole", seed=2)

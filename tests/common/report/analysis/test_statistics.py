@@ -36,6 +36,7 @@ def test_iqm_is_the_mean_of_the_middle_half() -> None:
     assert single(statistics.iqm, [np.arange(10.0) ** 2]) == pytest.approx((4 + 9 + 16 + 25 + 36 + 49) / 6)
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(tasks())
 def test_iqm_agrees_with_a_slow_oracle_over_all_runs_of_all_tasks(data: list[Array]) -> None:

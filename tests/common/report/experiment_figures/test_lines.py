@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from gala.report import experiment
 from gala.report.experiment_figures import lines, throughput
 from synthetic_experiment import SyntheticExperiment
@@ -21,6 +23,7 @@ def test_factors_split_lines_except_the_seed_and_the_x_axis(tmp_path: Path) -> N
     assert [line.seeds for line in each] == [2, 2, 2, 2]
 
 
+@pytest.mark.slow
 def test_one_of_two_factors_behind_the_x_axis_splits_lines(tmp_path: Path) -> None:
     """On the axis of total simulators, 1 x 8 and 2 x 4 share a position but belong to different lines."""
     made = SyntheticExperiment(tmp_path, algorithms=("A2C",), simulators=(4, 8, 16), learners=(1, 2), seeds=1)

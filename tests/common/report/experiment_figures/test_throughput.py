@@ -15,6 +15,7 @@ from synthetic_experiment import STARTED, SyntheticExperiment, captions, summary
 pytestmark = pytest.mark.usefixtures("no_figures")
 
 
+@pytest.mark.slow
 def test_throughput_counts_global_steps_and_learners_with_simulators(tmp_path: Path) -> None:
     made = SyntheticExperiment(
         tmp_path, algorithms=("GALA-A2C", "A3C"), learners=(2, 4), figures=("throughput",), seeds=2

@@ -328,6 +328,7 @@ def test_an_actor_whose_last_parameters_are_lost_knows_that_the_run_is_over(make
     assert actor.counters.steps == steps
 
 
+@pytest.mark.slow
 def test_actors_follow_a_server_that_restarts_from_an_older_checkpoint(make_run):
     made = make_run(2)
     server, actor = made.join(0), made.join(1)

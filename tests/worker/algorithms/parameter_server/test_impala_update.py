@@ -229,6 +229,7 @@ def test_an_unrecorded_rollout_cannot_become_a_batch() -> None:
         Batch.from_rollout(collect.collect())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("actions", [gymnasium.spaces.Discrete(3), gymnasium.spaces.Box(-1.0, 1.0, (2,), np.float32)])
 def test_the_largest_allowed_values_do_not_overflow_a_large_batch(actions: gymnasium.Space[Any]) -> None:
     steps, simulators = 200, 64

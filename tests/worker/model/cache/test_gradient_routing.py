@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 import torch
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays
 
 from gala_worker.model.cache.gradient_routing import GradientRouter, all_subtree_sums
+
+pytestmark = pytest.mark.slow
 
 
 @given(arrays(np.bool_, array_shapes(min_dims=3, max_dims=3, max_side=4)), st.integers(0, 1000))
