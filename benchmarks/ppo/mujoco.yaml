@@ -1,4 +1,4 @@
-# GALA-PPO on five MuJoCo tasks, with the one set of settings of examples/mujoco.yaml and updates from whole rollouts.
+# GALA-PPO on five MuJoCo tasks, with the one set of settings of examples/mujoco.yaml.
 #   gala experiment benchmarks/ppo/mujoco.yaml
 apiVersion: gala.dev/v1alpha1
 kind: GalaExperiment
@@ -10,7 +10,7 @@ spec:
   base:
     algorithm: GALA-PPO
     environment: {simulators: 8}
-    hyperparameters: {recomputeAdvantages: true, rollingWindow: false}
+    hyperparameters: {recomputeAdvantages: true}
     policy: {initialLogStd: -0.5}
     learners: 2
     totalSteps: 1000000
