@@ -145,6 +145,7 @@ class LearnerStatus(Record):
     state: str = field(f"State of the learner: {', '.join(LEARNER_STATES)}.", str, maxLength=64)
     ready: Switch = field("Whether the learner is ready.", bool)
     pod: str | None = field("Its pod, if learners share pods; absent = <run>-<rank>.", maxLength=253)
+    node: str | None = field("Node of its pod; absent while it has none.", maxLength=253)
     device: str | None = field("Device that it computes on, such as cpu or cuda:0.", maxLength=MAX_DEVICE)
     gpu_problem: str | None = field("Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE)
     steps: Count64 | None = field("Environment steps of this learner.")

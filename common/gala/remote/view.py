@@ -394,9 +394,10 @@ def _learner_table(run: RunView) -> list[tuple[str, ...]]:
                 last[row.rank][1],
             )
         )
-    if run.pod_capacity > 1:
-        pods = ["POD", *(_text(learner, "pod") or "-" for learner in run.learner_statuses)]
-        return [(row[0], pod, *row[1:]) for row, pod in zip(rows, pods, strict=True)]
+    for key in ("node", "pod"):
+        places = [_text(learner, key) for learner in run.learner_statuses]
+        if any(places):
+            rows = [(row[0], place or "-", *row[1:]) for row, place in zip(rows, [key.upper(), *places], strict=True)]
     return rows
 
 

@@ -61,6 +61,13 @@ def test_status_of_a_run_says_why_it_is_stuck(gala: Gala, cluster: Any) -> None:
     assert rows[1].split()[:2] == ["1", "pending"]
 
 
+def test_status_names_each_learners_node(gala: Gala, cluster: Any) -> None:
+    learners = [{"rank": 0, "state": "training", "node": "gpu-7"}, {"rank": 1, "state": "pending"}]
+    cluster.add_run("pole", SPEC, cluster.status("Degraded", learnerStatuses=learners))
+    rows = [line.split()[:3] for line in gala("status", "pole")[1].splitlines()[-3:]]
+    assert rows == [["LEARNER", "NODE", "STATE"], ["0", "gpu-7", "training"], ["1", "-", "pending"]]
+
+
 def test_status_shows_the_learners_of_shared_pods_their_time_and_the_bottleneck(gala: Gala, cluster: Any) -> None:
     shares = {"simulators": 0.6, "acting": 0.2, "learning": 0.15, "gossip": 0.01}
     learners = [

@@ -54,3 +54,13 @@ def test_a_run_that_trains_with_such_a_spec_is_managed_to_its_end(scene):
     assert run.step().delete == ()
     assert run.condition("Accepted")["status"] == "True"
     assert run.end().status["state"] == "Succeeded"
+
+
+@pytest.mark.parametrize(("per_pod", "nodes", "expected"), [(1, "abc", ["a", "b", "c"]), (2, "ab", ["a", "a", "b"])])
+def test_the_status_names_each_learners_node_while_it_has_a_pod(scene, per_pod, nodes, expected):
+    run = scene(worker={"learnersPerPod": per_pod}).start().place(*nodes)
+    run.step()
+    assert [run.entry(rank)["node"] for rank in range(3)] == expected
+    del run.pods["pong-2"]
+    run.step()
+    assert "node" not in run.entry(2)

@@ -2306,6 +2306,10 @@ spec:
                       description: Its pod, if learners share pods; absent = <run>-<rank>.
                       type: string
                       maxLength: 253
+                    node:
+                      description: Node of its pod; absent while it has none.
+                      type: string
+                      maxLength: 253
                     device:
                       description: Device that it computes on, such as cpu or cuda:0.
                       type: string

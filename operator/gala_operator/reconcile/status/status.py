@@ -102,6 +102,7 @@ def build_active_status(
             LearnerStatus(
                 rank=learner.rank,
                 pod=ctx.pod_name(learner.rank) if ctx.is_shared else None,
+                node=None if learner.pod is None else learner.pod.node,
                 ready=learner.ready,
                 device=devices[learner.rank].name,
                 gpu_problem=devices[learner.rank].problem,
