@@ -1,4 +1,4 @@
-"""MkDocs hooks that add the files outside docs/ to which pages link, and the style sheet for highlighted code.
+"""MkDocs hooks that take the navigation from docs/index.md, and add the files outside docs/ to which pages link.
 
 Pages link to such files by relative paths, which work in the repository. The site does not know the repository's
 address, so it carries copies under `repository/`: Markdown files as pages, and all others as plain text.
@@ -13,7 +13,6 @@ from typing import Final
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
-from pygments.formatters import HtmlFormatter
 
 ROOT: Final = Path(__file__).parents[2]
 LINKED_PATH: Final = re.compile(r"(?<=\]\()[\w./-]+(?=[#)])")
@@ -45,6 +44,14 @@ def rewrite_links(page: str) -> tuple[str, list[str]]:
     return LINKED_PATH.sub(rewrite, (ROOT / page).read_text(encoding="utf-8")), linked
 
 
+def on_config(config: MkDocsConfig) -> None:
+    """Make each row of the first page's table of contents a section of the navigation."""
+    contents = rewrite_links("docs/index.md")[0].partition("\n## Contents\n")[2]
+    config.nav = [{"Overview": "index.md"}]
+    for section, links in re.findall(r"^\| (.+?) \| (\[.+) \|$", contents, re.MULTILINE):
+        config.nav.append({section: [{title: page} for title, page in re.findall(r"\[(.+?)\]\((.+?)\)", links)]})
+
+
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Rewrite the links of all pages, and add the files that they lead to."""
     pending = [f"docs/{page.src_uri}" for page in files.documentation_pages()]
@@ -58,5 +65,4 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
                 files.append(File.generated(config, uri, content=content, inclusion=InclusionLevel.NOT_IN_NAV))
                 if path.endswith(".md"):
                     pending.append(path)
-    files.append(File.generated(config, "_site/pygments.css", content=HtmlFormatter().get_style_defs(".codehilite")))
     return files

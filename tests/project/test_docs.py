@@ -88,9 +88,8 @@ def test_every_link_leads_to_a_file_and_to_the_heading_that_it_names(document: s
             assert not anchor or anchor in anchors(target), link
 
 
-@pytest.mark.parametrize("document", ["README.md", "docs/index.md"])
-def test_the_table_of_contents_links_to_every_page(document: str) -> None:
-    page = ROOT / document
+def test_the_table_of_contents_links_to_every_page() -> None:
+    page = ROOT / "docs/index.md"
     linked = {page.parent / link for link in re.findall(r"\]\(([\w/-]+\.md)\)", page.read_text())}
     assert set(ROOT.glob("docs/*.md")) - linked <= {page}
 

@@ -29,11 +29,11 @@ def test_nothing_is_loaded_from_another_host(site: Path) -> None:
     loads = re.compile(r"""(?:\bsrc=|<link [^>]*href=|url\(|@import )["']?([^"')\s]+)""")
     addresses = {
         address
-        for kind in ("html", "css")
+        for kind in ("html", "css", "svg")
         for file in site.rglob(f"*.{kind}")
         for address in loads.findall(file.read_text())
     }
-    assert "css/theme.css" in addresses
+    assert "_site/site.css" in addresses
     assert not {address for address in addresses if re.match(r"(https?:)?//", address)}
 
 
