@@ -189,7 +189,7 @@ def summarise_error(error: GalaError) -> str:
 
 def describe_io_error(who: str, error: OSError) -> str:
     """Return the message for a fatal I/O error in the program named `who`."""
-    return f"{who} cannot continue: {f'{error.filename}: ' if error.filename else ''}{error.strerror}"
+    return f"{who} cannot continue: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
 
 
 def _quote_value(value: object) -> str:

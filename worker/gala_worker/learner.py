@@ -196,6 +196,8 @@ class Learner:
         elif (event := checkpoints.initialize_parameters()) == "seeded":
             self._agent.calibrate(self._between_steps)
         steps, local_steps = self._counters.global_steps, self._counters.steps
+        origin: worker_status.Origin = "checkpoint" if found is local else "peer" if found is of_peer else "storage"
+        self.monitor.telemetry.start = worker_status.Start("none" if found is None else origin, steps)
         uid, device = self._plan.run_uid, str(flat.vector.device)
         self.monitor.metrics.event(event, uid=uid, globalSteps=steps, steps=local_steps, device=device)
         log.info("%s at %s global steps, %s by this learner", event, f"{steps:,}", f"{local_steps:,}")

@@ -14,6 +14,8 @@ from pathlib import Path
 import torch
 
 from gala import names
+from gala.errors import RunError
+from gala.formats.complaints import CHECKPOINT_FAILED
 from gala.placement import pods
 from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
@@ -31,6 +33,7 @@ from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import FolderClaim, exit_on_replacement
 from gala_worker.training.agent import Agent
+from gala_worker.training.checkpoint_manager import CONTINUES
 from gala_worker.training.custom import CustomAgent
 from gala_worker.transport.grpc.tls import MutualTls
 
@@ -74,6 +77,7 @@ class Worker:
         """Train until the run is complete, this rank is removed from the plan, or `stop` is called.
 
         Returns: True if this rank has no work left, False if it was stopped.
+        Raises: RunError if it was stopped and could not write its last checkpoint.
         """
         config, stop = self._config, self._stop
         with ExitStack() as services:
@@ -105,7 +109,11 @@ class Worker:
                 if not learner.run():
                     return False
             self._hand_over(learner, storage, tracking)
-            return learner.is_complete or learner.is_removed
+        is_done = learner.is_complete or learner.is_removed
+        # A launcher does not poll a learner that stops, so only the exit code can tell it.
+        if not is_done and (error := learner.monitor.telemetry.errors.get(CHECKPOINT_FAILED)):
+            raise RunError(f"stopped without a checkpoint: {error.removesuffix(CONTINUES)}")
+        return is_done
 
     def _watch_for_replacement(self) -> AbstractContextManager[None]:
         plan, config = self._plan_file.plan, self._config

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args
 
 from gala.support.safe_json import at, count, mapping, number, text
 
@@ -66,7 +66,13 @@ MAX_EVALUATIONS: Final = 100
 FINISH_REQUEST: Final = "finishRequest"
 """An object with the id of the `callback` that has asked to end the run, and the `GLOBAL_STEPS` then; else null."""
 COMPLAINT: Final = "complaint"
-"""The latest error in saving or evaluating, as a sentence; empty if there is none."""
+"""The message of the last of `COMPLAINTS`; empty if there is none."""
+COMPLAINTS: Final = "complaints"
+"""A list of the operations that fail at present; see `gala.formats.complaints`."""
+INCARNATION: Final = "incarnation"
+"""A number that tells this process from the rank's earlier ones."""
+START: Final = "start"
+"""The state that this process began with, as `Start.to_json` writes it; null until it has one."""
 DEVICE: Final = "device"
 """The torch device that the learner computes on, such as "cpu" or "cuda:0"."""
 GPU_PROBLEM: Final = "gpuProblem"
@@ -116,6 +122,27 @@ def best_score(answer: Mapping[str, Any]) -> Score | None:
     best = mapping(answer, BEST)
     mean_return, steps = number(best, MEAN_RETURN), count(best, GLOBAL_STEPS)
     return None if mean_return is None or steps is None else Score(mean_return, steps)
+
+
+Origin = Literal["checkpoint", "storage", "peer", "none"]
+"""The source of a starting learner's state. With `none` it begins with seeded or pretrained parameters."""
+
+
+class Start(NamedTuple):
+    """The state that a learner's process began with."""
+
+    origin: Origin
+    global_steps: int
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of `START`."""
+        return {"origin": self.origin, GLOBAL_STEPS: self.global_steps}
+
+
+def start(answer: Mapping[str, Any]) -> Start | None:
+    """Return the `START` of a /status response, or None if it is missing or malformed."""
+    origin, steps = at(answer, START, "origin"), count(answer, START, GLOBAL_STEPS)
+    return Start(origin, steps) if origin in get_args(Origin) and steps is not None else None
 
 
 class FinishRequest(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import math
+import resource
 import urllib.request
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,8 +15,8 @@ import pytest
 import torch
 
 from gala import names
-from gala.errors import CheckpointError, UsageError
-from gala.formats import worker_status
+from gala.errors import CheckpointError, RunError, UsageError
+from gala.formats import complaints, worker_status
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import Counters
 from gala_worker.evaluation import background
@@ -306,3 +307,34 @@ def test_a_successful_checkpoint_does_not_clear_an_evaluation_error(harness, mon
         learners=1, evaluation={"everySteps": STEPS_PER_UPDATE}, checkpoint={"everySteps": STEPS_PER_UPDATE}
     )
     assert harness.run(poll_status)
+
+
+def test_a_learner_that_cannot_write_complains_by_kind_and_its_stop_is_an_error(harness):
+    """The file size limit stands in for a full disk: both make every write fail."""
+    limits, kinds = resource.getrlimit(resource.RLIMIT_FSIZE), []
+
+    def list_kinds() -> set[str]:
+        return {each.kind for each in complaints.read_complaints(harness.worker.learner.monitor.status())}
+
+    def fill_disk(algorithm: ScriptedAlgorithm, counters: Counters) -> None:
+        if counters.updates == 2:
+            kinds.append(list_kinds())
+            resource.setrlimit(resource.RLIMIT_FSIZE, (0, limits[1]))
+        if counters.updates == 3:
+            harness.worker.learner.monitor.metrics.event("anything")
+            eventually(lambda: complaints.METRICS_NOT_SAVED in list_kinds())
+            kinds.append(list_kinds())
+            harness.worker.stop()
+
+    harness.write_plan(checkpoint={"everySteps": STEPS_PER_UPDATE})
+    try:
+        with pytest.raises(RunError, match=r"without a checkpoint: .*step-0+30: File too large$"):
+            harness.run(fill_disk)
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert kinds == [set(), {complaints.CHECKPOINT_FAILED, complaints.METRICS_NOT_SAVED}]
+    assert worker_status.start(harness.worker.learner.monitor.status()) == ("none", 0)
+
+    assert harness.run(over_after(2))
+    assert worker_status.start(harness.worker.learner.monitor.status()) == ("checkpoint", STEPS_PER_UPDATE)
+    assert list_kinds() == set()

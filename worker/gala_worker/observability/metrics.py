@@ -70,6 +70,7 @@ class MetricsWriter:
         incarnation: int,
         wall_seconds: Callable[[], float],
         clock: Callable[[], float] = time.time,
+        complain: Callable[[str], None] = lambda message: None,
     ) -> None:
         """Start the writer thread, which appends to existing files.
 
@@ -78,10 +79,12 @@ class MetricsWriter:
             run: the run's name. It and `rank` label every Prometheus sample.
             wall_seconds: returns the training time, which is added to every record that has none.
             clock: returns the Unix time, which is added likewise.
+            complain: called on the writer thread after each record, with the reason why it is lost or "".
         """
         self._stamp = {"rank": rank, "incarnation": incarnation}
         self._wall_seconds = wall_seconds
         self._clock = clock
+        self._complain = complain
         self._latest = LatestValues(run=run, rank=rank)
         self._sinks = [
             _GuardedSink(names.METRICS_FILE, lambda: JsonLines(directory / names.METRICS_FILE)),
@@ -173,6 +176,7 @@ class MetricsWriter:
             with self._writing:
                 for sink in self._sinks:
                     sink.write(plain)
+            self._complain(next((sink.error for sink in self._sinks if sink.error), ""))
             if self._abandoned:
                 break
         with self._writing:
@@ -227,7 +231,8 @@ class _GuardedSink:
         self._name = name
         self._make = make
         self._sink: Sink | None = None
-        self._failing = False
+        self.error = ""
+        """The first of the consecutive failures; empty after a success."""
 
     def write(self, record: Mapping[str, Any]) -> None:
         try:
@@ -235,14 +240,14 @@ class _GuardedSink:
                 self._sink = self._make()
             self._sink.write(record)
         except Exception as error:  # no error may end the thread, which the other sinks share
-            if not self._failing:
-                log.warning("cannot write the %s (%s); training continues", self._name, error)
-            self._failing = True
+            if not self.error:
+                self.error = f"cannot write the {self._name} ({error}); training continues"
+                log.warning("%s", self.error)
             self.close()
             return
-        if self._failing:
+        if self.error:
             log.info("writing the %s again", self._name)
-            self._failing = False
+            self.error = ""
 
     def close(self) -> None:
         sink, self._sink = self._sink, None

@@ -5,9 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 from gala.formats import worker_status
+from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.plan import RunPlan
 from gala_worker.config import WorkerConfig
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, exit_on_hang
@@ -45,7 +47,8 @@ class Monitor:
         )
         # Waiting for peers because of the staleness bound is not a hang.
         self.heartbeat = LearnerHeartbeat(HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds)
-        self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds)
+        complain = partial(self.telemetry.set_complaint, METRICS_NOT_SAVED)
+        self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds, complain=complain)
         self.notices = Notices(self.metrics, self.telemetry)
         self.server = StatusServer(
             plan.learner(config.rank).address.http,

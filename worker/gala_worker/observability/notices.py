@@ -15,7 +15,17 @@ from gala_worker.observability.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
-SOURCES: Final = ("gala_worker.environments", "gala_worker.model", "gala_worker.training.memory_check")
+SOURCES: Final = (
+    "gala_worker.algorithms.custom",
+    "gala_worker.algorithms.optimizers",
+    "gala_worker.checkpointing.state",
+    "gala_worker.environments",
+    "gala_worker.gossip.diagnostics",
+    "gala_worker.model",
+    "gala_worker.plan_file",
+    "gala_worker.storage.start_state",
+    "gala_worker.training.memory_check",
+)
 """The loggers whose warnings are notices. `extra={"notice_kind": ...}` gives one its kind."""
 MAX_TOPICS: Final = 256
 

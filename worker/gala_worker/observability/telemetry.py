@@ -15,8 +15,9 @@ from typing import Any, Final
 from torch import Tensor
 
 from gala.formats import worker_status
+from gala.formats.complaints import write_complaints
 from gala.formats.notices import Notice, write_notices
-from gala.formats.worker_status import FinishRequest, Score, TimeShares
+from gala.formats.worker_status import FinishRequest, Score, Start, TimeShares
 from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
@@ -54,7 +55,7 @@ class Telemetry:
             worker_status.RUN: run,
             worker_status.UID: uid,
             worker_status.RANK: rank,
-            "incarnation": incarnation,
+            worker_status.INCARNATION: incarnation,
             worker_status.DEVICE: str(selection.device),
             worker_status.GPU_PROBLEM: selection.gpu_problem,
         }
@@ -78,7 +79,8 @@ class Telemetry:
         self.state = "starting"
         """starting, training, waiting, stopping or finished."""
         self.errors: dict[str, str] = {}
-        """Current save and evaluation errors by operation, newest last. Also written by the evaluation thread."""
+        """The current complaints by kind, newest last. Also written by the evaluation and metrics threads."""
+        self.start: Start | None = None
         self.evaluation: dict[str, Any] | None = None
         """The latest evaluation: globalSteps, mode, meanReturn. Set by the evaluation thread."""
         self.best: Score | None = None
@@ -104,6 +106,13 @@ class Telemetry:
         counters.episodes += len(episodes)
         self.window.extend(episodes, counters.returns)
         self._ended_at.extend([counters.global_steps] * len(episodes))
+
+    def set_complaint(self, kind: str, message: str) -> None:
+        """Show `message` in /status in place of the last of its kind. An empty one ends the complaint. Thread-safe."""
+        if message != self.errors.get(kind):
+            self.errors.pop(kind, None)
+        if message:
+            self.errors[kind] = message
 
     def on_score(self, score: Score) -> None:
         """Record a greedy evaluation. Runs on the evaluation thread."""
@@ -151,7 +160,8 @@ class Telemetry:
             **self._identity,
             **self._status,
             worker_status.STATE: self.state,
-            worker_status.COMPLAINT: ["", *self.errors.values()][-1],
+            **write_complaints(self.errors.copy()),
+            worker_status.START: self.start and self.start.to_json(),
             worker_status.NETWORK: self.network,
             **write_notices(self.notices),
             "evaluation": self.evaluation,

@@ -19,6 +19,7 @@ from torch import Tensor
 
 from gala import names
 from gala.errors import CheckpointError, GalaError, RunError, SupersededError, UsageError
+from gala.formats import complaints
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
@@ -40,6 +41,7 @@ log = logging.getLogger(__name__)
 DISK_FULL_SECONDS: Final = 600.0
 """Time for which writing the final model is retried, so that a full disk can be cleared."""
 RETRY_SECONDS: Final = 5.0
+CONTINUES: Final = "; training continues"
 
 
 class CheckpointManager:
@@ -88,7 +90,7 @@ class CheckpointManager:
             seed=evaluation_seed(plan) + MAX_PARALLEL_EPISODES,
             on_result=self._on_evaluation,
             on_failure=lambda reason: self._report_error(
-                "evaluation", f"evaluation failed: {reason}; training continues"
+                complaints.EVALUATION_FAILED, f"evaluation failed: {reason}; training continues"
             ),
             device=flat.vector.device,
             on_notice=self._notices.add,
@@ -180,13 +182,14 @@ class CheckpointManager:
     def save(self, counters: Counters, generator: torch.Generator) -> bool:
         """Write a checkpoint. Returns False if the write failed; the error is logged and shown in /status.
 
-        Non-finite parameters are not saved. That is logged and returns True, because a retry would not help.
+        Non-finite parameters are not saved. That is reported too but returns True, because a retry would not help.
 
         Raises:
             CheckpointError: the process has run out of file descriptors.
         """
         if not torch.isfinite(self._flat.vector).all():
-            log.error("skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept")
+            message = "skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept"
+            self._report_error(complaints.CHECKPOINT_FAILED, message)
             return True
         weight = self._algorithm.stats().weight
         tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
@@ -199,9 +202,9 @@ class CheckpointManager:
                     f"{error}; exiting to free file descriptors; check whether the environment leaks open files"
                 ) from error
             # A full disk must not stop an otherwise healthy learner.
-            self._report_error("checkpoint", f"{error}; training continues")
+            self._report_error(complaints.CHECKPOINT_FAILED, f"{error}{CONTINUES}")
             return False
-        self._clear_error("checkpoint")
+        self._clear_error(complaints.CHECKPOINT_FAILED)
         self._metrics.event("checkpoint", globalSteps=counters.global_steps, path=path.name)
         self._on_saved()
         return True
@@ -242,21 +245,21 @@ class CheckpointManager:
                 if give_up() or time.monotonic() >= deadline:
                     raise
                 self._report_error(
-                    "final model", f"cannot write the final model: {error}; trying again every {RETRY_SECONDS:g} s"
+                    complaints.FINAL_MODEL_NOT_SAVED,
+                    f"cannot write the final model: {error}; trying again every {RETRY_SECONDS:g} s",
                 )
                 time.sleep(RETRY_SECONDS)
             else:
-                self._clear_error("final model")
+                self._clear_error(complaints.FINAL_MODEL_NOT_SAVED)
                 return
 
-    def _report_error(self, operation: str, message: str) -> None:
+    def _report_error(self, kind: str, message: str) -> None:
         """Log an error and show it in /status until the same operation succeeds; other operations do not clear it."""
         log.error("%s", message)
-        self._clear_error(operation)
-        self._telemetry.errors[operation] = message
+        self._telemetry.set_complaint(kind, message)
 
-    def _clear_error(self, operation: str) -> None:
-        self._telemetry.errors.pop(operation, None)
+    def _clear_error(self, kind: str) -> None:
+        self._telemetry.set_complaint(kind, "")
 
     def close(self) -> None:
         """Stop any running evaluation."""
@@ -292,14 +295,16 @@ class CheckpointManager:
         }
         try:
             best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record)
-            self._clear_error("best model")
+            self._clear_error(complaints.BEST_MODEL_NOT_SAVED)
             self._on_saved()
         except OSError as error:
-            self._report_error("best model", f"cannot write the best model: {error}; training continues")
+            self._report_error(
+                complaints.BEST_MODEL_NOT_SAVED, f"cannot write the best model: {error}; training continues"
+            )
 
     def _on_evaluation(self, result: EvaluationResult, global_steps: int, vector: Tensor) -> None:
         """Record a finished evaluation. Runs on the evaluation thread."""
-        self._clear_error("evaluation")
+        self._clear_error(complaints.EVALUATION_FAILED)
         if result.mode == "greedy":
             self._save_if_best(result, global_steps, vector)  # first, so that the model exists once its score is seen
         self._metrics.evaluation(result, global_steps=global_steps)

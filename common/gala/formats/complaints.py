@@ -1,0 +1,37 @@
+"""Complaints: operations of a learner that keep failing while it trains.
+
+A complaint has a kind and a message, like a notice, but it ends when its operation succeeds again. The launchers
+show complaints of any kind, so a new kind needs no change in them. A worker's /status is untrusted input.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from gala.formats import worker_status
+from gala.formats.notices import GENERAL, Notice, parse_notice
+from gala.support.safe_json import at, items
+
+CHECKPOINT_FAILED: Final = "CheckpointFailed"
+EVALUATION_FAILED: Final = "EvaluationFailed"
+BEST_MODEL_NOT_SAVED: Final = "BestModelNotSaved"
+FINAL_MODEL_NOT_SAVED: Final = "FinalModelNotSaved"
+METRICS_NOT_SAVED: Final = "MetricsNotSaved"
+MAX_COMPLAINTS: Final = 8
+
+
+def write_complaints(messages: Mapping[str, str]) -> dict[str, Any]:
+    """Return the keys of a /status response for these messages by kind, oldest first."""
+    return {
+        worker_status.COMPLAINT: ["", *messages.values()][-1],
+        worker_status.COMPLAINTS: [{"kind": kind, "message": message} for kind, message in messages.items()],
+    }
+
+
+def read_complaints(answer: Mapping[str, Any]) -> tuple[Notice, ...]:
+    """Return the complaints in a /status response. A worker before 0.3.0 reports only its latest, without a kind."""
+    found = items(answer, worker_status.COMPLAINTS)[:MAX_COMPLAINTS]
+    pairs = [(each.get("kind"), each.get("message")) for each in found]
+    parsed = (parse_notice(*pair) for pair in pairs or [(GENERAL, at(answer, worker_status.COMPLAINT))])
+    return tuple(filter(None, parsed))
