@@ -52,6 +52,10 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.recomputeAdvantages": FEATURES_FORMAT,
     "hyperparameters.rollingWindow": FEATURES_FORMAT,
     "hyperparameters.valueClipRange": FEATURES_FORMAT,
+    # Only pods are built from these, but an older worker would report a variable or a volume without a source.
+    "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,
+    "worker.podTemplate.spec.volumes.nfs": FEATURES_FORMAT,
+    "worker.podTemplate.spec.volumes.csi": FEATURES_FORMAT,
 }
 """The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
 oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""
@@ -316,9 +320,18 @@ def _describe_format(spec: RunSpec) -> dict[str, Any]:
     fields = spec.model_dump(mode="json", by_alias=True)
     if pods.pod_capacity(spec) == 1:
         fields["worker"].pop("learnersPerPod", None)
-    used = [path for path in FEATURES if at(fields, *path.split(".")) is not None]
+    used = [path for path in FEATURES if _is_set(fields, path.split("."))]
     version = max((FEATURES[path] for path in used), default=FORMAT)
     return {"format": version, "features": used} if version == FEATURES_FORMAT else {"format": version}
+
+
+def _is_set(value: Any, path: list[str]) -> bool:
+    """Return whether a JSON value has the field at `path`. A list has it if one of its entries does."""
+    if not path:
+        return value is not None
+    if isinstance(value, list):
+        return any(_is_set(entry, path) for entry in value)
+    return _is_set(at(value, path[0]), path[1:])
 
 
 def _check_format(document: Mapping[str, Any]) -> None:

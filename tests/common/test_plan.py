@@ -139,6 +139,19 @@ def test_a_damaged_plan_is_refused(damage: Any) -> None:
             {"evaluation": {"maxTimeShare": 1}, "storage": {"uri": "s3://bucket"}},
             {"format": 5, "features": ["storage", "evaluation.maxTimeShare"]},
         ),
+        ({"worker": {"env": [{"name": "A", "value": ""}], "envFrom": [{"secretRef": {"name": "a"}}]}}, {"format": 1}),
+        (
+            {
+                "worker": {
+                    "env": [{"name": "A"}, {"name": "B", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]
+                }
+            },
+            {"format": 5, "features": ["worker.env.valueFrom.fieldRef"]},
+        ),
+        (
+            {"worker": {"podTemplate": {"spec": {"volumes": [{"name": "a", "csi": {"driver": "a"}}]}}}},
+            {"format": 5, "features": ["worker.podTemplate.spec.volumes.csi"]},
+        ),
     ],
 )
 def test_a_plan_has_the_oldest_format_that_holds_its_features(fields, expected) -> None:

@@ -121,7 +121,9 @@ def test_the_card_describes_the_model_and_its_scores(run: Run, lines: list[dict[
 
 @pytest.mark.slow
 def test_model_files_do_not_contain_environment_variables(tmp_path: Path, lines: list[dict[str, Any]]) -> None:
-    run = Run(tmp_path, make_plan(learners=1, worker={"env": [{"name": "TOKEN", "value": "hunter2"}]}))
+    pod = {"initContainers": [{"name": "fetch", "command": ["fetch", "--token=hunter2"]}]}
+    worker = {"env": [{"name": "TOKEN", "value": "hunter2"}], "podTemplate": {"spec": pod}}
+    run = Run(tmp_path, make_plan(learners=1, worker=worker))
     run.export(0)
     finalized(run, lines)
     written = [*run.learner(0).rglob("final/*"), *(run.directory / "final").iterdir()]

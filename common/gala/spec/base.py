@@ -188,6 +188,10 @@ Annotations = Annotated[
     BeforeValidator(_drop_nulls),
     Field(max_length=64),
 ]
+Attributes = Annotated[
+    dict[str, Annotated[str, StringConstraints(max_length=4096)]], BeforeValidator(_drop_nulls), Field(max_length=64)
+]
+"""Like `Annotations`, with any keys."""
 Quantities = Annotated[dict[str, Quantity], BeforeValidator(_drop_nulls), Field(max_length=16)]
 FreeObject = Annotated[dict[str, JsonValue], Field(max_length=64)]
 """Any JSON object; the CRD preserves its content without validating it."""

@@ -7,14 +7,14 @@ only through this module.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from posixpath import normpath
 from typing import Any, Final
 
 from gala import names
 from gala.spec.base import Section
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.worker import GPU_RESOURCE, CheckpointVolume, PodTemplate, Worker
+from gala.spec.pod.worker import GPU_RESOURCE, CheckpointVolume, PodSecurityContext, PodTemplate, Worker
 from gala_operator.manifests.metadata import build_learner_selector
 from gala_operator.observed import RunObject
 
@@ -26,7 +26,9 @@ TEMPORARY_VOLUME: Final = "gala-tmp"
 SHARED_MEMORY_VOLUME: Final = "gala-shm"
 SHARED_MEMORY_SIZE: Final = "1Gi"
 """Size limit of /dev/shm. Its use counts towards the container's memory."""
-FILE_SYSTEM_GROUP: Final = 65532
+IMAGE_USER: Final = 65532
+"""The user and group id of the worker image."""
+FILE_SYSTEM_GROUP: Final = IMAGE_USER
 """Default fsGroup. A new volume belongs to root, and learners do not run as root."""
 
 RESULTS_REQUESTS: Final = {"cpu": "50m", "memory": "128Mi", "ephemeral-storage": "1Gi"}
@@ -141,6 +143,45 @@ def build_environment(
     ]
 
 
+def build_environment_sources(worker: Worker, secrets: Iterable[str] = ()) -> dict[str, Any]:
+    """Return a container's field `envFrom`, if it has any source: the user's, then the `secrets`, which override."""
+    users = [_dump(source) for source in worker.env_from or ()]
+    return _without_empty({"envFrom": [*users, *({"secretRef": {"name": secret}} for secret in secrets)]})
+
+
+def build_init_containers(worker: Worker, main: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a pod's field `initContainers`, if it has any. `main` is the worker's container.
+
+    They get its confinement, and its CPU and memory, so that they add nothing to the pod's requests. Of the operator's
+    volumes they get only /tmp, and none of the run's Secrets but those that `worker` names.
+    """
+    pod = _template(worker).spec
+    resources = {
+        part: {name: amount for name, amount in main["resources"].get(part, {}).items() if name in RESULTS_REQUESTS}
+        for part in ("requests", "limits")
+    }
+    temporary = [mount for mount in main["volumeMounts"] if normpath(mount["mountPath"]) == "/tmp"]
+    # Most images of tools name root as their user, with which the kubelet would not start them.
+    user = {"runAsUser": IMAGE_USER, "runAsGroup": IMAGE_USER}
+    user = {key: value for key, value in user.items() if key not in _dump(pod.security_context or PodSecurityContext())}
+    containers = []
+    for container in pod.init_containers or ():
+        mounts = [*temporary, *map(_dump, container.volume_mounts)]
+        fields = {
+            "image": main["image"],
+            **_dump(container),
+            "imagePullPolicy": main["imagePullPolicy"],
+            "env": build_environment(worker, {}, gpus=0),
+            **build_environment_sources(worker),
+            "resources": _without_empty(resources),
+            "securityContext": main["securityContext"] | (user if container.image else {}),
+            "terminationMessagePolicy": main["terminationMessagePolicy"],
+            "volumeMounts": list({normpath(mount["mountPath"]): mount for mount in mounts}.values()),
+        }
+        containers.append(_without_empty(fields))
+    return _without_empty({"initContainers": containers})
+
+
 def build_volumes(
     worker: Worker,
     owner: RunObject,
@@ -228,6 +269,8 @@ def build_pod_fields(worker: Worker, *, gpus: int) -> dict[str, Any]:
                 "imagePullSecrets": [_dump(secret) for secret in pod.image_pull_secrets],
                 "resourceClaims": [_dump(claim) for claim in worker.resource_claims or () if gpus],
                 "runtimeClassName": pod.runtime_class_name if gpus == worker.gpus else None,
+                "dnsConfig": _without_empty(_dump(pod.dns_config)) if pod.dns_config else None,
+                "hostAliases": [_dump(alias) for alias in pod.host_aliases or ()],
             }
         ),
     }

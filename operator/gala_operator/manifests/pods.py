@@ -1,8 +1,8 @@
 """Manifests of a run's learner pods and its results pod.
 
-Every pod meets the restricted Pod Security Standard, and has a read-only root file system and no API token. Apart from
-the image, its pull policy, the Secrets of the storage and the trackers, and the queue labels, all user-controlled
-fields come from `overlay`.
+Every pod without an NFS volume meets the restricted Pod Security Standard. All have a read-only root file system and no
+API token. Apart from the image, its pull policy, the Secrets of the storage and the trackers, and the queue labels, all
+user-controlled fields come from `overlay`.
 """
 
 from __future__ import annotations
@@ -197,7 +197,7 @@ class _PodVariant:
     hostname: str | None = None
     """None for the pod's name."""
     needs_code: bool = True
-    """Whether the run's code and requirements are set up first."""
+    """Whether the run's init containers run, and its code and requirements are set up, first."""
     tls_secret: str | None = None
     """Name of the Secret with the certificate, if it gossips over TLS."""
 
@@ -219,6 +219,7 @@ def _build_pod(
         **eviction.build_marks(worker, has_only_copy=variant.has_unique_files and not (checkpoint or spec.storage)),
         **variant.annotations,
     }
+    container = _build_container(spec, owner, image, variant, volumes["volumeMounts"])
     pod = {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -234,7 +235,8 @@ def _build_pod(
             **overlay.build_pod_fields(worker, gpus=variant.gpus),
             **variant.scheduling,
             "volumes": volumes["volumes"],
-            "containers": [_build_container(spec, owner, image, variant, volumes["volumeMounts"])],
+            **(overlay.build_init_containers(worker, container) if variant.needs_code else {}),
+            "containers": [container],
         },
     }
     return protection.protect_pod(pod, owner, is_shared=variant.capacity > 1)
@@ -260,7 +262,7 @@ def _build_container(
         "imagePullPolicy": worker.image_pull_policy,
         "command": ["python", "-m", *bootstrap, variant.module, *variant.arguments],
         "env": overlay.build_environment(worker, environment, gpus=variant.gpus, is_shared=is_shared),
-        **({"envFrom": [{"secretRef": {"name": secret}} for secret in secrets]} if secrets else {}),
+        **overlay.build_environment_sources(worker, secrets),
         "ports": _build_ports(spec, variant.capacity),
         "resources": variant.resources,
         "securityContext": {

@@ -236,6 +236,10 @@ def test_a_request_is_compared_with_its_limit_by_value(
     assert (not server, not python) == (accepted, accepted)
 
 
+def with_init_container(**container: Any) -> dict[str, Any]:
+    return {"worker": {"podTemplate": {"spec": {"initContainers": [container]}}}}
+
+
 def claim_with(**metadata: Any) -> dict[str, Any]:
     """Return a spec with an ephemeral volume whose claim has this metadata."""
     template = {"metadata": metadata, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}
@@ -321,6 +325,20 @@ CASES = {
         "worker": {"env": [{"name": "A", "value": "1", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}}}]}
     },
     "no source of a value": {"worker": {"env": [{"name": "A", "valueFrom": {}}]}},
+    "two sources of a value": {
+        "worker": {
+            "env": [
+                {"name": "A", "valueFrom": {"secretKeyRef": {"name": "a", "key": "b"}, "fieldRef": {"fieldPath": ""}}}
+            ]
+        }
+    },
+    "no source of variables": {"worker": {"envFrom": [{"prefix": "A"}]}},
+    "reserved prefix": {"worker": {"envFrom": [{"prefix": "GALA_", "secretRef": {"name": "a"}}]}},
+    "init container with the learner's name": with_init_container(name="learner", image="a"),
+    "init container without anything to run": with_init_container(name="a"),
+    "init container with the operator's volume": with_init_container(
+        name="a", image="a", volumeMounts=[{"name": "gala-tls", "mountPath": "/a"}]
+    ),
     "toleration with Exists and a value": {
         "worker": {"tolerations": [{"key": "a", "operator": "Exists", "value": "b"}]}
     },

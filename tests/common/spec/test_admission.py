@@ -64,6 +64,16 @@ def secret_variable(name: str, key: str) -> dict[str, Any]:
     return {"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": name, "key": key}}}]}
 
 
+def pod_variables(*fields: str) -> dict[str, Any]:
+    sources = [{"fieldRef": {"fieldPath": field}} for field in fields]
+    return {"env": [{"name": f"A{index}", "valueFrom": source} for index, source in enumerate(sources)]}
+
+
+def init_container(image: str = "a", **mount: str) -> dict[str, Any]:
+    container = {"name": "b", "image": image, "volumeMounts": [{"name": "a", "mountPath": "/a", **mount}]}
+    return pod_spec(volumes=[{"name": "a", "emptyDir": {}}], initContainers=[container])
+
+
 def spread(*constraints: dict[str, Any]) -> dict[str, Any]:
     return pod_spec(topologySpreadConstraints=[{"topologyKey": "zone"} | each for each in constraints])
 
@@ -88,6 +98,16 @@ ACCEPTED = [
     volume(configMap={"name": "a", "items": [{"key": "a", "path": "b/c..d"}]}),
     claim({"annotations": {"Example.com/a": "b c"}}, accessModes=["ReadWriteOncePod"]),
     sub_path("a/..b"),
+    pod_variables("metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName"),
+    pod_variables("status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"),
+    pod_variables("metadata.labels['gala.dev/rank']", "metadata.annotations['Example.com/a']"),
+    {"envFrom": [{"secretRef": {"name": "a.b"}, "prefix": "A_"}, {"configMapRef": {"name": "a", "optional": True}}]},
+    init_container(subPath="a"),
+    pod_spec(dnsConfig={"nameservers": ["10.0.0.1", "fd00::1"], "searches": ["a.b."], "options": [{"name": "a"}]}),
+    pod_spec(hostAliases=[{"ip": "10.0.0.1", "hostnames": ["a", "a.b"]}]),
+    volume(nfs={"server": "Files.example.com", "path": "/"}),
+    volume(nfs={"server": "[fd00::1]", "path": "/a"}),
+    volume(csi={"driver": "A.b", "volumeAttributes": {"a b": "c"}, "nodePublishSecretRef": {"name": "a"}}),
     spread({"labelSelector": SELECTOR}, {"whenUnsatisfiable": "DoNotSchedule"}),
     {"podTemplate": {"metadata": {"labels": {"kueue.x-k8s.io/queue-name": "a"}}}},
 ]
@@ -139,6 +159,18 @@ REFUSED_IN_A_POD = [
     ("items[0].path", volume(configMap={"name": "a", "items": [{"key": "a", "path": "/a"}]})),
     ("items[0].path", volume(secret={"secretName": "a", "items": [{"key": "a", "path": "..a"}]})),
     ("subPath", sub_path("/a")),
+    ("fieldPath", pod_variables("spec.containers")),
+    ("fieldPath", pod_variables("metadata.labels")),
+    ("fieldPath", pod_variables("metadata.labels['Example.com/a']")),
+    ("secretRef.name", {"envFrom": [{"secretRef": {"name": "a..b"}}]}),
+    ("initContainers[0].volumeMounts[0].subPath", init_container(subPath="../a")),
+    ("nameservers[0]", pod_spec(dnsConfig={"nameservers": ["dns.example.com"]})),
+    ("searches[0]", pod_spec(dnsConfig={"searches": ["a b"]})),
+    ("ip", pod_spec(hostAliases=[{"ip": "fe80::1%a", "hostnames": ["a"]}])),
+    ("hostnames[1]", pod_spec(hostAliases=[{"ip": "10.0.0.1", "hostnames": ["a", "a\nb"]}])),
+    ("nfs.path", volume(nfs={"server": "a", "path": "a"})),
+    ("csi.driver", volume(csi={"driver": "a/b"})),
+    ("nodePublishSecretRef.name", volume(csi={"driver": "a", "nodePublishSecretRef": {"name": "a..b"}})),
     ("subPath", sub_path("a/../b")),
     ("requests.storage", claim(resources={"requests": {}})),
     ("requests.storage", claim(resources={"requests": {"storage": 0}})),
@@ -157,6 +189,8 @@ NEVER_RUNS = [
     ("labelSelector", pod_term(matchLabelKeys=["a"])),
     ("mismatchLabelKeys", pod_term(labelSelector={}, matchLabelKeys=["a"], mismatchLabelKeys=["a"])),
     ("image", {"image": "example.com/Gala:1"}),
+    ("initContainers[0].image", init_container("example.com/Tools:1")),
+    ("nfs.server", volume(nfs={"server": "files:/maps", "path": "/"})),
     ("limits.memory", resources(None, {"memory": "512m"})),
     ("topologyKey", spread({"topologyKey": "a..b/c"})),
     ("claimName", volume(persistentVolumeClaim={"claimName": "a..b"})),
@@ -186,7 +220,7 @@ def pod_of(settings: dict[str, Any]) -> dict[str, Any]:
     template = worker.pop("podTemplate", {})
     fields = template.get("spec", {})
     container = {"name": "a", "image": worker.pop("image", "a"), "volumeMounts": fields.pop("volumeMounts", [])}
-    container |= {key: worker.pop(key) for key in ("env", "resources", "imagePullPolicy")}
+    container |= {key: worker.pop(key) for key in ("env", "envFrom", "resources", "imagePullPolicy") if key in worker}
     del worker["gpus"]
     metadata = {"name": "a", **template.get("metadata", {})}
     return {

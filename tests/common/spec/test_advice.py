@@ -27,6 +27,7 @@ def mounted(path: str, **source: Any) -> dict[str, Any]:
         (BOTH | {"checkpoint": {"volume": {"size": "1Gi"}}}, [TTL]),
         (BOTH | {"checkpoint": {"volume": {"claimName": "a"}}}, []),
         (BOTH | mounted("/var/lib/gala/", persistentVolumeClaim={"claimName": "a"}), []),
+        (BOTH | mounted("/var/lib/gala", nfs={"server": "a", "path": "/"}), []),
         (mounted("/data", persistentVolumeClaim={"claimName": "a"}), [VOLUME]),
         (mounted("/var/lib/gala", emptyDir={}), [VOLUME]),
         (BOTH | {"storage": {"uri": "s3://runs"}}, []),

@@ -44,6 +44,9 @@ def test_code_must_be_packed_and_storage_reachable(fields: dict[str, Any], paths
         ("/data", CLAIM, {"readOnly": True}, False),
         ("/data", {"persistentVolumeClaim": {"claimName": "shared", "readOnly": True}}, {}, False),
         ("/data", {"emptyDir": {}}, {}, False),
+        ("/data", {"nfs": {"server": "a", "path": "/"}}, {}, True),
+        ("/data", {"nfs": {"server": "a", "path": "/", "readOnly": True}}, {}, False),
+        ("/data", {"csi": {"driver": "a"}}, {}, False),
         ("/var/lib/gala", CLAIM, {"mountPath": "/var/lib"}, False),
     ],
 )

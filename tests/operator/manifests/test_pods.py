@@ -48,7 +48,8 @@ def find_violations(namespace, pod):
     generated freely and have no bearing on security are left out.
     """
     spec = {key: value for key, value in pod["spec"].items() if key not in UNRELATED_TO_SECURITY}
-    spec["containers"] = [{**container, "resources": {}} for container in spec["containers"]]
+    for field in {"containers", "initContainers"} & set(spec):
+        spec[field] = [{**container, "resources": {}} for container in spec[field]]
     # The server ignores these annotations; GALA refuses them all the same.
     profiles = [key for key in pod["metadata"]["annotations"] if "seccomp.security" in key]
     return [*admission_errors(namespace, {**pod, "spec": spec}), *laxities(pod), *profiles]
@@ -69,6 +70,18 @@ def test_no_run_gets_a_pod_beyond_the_restricted_standard(
         assert environment_of(pod)[names.ENV_PLAN_FILE] == "/etc/gala/plan.json"
         assert mounts_of(pod)["/etc/gala"] == {"configMap": {"name": "pong-plan"}}
         assert {"/tmp", "/dev/shm", "/var/lib/gala"} <= set(mounts_of(pod))
+
+
+@pytest.mark.parametrize(("level", "is_admitted"), [("restricted", False), ("baseline", True)])
+def test_the_namespaces_level_decides_about_an_nfs_volume(newest_api_namespace, level: str, is_admitted: bool) -> None:
+    namespace = newest_api_namespace
+    labels = {f"pod-security.kubernetes.io/{mode}": level for mode in ("enforce", "warn")}
+    namespace.server.request(
+        "PATCH", f"/api/v1/namespaces/{namespace.name}", {"metadata": {"labels": labels}}
+    ).checked()
+    volumes = [{"name": "maps", "nfs": {"server": "files.example.com", "path": "/"}}]
+    found = find_violations(namespace, learner_of(run_with(worker={"podTemplate": {"spec": {"volumes": volumes}}})))
+    assert ['restricted volume type "nfs"' in each for each in found] == ([] if is_admitted else [True])
 
 
 @pytest.mark.parametrize("server", SERVERS)
@@ -95,6 +108,13 @@ def test_everything_that_was_asked_for_is_in_the_learners_pod() -> None:
     template = asked["podTemplate"]["spec"]
     for field in ("imagePullSecrets", "schedulerName", "runtimeClassName", "terminationGracePeriodSeconds"):
         assert spec[field] == template[field]
+    assert (spec["dnsConfig"], spec["hostAliases"]) == (template["dnsConfig"], template["hostAliases"])
+    assert container["envFrom"] == asked["envFrom"]
+    assert environment_of(pod)["NODE"] == {"fieldRef": {"fieldPath": "spec.nodeName"}}
+    assert mounts_of(pod)["/maps"] == {"nfs": {"server": "files.example.com", "path": "/maps", "readOnly": True}}
+    assert mounts_of(pod)["/vault"] == {
+        "csi": {"driver": "a.example.com", "volumeAttributes": {"class": "rl"}, "readOnly": False}
+    }
     assert spec["securityContext"].items() >= template["securityContext"].items()
     assert environment_of(pod)["TOKEN"] == {"secretKeyRef": {"name": "hub", "key": "token", "optional": False}}
     assert environment_of(pod)["HOME"] == "/scratch"
@@ -267,7 +287,8 @@ def test_learners_are_spread_among_themselves_unless_the_run_says_otherwise() ->
     [
         ("hostPath", {"volumes": [{"name": "a", "hostPath": {"path": "/"}}]}),
         ("projected", {"volumes": [{"name": "a", "projected": {"sources": [{"serviceAccountToken": {}}]}}]}),
-        ("csi", {"volumes": [{"name": "a", "csi": {"driver": "x"}}]}),
+        ("namespace", {"volumes": [{"name": "a", "csi": {
+            "driver": "x", "nodePublishSecretRef": {"name": "a", "namespace": "other"}}}]}),
         ("medium", {"volumes": [{"name": "a", "emptyDir": {"medium": "HugePages"}}]}),
         ("dataSourceRef", {"volumes": [{"name": "a", "ephemeral": {"volumeClaimTemplate": {"spec": {
             "resources": {"requests": {}}, "dataSourceRef": {"namespace": "other"}}}}}]}),
@@ -276,7 +297,11 @@ def test_learners_are_spread_among_themselves_unless_the_run_says_otherwise() ->
         ("hostNetwork", {"hostNetwork": True}),
         ("hostPID", {"hostPID": True}),
         ("containers", {"containers": [{"name": "x"}]}),
-        ("initContainers", {"initContainers": [{"name": "x"}]}),
+        *((field, {"initContainers": [{"name": "x", "image": "x", field: {}}]})
+          for field in ("securityContext", "restartPolicy", "resources", "env", "ports", "volumeDevices", "lifecycle")),
+        ("mountPropagation", {"volumes": [{"name": "a", "emptyDir": {}}], "initContainers": [{"name": "x", "image": "x",
+            "volumeMounts": [{"name": "a", "mountPath": "/a", "mountPropagation": "Bidirectional"}]}]}),
+        ("dnsPolicy", {"dnsPolicy": "None"}),
         ("automountServiceAccountToken", {"automountServiceAccountToken": True}),
         ("nodeName", {"nodeName": "control-plane"}),
         ("runAsUser", {"securityContext": {"runAsUser": 0}}),
@@ -325,7 +350,7 @@ def _set(pod: dict[str, Any], path: str, value: Any) -> None:
         ("spec.containers.0.securityContext.capabilities", {"drop": ["KILL"]}),
         ("spec.containers.0.ports", [{"containerPort": 1, "hostPort": 1}]),
         ("spec.containers.0.livenessProbe", {"httpGet": {"host": "169.254.169.254"}}),
-        ("spec.initContainers", [{"name": "x"}]),
+        ("spec.initContainers", [{"name": "x", "image": "x", "securityContext": {"readOnlyRootFilesystem": True}}]),
         ("spec.automountServiceAccountToken", True),
         ("spec.enableServiceLinks", True),
         ("spec.containers.0.securityContext.readOnlyRootFilesystem", False),

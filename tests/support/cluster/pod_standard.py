@@ -29,8 +29,12 @@ def laxities(pod: Manifest) -> Iterator[str]:
         yield "service links"
     if spec.get("shareProcessNamespace"):
         yield "shareProcessNamespace"
-    for container in spec["containers"]:
+    for container in (*spec.get("initContainers", ()), *spec["containers"]):
         if not container["securityContext"].get("readOnlyRootFilesystem"):
             yield "a writable root"
-        if "lifecycle" in container or any("exec" in container[f"{kind}Probe"] for kind in ("startup", "liveness")):
+        if "lifecycle" in container or any(
+            "exec" in value for key, value in container.items() if key.endswith("Probe")
+        ):
             yield "commands beside the learner"
+        if "restartPolicy" in container:
+            yield "a sidecar"

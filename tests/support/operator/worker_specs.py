@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from gala import names
 
-# Every pod setting that a GalaRun allows.
+# Every pod setting that a GalaRun allows, except NFS volumes, which the restricted standard refuses.
 
 label = st.sampled_from(
     ["a", "b", "team", "example.com/part", "app.kubernetes.io/name", "app.kubernetes.io/managed-by"]
@@ -54,6 +54,12 @@ sources = st.one_of(
         lambda value: {"persistentVolumeClaim": value}
     ),
     with_required(
+        {"driver": object_name},
+        volumeAttributes=maps(label, label_values),
+        nodePublishSecretRef=st.fixed_dictionaries({"name": object_name}),
+        readOnly=st.booleans(),
+    ).map(lambda value: {"csi": value}),
+    with_required(
         {
             "spec": with_required(
                 {"resources": st.fixed_dictionaries({"requests": st.fixed_dictionaries({"storage": size})})},
@@ -74,8 +80,12 @@ def volumes_and_mounts(draw: st.DrawFn) -> dict[str, Any]:
         return {}
     name = st.sampled_from([volume["name"] for volume in volumes])
     mount = with_required({"name": name, "mountPath": mount_path}, readOnly=st.booleans(), subPath=st.just("x"))
-    mounts = draw(st.lists(mount, max_size=3, unique_by=lambda entry: normpath(entry["mountPath"])))
-    return {"volumes": volumes, "volumeMounts": mounts}
+    mounts = st.lists(mount, max_size=3, unique_by=lambda entry: normpath(entry["mountPath"]))
+    container = with_required(
+        {"name": st.sampled_from(["a", "b"]), "command": st.just(["true"])}, image=object_name, volumeMounts=mounts
+    )
+    containers = st.lists(container, max_size=2, unique_by=lambda entry: entry["name"])
+    return {"volumes": volumes, "volumeMounts": draw(mounts), "initContainers": draw(containers)}
 
 
 spread = with_required(
@@ -99,6 +109,8 @@ pod_template = some(
             terminationGracePeriodSeconds=st.integers(1, 3600),
             topologySpreadConstraints=st.lists(spread, max_size=2),
             securityContext=some(runAsUser=identity, runAsGroup=identity, fsGroup=identity),
+            dnsConfig=some(nameservers=st.just(["10.0.0.10"]), searches=st.lists(object_name, max_size=2)),
+            hostAliases=st.just([{"ip": "10.0.0.11", "hostnames": ["data.example.com"]}]),
         ),
         volumes_and_mounts(),
     ),
@@ -115,7 +127,9 @@ variable = st.one_of(
             ),
         }
     ),
+    st.just({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}),
 )
+variables = st.sampled_from([{"secretRef": {"name": "a"}}, {"configMapRef": {"name": "a"}, "prefix": "GALA"}])
 tolerations = st.sampled_from([{"operator": "Exists"}, {"key": "gpu", "value": "yes", "effect": "NoSchedule"}])
 affinity_part = maps(st.text(max_size=5), anything)
 workers = some(
@@ -129,6 +143,7 @@ workers = some(
     priorityClassName=object_name,
     serviceAccountName=object_name,
     env=st.lists(variable, max_size=3, unique_by=lambda entry: entry["name"]),
+    envFrom=st.lists(variables, max_size=2),
     podTemplate=pod_template,
 )
 checkpoints = st.sampled_from([{}, {"volume": {"size": "10Gi"}}, {"volume": {"claimName": "shared"}}])
@@ -159,7 +174,9 @@ EVERYTHING = {
         "env": [
             {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "hub", "key": "token"}}},
             {"name": "HOME", "value": "/scratch"},
+            {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
         ],
+        "envFrom": [{"secretRef": {"name": "licence", "optional": True}, "prefix": "SIM_"}],
         "podTemplate": {
             "metadata": {"labels": {"team": "rl"}, "annotations": {"example.com/note": "x"}},
             "spec": {
@@ -168,6 +185,8 @@ EVERYTHING = {
                     {"name": "roms", "configMap": {"name": "roms", "items": [{"key": "a", "path": "a.bin"}]}},
                     {"name": "keys", "secret": {"secretName": "keys", "defaultMode": 256}},
                     {"name": "data", "persistentVolumeClaim": {"claimName": "data", "readOnly": True}},
+                    {"name": "maps", "nfs": {"server": "files.example.com", "path": "/maps", "readOnly": True}},
+                    {"name": "vault", "csi": {"driver": "a.example.com", "volumeAttributes": {"class": "rl"}}},
                     {
                         "name": "big",
                         "ephemeral": {
@@ -178,7 +197,14 @@ EVERYTHING = {
                 "volumeMounts": [
                     {"name": "scratch", "mountPath": "/dev/shm"},
                     {"name": "data", "mountPath": "/data", "readOnly": True, "subPath": "atari"},
+                    {"name": "maps", "mountPath": "/maps"},
+                    {"name": "vault", "mountPath": "/vault"},
                 ],
+                "initContainers": [
+                    {"name": "fetch", "image": "tools:1", "volumeMounts": [{"name": "big", "mountPath": "/big"}]}
+                ],
+                "dnsConfig": {"searches": ["example.com"], "options": [{"name": "ndots", "value": "2"}]},
+                "hostAliases": [{"ip": "10.0.0.11", "hostnames": ["licence"]}],
                 "imagePullSecrets": [{"name": "registry"}],
                 "schedulerName": "volcano",
                 "runtimeClassName": "nvidia",

@@ -140,8 +140,9 @@ def _serialise_bounds(description: ModelDescription) -> dict[str, list[float | N
 
 
 def without_secrets(spec: RunSpec) -> dict[str, Any]:
-    """Return the spec as JSON without `worker.env`: models get shared, and the variables may hold tokens."""
-    return spec.model_dump(mode="json", by_alias=True, exclude={"worker": {"env"}})
+    """Return the spec as JSON without `worker.env` and init containers: models get shared, and both may hold tokens."""
+    worker: Any = {"env": True, "pod_template": {"spec": {"init_containers"}}}
+    return spec.model_dump(mode="json", by_alias=True, exclude={"worker": worker})
 
 
 def load_model(path: Path, schema: Schema | None = None) -> Model:

@@ -7,6 +7,7 @@ uses its pod settings. `gala.crd.admission_rules` repeats in CEL the checks that
 from __future__ import annotations
 
 import contextlib
+import ipaddress
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -24,8 +25,9 @@ from gala.spec.hooks import TRACKER_CREDENTIALS
 from gala.spec.parsing import problems
 from gala.spec.parsing.spellings import find_python_spellings
 from gala.spec.pod.affinity import PodSpecAffinity
+from gala.spec.pod.dns import DnsConfig
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.volumes import Volume
+from gala.spec.pod.volumes import Volume, VolumeMount
 from gala.spec.pod.worker import PodSpec, Resources, Worker, is_extended_resource
 from gala.spec.run import GalaRun, RunSpec, parse
 from gala.spec.storage import find_credential_problems
@@ -51,6 +53,12 @@ POD_GROUP: Final = (
 _OVERCOMMITTABLE: Final = ("cpu", "memory", "ephemeral-storage")
 _HUGE_PAGES: Final = "hugepages-"
 _DATA_KEY: Final = re.compile(r"(?!\.$|\.\.)[-._a-zA-Z0-9]+")
+_POD_FIELDS: Final = (
+    *("metadata.name", "metadata.namespace", "metadata.uid", "spec.nodeName", "spec.serviceAccountName"),
+    *("status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs"),
+)
+_POD_KEY: Final = re.compile(r"metadata\.(labels|annotations)\['(.*)'\]")
+_SEARCH_DOMAIN: Final = re.compile(r"\.|[-_a-z0-9]+(\.[-_a-z0-9]+)*\.?")
 _IMAGE_PART: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _IMAGE: Final = re.compile(
     rf"(?:(?:[A-Za-z0-9.-]+|\[[0-9A-Fa-f:]+\])(?::[0-9]+)?/)?{_IMAGE_PART}(?:/{_IMAGE_PART})*"
@@ -123,18 +131,18 @@ def _check_credentials(spec: RunSpec) -> list[Problem]:
 
 
 def _check_storage_folder(spec: RunSpec) -> Iterator[Problem]:
-    """A folder outlives the pods, and is the same in all of them, only on an existing claim."""
+    """A folder outlives the pods, and is the same in all of them, only on an existing claim or an NFS export."""
     if spec.storage is None or not spec.storage.uri.startswith("file://"):
         return
     folder = PurePosixPath(normpath("/" + spec.storage.uri.removeprefix("file://").lstrip("/")))
     pod = spec.worker.pod_template.spec if spec.worker.pod_template else PodSpec()
-    claims = {each.name for each in pod.volumes if (claim := each.persistent_volume_claim) and not claim.read_only}
+    claims = {each.name for each in pod.volumes if each.keeps_files}
     mounts = [mount for mount in pod.volume_mounts if folder.is_relative_to(mount.mount_path)]
     innermost = max(mounts, key=lambda mount: len(PurePosixPath(mount.mount_path).parts), default=None)
     if folder.is_relative_to(names.OUTPUT_MOUNT):
         message = f"must not be in {names.OUTPUT_MOUNT}, the pods' working folder"
     elif innermost is None or innermost.read_only or innermost.name not in claims:
-        message = "must be on a writable claim that all pods mount, or the run's files would be lost with its pods"
+        message = "must be on a writable claim or NFS volume that all pods mount, or its files would be lost with them"
     else:
         return
     remedy = "use s3://, gs:// or az://, or a folder on a ReadWriteMany claim that spec.worker.podTemplate mounts"
@@ -204,10 +212,14 @@ def _check_data_key(path: str, key: str) -> Iterator[Problem]:
         yield _problem(path, key, "must be a key of a Secret or ConfigMap", remedy)
 
 
-def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
-    if worker.image is not None and not _IMAGE.fullmatch(worker.image):
+def _check_image(path: str, image: str | None) -> Iterator[Problem]:
+    if image is not None and not _IMAGE.fullmatch(image):
         remedy = "write [host/]name[:tag][@digest], with the name in lower case"
-        yield _problem(f"{path}.image", worker.image, "must be an image reference", remedy)
+        yield _problem(path, image, "must be an image reference", remedy)
+
+
+def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
+    yield from _check_image(f"{path}.image", worker.image)
     yield from _check_resources(f"{path}.resources", worker.resources)
     yield from _check_key(f"{path}.gpuResourceName", worker.gpu_resource_name)
     for index, claim in enumerate(worker.resource_claims or ()):
@@ -226,16 +238,33 @@ def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
     yield from _check_object_names(
         path, priorityClassName=worker.priority_class_name, serviceAccountName=worker.service_account_name
     )
+    yield from _check_variables(path, worker)
+    if (template := worker.pod_template) is not None:
+        for check in (_check_metadata, _check_pod_group):
+            yield from check(f"{path}.podTemplate.metadata", template.metadata.labels, template.metadata.annotations)
+        yield from _check_pod_spec(f"{path}.podTemplate.spec", template.spec)
+
+
+def _check_variables(path: str, worker: Worker) -> Iterator[Problem]:
     for index, variable in enumerate(worker.env):
         if (source := variable.value_from) is not None:
             for field, ref in (("secretKeyRef", source.secret_key_ref), ("configMapKeyRef", source.config_map_key_ref)):
                 if ref is not None:
                     yield from _check_object_names(f"{path}.env[{index}].valueFrom.{field}", name=ref.name)
                     yield from _check_data_key(f"{path}.env[{index}].valueFrom.{field}.key", ref.key)
-    if (template := worker.pod_template) is not None:
-        for check in (_check_metadata, _check_pod_group):
-            yield from check(f"{path}.podTemplate.metadata", template.metadata.labels, template.metadata.annotations)
-        yield from _check_pod_spec(f"{path}.podTemplate.spec", template.spec)
+            if source.field_ref is not None:
+                entry = f"{path}.env[{index}].valueFrom.fieldRef.fieldPath"
+                yield from _check_field_path(entry, source.field_ref.field_path)
+    for index, each in enumerate(worker.env_from or ()):
+        for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
+            yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)
+
+
+def _check_field_path(path: str, field: str) -> Iterator[Problem]:
+    key = _POD_KEY.fullmatch(field)
+    if field not in _POD_FIELDS and not (key and is_qualified_name(key[2] if key[1] == "labels" else key[2].lower())):
+        remedy = f"use {', '.join(_POD_FIELDS)}, metadata.labels['KEY'] or metadata.annotations['KEY']"
+        yield _problem(path, field, "must be a field that a pod offers as a variable", remedy)
 
 
 def _check_affinity(path: str, affinity: Mapping[str, Any]) -> Iterator[Problem]:
@@ -289,10 +318,11 @@ def _check_resource(path: str, name: str, amount: str) -> Iterator[Problem]:
 def _check_pod_spec(path: str, pod: PodSpec) -> Iterator[Problem]:
     for index, volume in enumerate(pod.volumes):
         yield from _check_volume(f"{path}.volumes[{index}]", volume)
-    for index, mount in enumerate(pod.volume_mounts):
-        if mount.sub_path and _escapes_volume(mount.sub_path):
-            message = "must be a relative path without .. in it"
-            yield _problem(f"{path}.volumeMounts[{index}].subPath", mount.sub_path, message)
+    yield from _check_mounts(path, pod.volume_mounts)
+    for index, container in enumerate(pod.init_containers or ()):
+        yield from _check_image(f"{path}.initContainers[{index}].image", container.image)
+        yield from _check_mounts(f"{path}.initContainers[{index}]", container.volume_mounts)
+    yield from _check_name_resolution(path, pod)
     for index, secret in enumerate(pod.image_pull_secrets):
         yield from _check_object_names(f"{path}.imagePullSecrets[{index}]", name=secret.name)
     yield from _check_object_names(path, runtimeClassName=pod.runtime_class_name)
@@ -308,6 +338,37 @@ def _check_pod_spec(path: str, pod: PodSpec) -> Iterator[Problem]:
             yield from _check_keys(f"{entry}.labelSelector.matchLabels", selector.match_labels)
             for number, expression in enumerate(selector.match_expressions):
                 yield from _check_key(f"{entry}.labelSelector.matchExpressions[{number}].key", expression.key)
+
+
+def _check_name_resolution(path: str, pod: PodSpec) -> Iterator[Problem]:
+    dns = pod.dns_config or DnsConfig()
+    addresses = {f"dnsConfig.nameservers[{index}]": server for index, server in enumerate(dns.nameservers)}
+    for index, domain in enumerate(dns.searches):
+        if not _SEARCH_DOMAIN.fullmatch(domain):
+            remedy = "write it in lower case, such as data.example.com"
+            yield _problem(f"{path}.dnsConfig.searches[{index}]", domain, "must be a domain name", remedy)
+    for index, alias in enumerate(pod.host_aliases or ()):
+        addresses[f"hostAliases[{index}].ip"] = alias.ip
+        hostnames = {f"hostnames[{number}]": name for number, name in enumerate(alias.hostnames)}
+        yield from _check_object_names(f"{path}.hostAliases[{index}]", **hostnames)
+    for field, address in addresses.items():
+        if not _is_address(address):
+            yield _problem(f"{path}.{field}", address, "must be an IP address", "write one such as 10.0.0.10")
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return "%" not in text  # Python allows a zone
+
+
+def _check_mounts(path: str, mounts: Iterable[VolumeMount]) -> Iterator[Problem]:
+    for index, mount in enumerate(mounts):
+        if mount.sub_path and _escapes_volume(mount.sub_path):
+            message = "must be a relative path without .. in it"
+            yield _problem(f"{path}.volumeMounts[{index}].subPath", mount.sub_path, message)
 
 
 def _escapes_volume(path: str) -> bool:
@@ -327,6 +388,16 @@ def _check_volume(path: str, volume: Volume) -> Iterator[Problem]:
                 yield _problem(f"{path}.{field}.items[{index}].path", item.path, message)
     if (existing := volume.persistent_volume_claim) is not None:
         yield from _check_object_names(f"{path}.persistentVolumeClaim", claimName=existing.claim_name)
+    if (nfs := volume.nfs) is not None:
+        if not is_dns_subdomain(nfs.server.lower().removesuffix(".")) and not _is_address(nfs.server.strip("[]")):
+            remedy = "write the server alone, and the export in path"
+            yield _problem(f"{path}.nfs.server", nfs.server, "must be a host name or an IP address", remedy)
+        if not nfs.path.startswith("/"):
+            yield _problem(f"{path}.nfs.path", nfs.path, "must be an absolute path", "begin it with /")
+    if (csi := volume.csi) is not None:
+        yield from _check_object_names(f"{path}.csi", driver=csi.driver.lower())
+        if (secret := csi.node_publish_secret_ref) is not None:
+            yield from _check_object_names(f"{path}.csi.nodePublishSecretRef", name=secret.name)
     if volume.ephemeral is not None:
         path = f"{path}.ephemeral.volumeClaimTemplate"
         metadata = volume.ephemeral.volume_claim_template.metadata

@@ -92,9 +92,9 @@ def _storage_warnings(spec: RunSpec) -> list[str]:
 
 
 def _mounts_claim_as_output(spec: RunSpec) -> bool:
-    """Return whether the pod template mounts an existing claim in place of the checkpoint volume."""
+    """Return whether the pod template mounts an existing claim or an NFS export in place of the checkpoint volume."""
     if spec.worker.pod_template is None:
         return False
     pod = spec.worker.pod_template.spec
-    claims = {volume.name for volume in pod.volumes if volume.persistent_volume_claim is not None}
+    claims = {volume.name for volume in pod.volumes if volume.keeps_files}
     return any(m.name in claims and m.mount_path.rstrip("/") == names.OUTPUT_MOUNT for m in pod.volume_mounts)

@@ -27,7 +27,7 @@ FORBIDDEN_POD_FIELDS: Final = {
         "it is refused on purpose: permission to create a GalaRun must not give access to the node",
     ),
     **dict.fromkeys(
-        ("containers", "initContainers", "ephemeralContainers", "serviceAccount", "automountServiceAccountToken"),
+        ("containers", "ephemeralContainers", "serviceAccount", "automountServiceAccountToken"),
         "the operator defines the pod's containers; spec.worker has the fields that may be set",
     ),
 }

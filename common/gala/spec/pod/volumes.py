@@ -14,6 +14,7 @@ from gala.names import PLAN_MOUNT
 from gala.spec.base import (
     ABSOLUTE_PATH,
     Annotations,
+    Attributes,
     DataKey,
     DnsLabel,
     Integer,
@@ -27,7 +28,7 @@ from gala.spec.base import (
     forbid_reserved_keys,
 )
 
-VOLUME_SOURCES: Final = ("empty_dir", "config_map", "secret", "persistent_volume_claim", "ephemeral")
+VOLUME_SOURCES: Final = ("empty_dir", "config_map", "secret", "persistent_volume_claim", "ephemeral", "nfs", "csi")
 
 AccessMode = Literal["ReadWriteOnce", "ReadWriteOncePod", "ReadWriteMany", "ReadOnlyMany"]
 Mode = Annotated[Integer, Field(ge=0, le=0o777)]
@@ -122,6 +123,34 @@ class EphemeralClaim(Section):
     volume_claim_template: ClaimTemplate = Field(description="Template of the claim that is created for each pod.")
 
 
+class NfsExport(Section):
+    """An NFS export."""
+
+    server: Annotated[str, StringConstraints(min_length=1, max_length=253)] = Field(
+        description="Host name or IP address, as the nodes reach it."
+    )
+    path: Annotated[str, StringConstraints(min_length=1, max_length=1024)] = Field(description="The exported path.")
+    read_only: Switch = Field(default=False, description="Mount without write access.")
+
+
+class SecretReference(Section):
+    """A Secret."""
+
+    name: ObjectName = Field(description="Its name, in the run's namespace.")
+
+
+class CsiVolume(Section):
+    """An inline volume of a CSI driver."""
+
+    driver: Annotated[str, StringConstraints(min_length=1, max_length=63)] = Field(description="Name of the driver.")
+    volume_attributes: Attributes = Field(default={}, description="The driver's settings.")
+    node_publish_secret_ref: SecretReference | None = Field(default=None, description="Credentials for the driver.")
+    fs_type: Annotated[str, StringConstraints(max_length=63)] | None = Field(
+        default=None, description="The file system, such as ext4."
+    )
+    read_only: Switch = Field(default=False, description="Mount without write access.")
+
+
 class Volume(Section):
     """A volume of a learner's pod: a name and exactly one source. Other sources, above all hostPath, are refused."""
 
@@ -133,15 +162,25 @@ class Volume(Section):
     secret: SecretFiles | None = Field(default=None, description="The files of a Secret.")
     persistent_volume_claim: ExistingClaim | None = Field(default=None, description="An existing claim.")
     ephemeral: EphemeralClaim | None = Field(default=None, description="A claim that is deleted with the pod.")
+    nfs: NfsExport | None = Field(
+        default=None, description="An NFS export. A namespace at the Pod Security level restricted refuses it."
+    )
+    csi: CsiVolume | None = Field(default=None, description="An inline volume of a CSI driver.")
+
+    @property
+    def keeps_files(self) -> bool:
+        """Whether pods can write files to it that outlive them. Of a CSI volume only its driver knows that."""
+        source = self.persistent_volume_claim or self.nfs
+        return source is not None and not source.read_only
 
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
             path="",
             holds=lambda volume: sum(getattr(volume, source) is not None for source in VOLUME_SOURCES) == 1,
             cel="[has(self.emptyDir), has(self.configMap), has(self.secret), has(self.persistentVolumeClaim),"
-            " has(self.ephemeral)].filter(present, present).size() == 1",
+            " has(self.ephemeral), has(self.nfs), has(self.csi)].filter(present, present).size() == 1",
             message="must have exactly one source",
-            remedy="keep one of emptyDir, configMap, secret, persistentVolumeClaim, ephemeral",
+            remedy="keep one of emptyDir, configMap, secret, persistentVolumeClaim, ephemeral, nfs, csi",
         ),
         Rule(
             path="name",
@@ -154,7 +193,7 @@ class Volume(Section):
 
 
 class VolumeMount(Section):
-    """A mount of a volume in the learner's container."""
+    """A mount of a volume in a container."""
 
     name: DnsLabel = Field(description="Name of the volume.")
     mount_path: Annotated[str, StringConstraints(max_length=1024, pattern=ABSOLUTE_PATH)] = Field(

@@ -15,7 +15,6 @@ from gala.spec.base import (
     EMPTY_MEANS_UNSET,
     ENVIRONMENT_VARIABLE,
     LABEL_KEY,
-    PRINTABLE_ASCII,
     DataKey,
     DnsLabel,
     Integer,
@@ -29,6 +28,8 @@ from gala.spec.base import (
     Switch,
     unique_by,
 )
+from gala.spec.pod.dns import DnsConfig, HostAlias
+from gala.spec.pod.init_containers import Image, InitContainer
 from gala.spec.pod.scheduling import Affinity, SpreadConstraint, Toleration
 from gala.spec.pod.volumes import ClaimMetadata, Volume, VolumeMount
 
@@ -41,6 +42,8 @@ PROFILE_PREFIXES: Final = (
 )
 """Prefixes of annotations that, on some API servers, override the confinement in a pod's securityContext."""
 
+_VariableName = Annotated[str, StringConstraints(min_length=1, max_length=256, pattern=ENVIRONMENT_VARIABLE)]
+_RESERVED_REMEDY: Final = "use another name: the launcher configures its workers with these variables"
 _UNIQUE_NAMES, _BY_NAME = unique_by("name")
 _UNIQUE_PATHS, _BY_PATH = unique_by("mount_path")
 
@@ -58,19 +61,28 @@ class KeySelector(Section):
     optional: Switch = Field(default=False, description="Start the pod even if the object or the key does not exist.")
 
 
+class FieldSelector(Section):
+    """A field of the pod."""
+
+    field_path: Annotated[str, StringConstraints(max_length=512)] = Field(
+        description="Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank']."
+    )
+
+
 class ValueSource(Section):
     """The source of an environment variable's value."""
 
     secret_key_ref: KeySelector | None = Field(default=None, description="A key of a Secret.")
     config_map_key_ref: KeySelector | None = Field(default=None, description="A key of a ConfigMap.")
+    field_ref: FieldSelector | None = Field(default=None, description="A field of the pod.")
 
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
             path="",
-            holds=lambda source: (source.secret_key_ref is None) != (source.config_map_key_ref is None),
-            cel="has(self.secretKeyRef) != has(self.configMapKeyRef)",
-            message="must have exactly one of secretKeyRef and configMapKeyRef",
-            remedy="keep one of the two",
+            holds=lambda source: [source.secret_key_ref, source.config_map_key_ref, source.field_ref].count(None) == 2,
+            cel="[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given, given)",
+            message="must have exactly one of secretKeyRef, configMapKeyRef and fieldRef",
+            remedy="keep one of them",
         ),
     )
 
@@ -78,9 +90,7 @@ class ValueSource(Section):
 class EnvironmentVariable(Section):
     """One environment variable of a learner's container."""
 
-    name: Annotated[str, StringConstraints(min_length=1, max_length=256, pattern=ENVIRONMENT_VARIABLE)] = Field(
-        description="Name of the variable. Names that begin with GALA_ are reserved."
-    )
+    name: _VariableName = Field(description="Name of the variable. Names that begin with GALA_ are reserved.")
     value: Annotated[str, StringConstraints(max_length=32768)] | None = Field(default=None, description="The value.")
     value_from: ValueSource | None = Field(default=None, description="Source of the value, instead of `value`.")
 
@@ -90,7 +100,7 @@ class EnvironmentVariable(Section):
             holds=lambda variable: not variable.name.startswith(RESERVED_PREFIX),
             cel=f"!self.name.startsWith('{RESERVED_PREFIX}')",
             message=f"must not begin with {RESERVED_PREFIX}",
-            remedy="use another name: the launcher configures its workers with these variables",
+            remedy=_RESERVED_REMEDY,
         ),
         Rule(
             path="valueFrom",
@@ -98,6 +108,38 @@ class EnvironmentVariable(Section):
             cel="!(has(self.value) && has(self.valueFrom))",
             message="must not be set together with value",
             remedy="keep one of value and valueFrom",
+        ),
+    )
+
+
+class ObjectSelector(Section):
+    """All keys of a Secret or ConfigMap."""
+
+    name: ObjectName = Field(description="Its name, in the run's namespace.")
+    optional: Switch = Field(default=False, description="Start the pod even if it does not exist.")
+
+
+class EnvironmentSource(Section):
+    """A Secret or ConfigMap whose keys become environment variables."""
+
+    secret_ref: ObjectSelector | None = Field(default=None, description="A Secret.")
+    config_map_ref: ObjectSelector | None = Field(default=None, description="A ConfigMap.")
+    prefix: _VariableName | None = Field(default=None, description="Put before each key.")
+
+    rules: ClassVar[tuple[Rule, ...]] = (
+        Rule(
+            path="",
+            holds=lambda source: (source.secret_ref is None) != (source.config_map_ref is None),
+            cel="has(self.secretRef) != has(self.configMapRef)",
+            message="must have exactly one of secretRef and configMapRef",
+            remedy="keep one of the two",
+        ),
+        Rule(
+            path="prefix",
+            holds=lambda source: not (source.prefix or "").startswith(RESERVED_PREFIX),
+            cel=f"!has(self.prefix) || !self.prefix.startsWith('{RESERVED_PREFIX}')",
+            message=f"must not begin with {RESERVED_PREFIX}",
+            remedy=_RESERVED_REMEDY,
         ),
     )
 
@@ -205,6 +247,17 @@ class PodSpec(Section):
         default=(), description="Constraints that spread the learners over nodes and zones."
     )
     security_context: PodSecurityContext | None = Field(default=None, description="User and groups of the pods.")
+    init_containers: Annotated[
+        Annotated[tuple[InitContainer, ...], Field(max_length=8), _UNIQUE_NAMES] | None, EMPTY_MEANS_UNSET
+    ] = Field(
+        default=None,
+        description="Containers that run in turn before the learners, and before the final evaluation.",
+        json_schema_extra=_BY_NAME,
+    )
+    dns_config: DnsConfig | None = Field(default=None, description="Additions to /etc/resolv.conf.")
+    host_aliases: Annotated[Annotated[tuple[HostAlias, ...], Field(max_length=32)] | None, EMPTY_MEANS_UNSET] = Field(
+        default=None, description="Additions to /etc/hosts."
+    )
 
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
@@ -212,6 +265,17 @@ class PodSpec(Section):
             holds=lambda pod: {mount.name for mount in pod.volume_mounts} <= {volume.name for volume in pod.volumes},
             cel="self.volumeMounts.all(mount, self.volumes.exists(volume, volume.name == mount.name))",
             message="must name volumes that are listed in volumes",
+            remedy="add the volume to podTemplate.spec.volumes",
+        ),
+        Rule(
+            path="initContainers",
+            holds=lambda pod: (
+                {mount.name for each in pod.init_containers or () for mount in each.volume_mounts}
+                <= {volume.name for volume in pod.volumes}
+            ),
+            cel="!has(self.initContainers) || self.initContainers.all(each,"
+            " each.volumeMounts.all(mount, self.volumes.exists(volume, volume.name == mount.name)))",
+            message="must mount only volumes that are listed in volumes",
             remedy="add the volume to podTemplate.spec.volumes",
         ),
     )
@@ -227,7 +291,7 @@ class PodTemplate(Section):
 class Worker(Section):
     """The pods that the learners run in. `gala run` reads only `gpus` and `cpuRoles`."""
 
-    image: Annotated[str, StringConstraints(min_length=1, max_length=1024, pattern=PRINTABLE_ASCII)] | None = Field(
+    image: Image | None = Field(
         default=None, description="Container image of the learners; unset = the operator's default worker image."
     )
     image_pull_policy: Literal["Always", "IfNotPresent", "Never"] = Field(
@@ -279,6 +343,9 @@ class Worker(Section):
     )
     env: Annotated[tuple[EnvironmentVariable, ...], Field(max_length=64), _UNIQUE_NAMES] = Field(
         default=(), description="Environment variables of the learners, with unique names.", json_schema_extra=_BY_NAME
+    )
+    env_from: Annotated[Annotated[tuple[EnvironmentSource, ...], Field(max_length=16)] | None, EMPTY_MEANS_UNSET] = (
+        Field(default=None, description="Secrets and ConfigMaps whose keys become variables, unless `env` has them.")
     )
     pod_template: PodTemplate | None = Field(default=None, description="Additional, restricted settings of the pods.")
 

@@ -1,0 +1,65 @@
+"""What an init container gets from the learner's container, and what it does not."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from gala.plan import plan
+from gala_operator.manifests.pods import build_files_pod
+from pod_manifests import OWNER, SETTINGS, container_of, learner_of, results_of, run_with
+
+FETCH = {"name": "fetch", "image": "tools:1", "args": ["get"], "volumeMounts": [{"name": "data", "mountPath": "/data"}]}
+UNPACK = {"name": "unpack", "command": ["tar"]}
+KEYS = {"secretRef": {"name": "keys", "optional": False}}
+
+
+def make_run(containers: tuple[Any, ...] = (FETCH, UNPACK), **pod: Any) -> Any:
+    worker = {
+        "resources": {"requests": {"cpu": 2}, "limits": {"memory": "4Gi", "example.com/device": 1}},
+        "env": [{"name": "SET", "value": "maps"}],
+        "envFrom": [KEYS],
+        "podTemplate": {"spec": {"volumes": [{"name": "data", "emptyDir": {}}], "initContainers": containers, **pod}},
+    }
+    storage = {"uri": "s3://runs", "secretName": "storage"}
+    return run_with(worker=worker, storage=storage, gossip={"tls": {"secretName": "tls"}})
+
+
+def test_they_run_in_order_with_their_own_image_or_the_learners() -> None:
+    fetch, unpack = learner_of(make_run())["spec"]["initContainers"]
+    assert (fetch["name"], fetch["image"], fetch["args"], fetch.get("command")) == ("fetch", "tools:1", ["get"], None)
+    assert (unpack["name"], unpack["image"], unpack["command"]) == ("unpack", SETTINGS.worker_image, ["tar"])
+
+
+def test_they_get_the_users_variables_but_no_gpu_and_none_of_the_runs_secrets() -> None:
+    pod = learner_of(make_run())
+    assert container_of(pod)["envFrom"] == [KEYS, {"secretRef": {"name": "storage"}}]
+    assert "gala-tls" in {mount["name"] for mount in container_of(pod)["volumeMounts"]}
+    fetch, _ = pod["spec"]["initContainers"]
+    variables = {each["name"]: each["value"] for each in fetch["env"]}
+    assert variables.items() >= {"SET": "maps", "HOME": "/tmp", "NVIDIA_VISIBLE_DEVICES": "void"}.items()
+    assert fetch["envFrom"] == [KEYS]
+    assert {each["mountPath"]: each["name"] for each in fetch["volumeMounts"]} == {"/tmp": "gala-tmp", "/data": "data"}
+    assert fetch["resources"] == {"requests": {"cpu": "2"}, "limits": {"memory": "4Gi"}}
+
+
+def test_the_results_pod_runs_them_with_its_small_requests_and_a_pod_that_only_serves_files_does_not() -> None:
+    run = make_run()
+    pod = results_of(run)
+    assert [each["resources"] for each in pod["spec"]["initContainers"]] == [container_of(pod)["resources"]] * 2
+    files = build_files_pod(run, OWNER, plan(run), 0, settings=SETTINGS, small_requests=True, reduced_limits=False)
+    assert "initContainers" not in files["spec"]
+
+
+@pytest.mark.parametrize(("chosen", "user"), [({}, 65532), ({"runAsUser": 1000}, None)])
+def test_another_image_runs_as_the_learners_user(chosen: dict[str, int], user: int | None) -> None:
+    fetch, unpack = learner_of(make_run(securityContext=chosen))["spec"]["initContainers"]
+    assert (fetch["securityContext"].get("runAsUser"), unpack["securityContext"].get("runAsUser")) == (user, None)
+
+
+def test_a_users_volume_replaces_the_temporary_folder() -> None:
+    mounts = [{"name": "data", "mountPath": "/tmp/"}]
+    for run in (make_run((UNPACK,), volumeMounts=mounts), make_run((UNPACK | {"volumeMounts": mounts},))):
+        [unpack] = learner_of(run)["spec"]["initContainers"]
+        assert [mount["name"] for mount in unpack["volumeMounts"]] == ["data"]
