@@ -1182,8 +1182,9 @@ spec:
                           description: Source of the value, instead of `value`.
                           type: object
                           x-kubernetes-validations:
-                          - rule: has(self.secretKeyRef) != has(self.configMapKeyRef)
-                            message: must have exactly one of secretKeyRef and configMapKeyRef; keep one of the two
+                          - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given,
+                              given)'
+                            message: must have exactly one of secretKeyRef, configMapKeyRef and fieldRef; keep one of them
                           properties:
                             secretKeyRef:
                               description: A key of a Secret.
@@ -1229,10 +1230,73 @@ spec:
                                   description: Start the pod even if the object or the key does not exist.
                                   type: boolean
                                   default: false
+                            fieldRef:
+                              description: A field of the pod.
+                              type: object
+                              required:
+                              - fieldPath
+                              properties:
+                                fieldPath:
+                                  description: Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank'].
+                                  type: string
+                                  maxLength: 512
                     maxItems: 64
                     x-kubernetes-list-map-keys:
                     - name
                     x-kubernetes-list-type: map
+                  envFrom:
+                    description: Secrets and ConfigMaps whose keys become variables, unless `env` has them.
+                    type: array
+                    items:
+                      description: A Secret or ConfigMap whose keys become environment variables.
+                      type: object
+                      x-kubernetes-validations:
+                      - rule: has(self.secretRef) != has(self.configMapRef)
+                        message: must have exactly one of secretRef and configMapRef; keep one of the two
+                      - rule: '!has(self.prefix) || !self.prefix.startsWith(''GALA_'')'
+                        message: 'must not begin with GALA_; use another name: the launcher configures its workers with these
+                          variables'
+                        fieldPath: .prefix
+                      properties:
+                        secretRef:
+                          description: A Secret.
+                          type: object
+                          required:
+                          - name
+                          properties:
+                            name:
+                              description: Its name, in the run's namespace.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                              pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                            optional:
+                              description: Start the pod even if it does not exist.
+                              type: boolean
+                              default: false
+                        configMapRef:
+                          description: A ConfigMap.
+                          type: object
+                          required:
+                          - name
+                          properties:
+                            name:
+                              description: Its name, in the run's namespace.
+                              type: string
+                              maxLength: 253
+                              minLength: 1
+                              pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                            optional:
+                              description: Start the pod even if it does not exist.
+                              type: boolean
+                              default: false
+                        prefix:
+                          description: Put before each key.
+                          type: string
+                          maxLength: 256
+                          minLength: 1
+                          pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                    maxItems: 16
                   podTemplate:
                     description: Additional, restricted settings of the pods.
                     type: object
@@ -1290,6 +1354,10 @@ spec:
                         - rule: self.volumeMounts.all(mount, self.volumes.exists(volume, volume.name == mount.name))
                           message: must name volumes that are listed in volumes; add the volume to podTemplate.spec.volumes
                           fieldPath: .volumeMounts
+                        - rule: '!has(self.initContainers) || self.initContainers.all(each, each.volumeMounts.all(mount, self.volumes.exists(volume,
+                            volume.name == mount.name)))'
+                          message: must mount only volumes that are listed in volumes; add the volume to podTemplate.spec.volumes
+                          fieldPath: .initContainers
                         properties:
                           volumes:
                             description: Additional volumes, with unique names.
@@ -1303,9 +1371,9 @@ spec:
                               - name
                               x-kubernetes-validations:
                               - rule: '[has(self.emptyDir), has(self.configMap), has(self.secret), has(self.persistentVolumeClaim),
-                                  has(self.ephemeral)].filter(present, present).size() == 1'
+                                  has(self.ephemeral), has(self.nfs), has(self.csi)].filter(present, present).size() == 1'
                                 message: must have exactly one source; keep one of emptyDir, configMap, secret, persistentVolumeClaim,
-                                  ephemeral
+                                  ephemeral, nfs, csi
                               - rule: '!self.name.startsWith(''gala-'')'
                                 message: 'must not begin with gala-; use another name: these are reserved for the operator''s
                                   volumes'
@@ -1543,6 +1611,67 @@ spec:
                                                     maxLength: 32
                                                     pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                                                     x-kubernetes-int-or-string: true
+                                nfs:
+                                  description: An NFS export. A namespace at the Pod Security level restricted refuses it.
+                                  type: object
+                                  required:
+                                  - server
+                                  - path
+                                  properties:
+                                    server:
+                                      description: Host name or IP address, as the nodes reach it.
+                                      type: string
+                                      maxLength: 253
+                                      minLength: 1
+                                    path:
+                                      description: The exported path.
+                                      type: string
+                                      maxLength: 1024
+                                      minLength: 1
+                                    readOnly:
+                                      description: Mount without write access.
+                                      type: boolean
+                                      default: false
+                                csi:
+                                  description: An inline volume of a CSI driver.
+                                  type: object
+                                  required:
+                                  - driver
+                                  properties:
+                                    driver:
+                                      description: Name of the driver.
+                                      type: string
+                                      maxLength: 63
+                                      minLength: 1
+                                    volumeAttributes:
+                                      description: The driver's settings.
+                                      type: object
+                                      default: {}
+                                      maxProperties: 64
+                                      additionalProperties:
+                                        description: One entry.
+                                        type: string
+                                        maxLength: 4096
+                                    nodePublishSecretRef:
+                                      description: Credentials for the driver.
+                                      type: object
+                                      required:
+                                      - name
+                                      properties:
+                                        name:
+                                          description: Its name, in the run's namespace.
+                                          type: string
+                                          maxLength: 253
+                                          minLength: 1
+                                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                    fsType:
+                                      description: The file system, such as ext4.
+                                      type: string
+                                      maxLength: 63
+                                    readOnly:
+                                      description: Mount without write access.
+                                      type: boolean
+                                      default: false
                             maxItems: 32
                             x-kubernetes-list-map-keys:
                             - name
@@ -1552,7 +1681,7 @@ spec:
                             type: array
                             default: []
                             items:
-                              description: A mount of a volume in the learner's container.
+                              description: A mount of a volume in a container.
                               type: object
                               required:
                               - name
@@ -1738,6 +1867,168 @@ spec:
                                 type: integer
                                 minimum: 1
                                 maximum: 2147483647
+                          initContainers:
+                            description: Containers that run in turn before the learners, and before the final evaluation.
+                            type: array
+                            items:
+                              description: A container that has the learner's variables, /tmp, CPU, memory and confinement,
+                                and no GPU.
+                              type: object
+                              required:
+                              - name
+                              x-kubernetes-validations:
+                              - rule: '!(self.name in [''learner'', ''results''])'
+                                message: 'must not be learner or results; use another name: these are the operator''s containers'
+                                fieldPath: .name
+                              - rule: has(self.image) || self.command.size() + self.args.size() > 0
+                                message: 'must be set if there is no image; say what to run: the learners'' image would start
+                                  a learner'
+                                fieldPath: .command
+                              properties:
+                                name:
+                                  description: Name of the container.
+                                  type: string
+                                  maxLength: 63
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                image:
+                                  description: Its image; unset = the learners'.
+                                  type: string
+                                  maxLength: 1024
+                                  minLength: 1
+                                  pattern: ^[!-~]+$
+                                command:
+                                  description: Replaces the image's entry point.
+                                  type: array
+                                  default: []
+                                  items:
+                                    description: One entry.
+                                    type: string
+                                    maxLength: 32768
+                                  maxItems: 64
+                                args:
+                                  description: Replaces the image's arguments.
+                                  type: array
+                                  default: []
+                                  items:
+                                    description: One entry.
+                                    type: string
+                                    maxLength: 32768
+                                  maxItems: 64
+                                volumeMounts:
+                                  description: Its mounts of the pod's `volumes`.
+                                  type: array
+                                  default: []
+                                  items:
+                                    description: A mount of a volume in a container.
+                                    type: object
+                                    required:
+                                    - name
+                                    - mountPath
+                                    x-kubernetes-validations:
+                                    - rule: '!(self.mountPath + ''/'').startsWith(''/etc/gala/'')'
+                                      message: 'must not be /etc/gala or below it; mount it elsewhere: the learner reads its
+                                        plan from there'
+                                      fieldPath: .mountPath
+                                    properties:
+                                      name:
+                                        description: Name of the volume.
+                                        type: string
+                                        maxLength: 63
+                                        minLength: 1
+                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      mountPath:
+                                        description: Absolute path in the container.
+                                        type: string
+                                        maxLength: 1024
+                                        pattern: ^(/([^/:.]|\.[^/:.]|\.\.[^/:])[^/:]*)+/?$
+                                      subPath:
+                                        description: Path inside the volume; unset = its root.
+                                        type: string
+                                        maxLength: 1024
+                                      readOnly:
+                                        description: Mount without write access.
+                                        type: boolean
+                                        default: false
+                                  maxItems: 16
+                                  x-kubernetes-list-map-keys:
+                                  - mountPath
+                                  x-kubernetes-list-type: map
+                            maxItems: 8
+                            x-kubernetes-list-map-keys:
+                            - name
+                            x-kubernetes-list-type: map
+                          dnsConfig:
+                            description: Additions to /etc/resolv.conf.
+                            type: object
+                            properties:
+                              nameservers:
+                                description: IP addresses of servers, which follow the cluster's.
+                                type: array
+                                default: []
+                                items:
+                                  description: One entry.
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                maxItems: 3
+                              searches:
+                                description: Search domains.
+                                type: array
+                                default: []
+                                items:
+                                  description: One entry.
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                maxItems: 32
+                              options:
+                                description: Resolver options.
+                                type: array
+                                default: []
+                                items:
+                                  description: An option of the resolver.
+                                  type: object
+                                  required:
+                                  - name
+                                  properties:
+                                    name:
+                                      description: Its name, such as ndots.
+                                      type: string
+                                      maxLength: 253
+                                      minLength: 1
+                                    value:
+                                      description: Its value.
+                                      type: string
+                                      maxLength: 253
+                                      minLength: 1
+                                maxItems: 16
+                          hostAliases:
+                            description: Additions to /etc/hosts.
+                            type: array
+                            items:
+                              description: A line of the pods' /etc/hosts.
+                              type: object
+                              required:
+                              - ip
+                              - hostnames
+                              properties:
+                                ip:
+                                  description: The IP address.
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                hostnames:
+                                  description: Its names.
+                                  type: array
+                                  items:
+                                    description: One entry.
+                                    type: string
+                                    maxLength: 253
+                                    minLength: 1
+                                  maxItems: 32
+                                  minItems: 1
+                            maxItems: 32
               code:
                 description: The user's files and pip requirements.
                 type: object

@@ -64,7 +64,14 @@ READINESS_GATES: Final = "ReadinessGatesNotReady"
 SELECTED_NODE: Final = "volume.kubernetes.io/selected-node"
 """The scheduler's annotation on a claim whose volume is to be provisioned."""
 IMAGE_PROBLEMS: Final = frozenset(
-    {"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "CreateContainerConfigError"}
+    {
+        "ErrImagePull",
+        "ImagePullBackOff",
+        "ErrImageNeverPull",
+        "InvalidImageName",
+        "CreateContainerConfigError",
+        "CreateContainerError",
+    }
 )
 
 
@@ -137,8 +144,8 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
     disrupted = bool(target) or _is_disrupted(status, phase, ended)
     # Prefer the cluster's reason to the container's.
     cause = status if status.get("reason") else target
-    # An injected init container may have failed before the worker's container started.
-    log_tail = "" if disrupted else text((ended or _failed_init(status)).get("message"))[-MAX_MESSAGE:]
+    # An init container may have failed before the worker's container started.
+    log_tail = "" if disrupted else (text(ended, "message") if ended else _describe_failed_init(status))[-MAX_MESSAGE:]
     return ObservedPod(
         name=name,
         uid=uid,
@@ -233,9 +240,13 @@ def _waiting_state(status: Raw, container: Raw) -> Raw:
     return {}
 
 
-def _failed_init(status: Raw) -> Raw:
-    ends = map(_terminated_state, items(status, "initContainerStatuses"))
-    return next((ended for ended in ends if _exit_code(ended)), {})
+def _describe_failed_init(status: Raw) -> str:
+    """Return the end of a failed init container's log, if any. Its last line also names the container and the cause."""
+    for each in items(status, "initContainerStatuses"):
+        if code := _exit_code(ended := _terminated_state(each)):
+            cause = f"init container {text(each, 'name')}: {text(ended, 'reason') or 'Error'}, exit code {code}"
+            return "; ".join(filter(None, (text(ended, "message").rstrip(), cause)))
+    return ""
 
 
 def _terminated_state(container: Raw) -> Raw:

@@ -198,23 +198,26 @@ def ended_with(code: int) -> dict[str, Any]:
 
 def test_a_failed_init_container_gives_the_message_if_the_learner_never_started() -> None:
     statuses = {
-        "initContainerStatuses": [{"name": "proxy", "state": ended_with(0)}, {"name": "vault", "state": ended_with(1)}],
+        "initContainerStatuses": [{"name": "proxy", "state": ended_with(0)}, {"name": "vault", "state": ended_with(2)}],
         "containerStatuses": containers(learner={"waiting": {"reason": "PodInitializing"}}),
     }
     pod = parse.parse_pod(pod_raw(0, phase="Failed", **statuses))
     assert pod is not None
-    assert (pod.termination_message, pod.disrupted) == ("last words", False)
+    assert all(part in pod.termination_message for part in ("last words", "vault", "exit code 2"))
+    # Its exit codes are not a worker's, whose 2 means that no restart can help.
+    assert (pod.exit_code, pod.disrupted) == (None, False)
 
 
-def test_an_init_container_whose_image_cannot_be_pulled_is_what_the_pod_waits_for() -> None:
+@pytest.mark.parametrize("reason", ["ErrImagePull", "ErrImageNeverPull", "CreateContainerError"])
+def test_an_init_container_that_cannot_be_created_is_what_the_pod_waits_for(reason: str) -> None:
     preparing = {"waiting": {"reason": "PodInitializing"}}
     statuses = {
-        "initContainerStatuses": [{"state": preparing}, {"state": {"waiting": {"reason": "ErrImagePull"}}}],
+        "initContainerStatuses": [{"state": preparing}, {"state": {"waiting": {"reason": reason}}}],
         "containerStatuses": containers(learner=preparing),
     }
     pod = parse.parse_pod(pod_raw(0, **statuses))
     assert pod is not None
-    assert pod.waiting_reason == "ErrImagePull"
+    assert pod.waiting_reason == reason
 
 
 def test_the_learner_container_is_read_and_not_a_sidecar() -> None:

@@ -27,6 +27,10 @@ def test_every_manifest_fits_the_newest_kubernetes_schema(kind: str) -> None:
     kubernetes_validate.validate(OBJECTS[kind], kubernetes_validate.latest_version(), strict=True)
 
 
+def with_init_container(**container: Any) -> dict[str, Any]:
+    return {"podTemplate": {"spec": {"initContainers": [{"name": "fetch", **container}]}}}
+
+
 def test_the_image_policy_admits_only_the_named_registry(newest_api_namespace):
     namespace, server = newest_api_namespace, newest_api_namespace.server
     policy = {**OBJECTS["ValidatingAdmissionPolicy"], "metadata": {"name": namespace.name}}
@@ -45,5 +49,8 @@ def test_the_image_policy_admits_only_the_named_registry(newest_api_namespace):
     wait_until("the policy is in force", lambda: not create(worker={"image": "docker.io/mine:1"}).ok)
     for image in ("docker.io/mine:1", "registry.example.com.evil.org/mine:1"):
         assert "ValidatingAdmissionPolicy" in create(worker={"image": image}).message
-    for fields in ({}, {"worker": {}}, {"worker": {"image": "registry.example.com/mine:1"}}):
-        create(**fields).checked()
+        assert "ValidatingAdmissionPolicy" in create(worker=with_init_container(image=image)).message
+    own = {"image": "registry.example.com/mine:1"}
+    create().checked()
+    for worker in ({}, {"podTemplate": {}}, own, with_init_container(**own), with_init_container(command=["true"])):
+        create(worker=worker).checked()
