@@ -72,6 +72,8 @@ ANNOTATION_OPERATOR_DIGEST: Final = f"{GROUP}/operator-digest"
 
 ANNOTATION_ATTEMPT: Final = f"{GROUP}/attempt"
 """On a pod: 0 for the first pod of its rank, incremented for each replacement of a failed one."""
+ANNOTATION_AVOIDED_NODES: Final = f"{GROUP}/avoided-nodes"
+"""On a pod: the nodes that it avoids because its rank has just failed there, separated by commas."""
 ANNOTATION_SPEC_HASH: Final = f"{GROUP}/spec-hash"
 """On a pod: hash of the spec fields that it was built from. Informational; it never causes a replacement."""
 ANNOTATION_OPERATOR_VERSION: Final = f"{GROUP}/operator-version"

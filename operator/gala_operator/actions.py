@@ -105,3 +105,5 @@ class Actions:
     delete_claims: tuple[DeleteClaim, ...] = ()
     create_secret: bool = False
     """Create the run's Secret, unless it exists. Its content is random, so the controller makes it."""
+    retries_refusal: bool = False
+    """If a request is refused, reconcile again at `requeue_at` instead of after the work queue's back-off."""

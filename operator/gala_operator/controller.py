@@ -189,7 +189,7 @@ class Controller:
                     continue
                 log.info("%s: %s", event.reason, event.message)
                 self._events.post(run, event)
-        if refusal is not None:
+        if refusal is not None and not actions.retries_refusal:
             raise refusal
         if not is_written:
             return CONFLICT_REQUEUE_SECONDS

@@ -134,6 +134,8 @@ class ObservedPod:
     """Its annotations for autoscalers; see `manifests.eviction`."""
     protections: str = ""
     """See `names.ANNOTATION_PROTECTIONS`."""
+    avoids_nodes: bool = False
+    """See `names.ANNOTATION_AVOIDED_NODES`."""
     operator_digest: str | None = None
     """See `names.ANNOTATION_OPERATOR_DIGEST`; None if the pod does not check the operator's requests."""
 

@@ -45,6 +45,7 @@ MAX_DEVICE: Final = 64
 MAX_CAUSE: Final = 300
 """Maximum length of a learner's `gpuProblem`: a status with 1,024 learners must fit into one object."""
 MAX_URI: Final = 1024
+MAX_FAILED_NODES: Final = 3
 
 GPU_UNUSED: Final = "GPUUnused"
 """Reason of GPUsInUse=False, and of the Warning Event: a learner holds a GPU and computes on the CPU."""
@@ -75,6 +76,7 @@ SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored
 _Notice = Annotated[str, Field(description="A notice.", json_schema_extra={"maxLength": MAX_MESSAGE_LENGTH})]
 _NoticeKind = Annotated[str, Field(description="A kind.", json_schema_extra={"maxLength": MAX_KIND_LENGTH})]
 _Protection = Annotated[str, Field(description="A protection.", json_schema_extra={"maxLength": 64})]
+_Node = Annotated[str, Field(description="A node.", json_schema_extra={"maxLength": 253})]
 _Rank = Annotated[
     Count32, WithJsonSchema({"description": "A rank.", "type": "integer", "format": "int32", "minimum": 0})
 ]
@@ -160,6 +162,9 @@ class LearnerStatus(Record):
     isolated: Switch | None = field("True while it receives from no other learner; otherwise absent.")
     failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
     last_failure: LastFailure | None = field("Most recent failure.")
+    failed_nodes: list[OnErrorOmit[_Node]] | None = field(
+        "Nodes on which its pods have just failed, oldest first. Its next pod avoids them.", maxItems=MAX_FAILED_NODES
+    )
     last_disruption: Termination | None = field(
         "Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures."
     )
@@ -176,6 +181,15 @@ class LostPod(Record):
     time: Time | None = field("Time from which the node counts as lost.")
     steps: Count64 | None = field("Environment steps of the run at that time.")
     incarnation: Count64 | None = field("Incarnation of the lost pod; its successor's is higher.")
+
+
+class GangStatus(Record):
+    """The attempts of a run to get all the pods that it needs."""
+
+    incomplete_time: Time | None = field("Time since which it has held pods and found no room for the rest.")
+    releases: Count32 | None = field("Number of times that it has released its pods since it last had enough.")
+    retry_time: Time | None = field("While its pods are released: the earliest time of the next attempt.")
+    cause: str | None = field("While its pods are released: why it could not get the rest.", maxLength=MAX_CAUSE)
 
 
 class RequestedSize(Record):
@@ -293,6 +307,7 @@ class RunStatus(Record):
     lost_pods: list[OnErrorOmit[LostPod]] | None = field(
         "Pods that were lost with their nodes, until their successors are scheduled.", maxItems=names.MAX_LEARNERS + 1
     )
+    gang: GangStatus | None = field("Present while the run cannot get the pods that it needs to train.")
     results: ResultsStatus = field("Status of the pod that makes the final model.", ResultsStatus.empty)
     final_model: FinalModel | None = field("The averaged model and its score.")
     refusal: Refusal | None = field("Reason why the operator's last request for a child failed; absent if none did.")

@@ -110,6 +110,10 @@ class Checkpoint(Section):
 
 DEFAULT_LOST_NODE_SECONDS: Final = 60
 """With Kubernetes's own 50 s, it outlasts a restart of the kubelet and leaves a minute to start within three."""
+DEFAULT_GANG_TIMEOUT_SECONDS: Final = 300
+"""An autoscaler takes minutes to add a node."""
+DEFAULT_QUOTA_TIMEOUT_SECONDS: Final = 15
+"""The same for a run that a quota refuses, and that has no training to interrupt."""
 
 
 class RunPolicy(Section):
@@ -134,6 +138,12 @@ class RunPolicy(Section):
         default=None,
         description="Seconds from Kubernetes noticing that a node is lost until the run's pods and claims on it are"
         f" replaced. The only copy of the training is never given up. 0 = never. Unset = {DEFAULT_LOST_NODE_SECONDS}.",
+    )
+    gang_timeout_seconds: Annotated[Integer, Field(ge=0, le=86_400)] | None = Field(
+        default=None,
+        description="Seconds until a run that finds no room for all the pods that it needs releases the others and"
+        f" tries again. 0 = never. Unset = {DEFAULT_GANG_TIMEOUT_SECONDS}, or {DEFAULT_QUOTA_TIMEOUT_SECONDS} if a"
+        " quota refuses a run that has not trained.",
     )
     active_deadline_seconds: Positive | None = Field(
         default=None, description="Seconds that the run may be active before it fails; unset = no limit."

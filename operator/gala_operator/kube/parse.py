@@ -186,6 +186,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         claim=_optional_text(mapping(output, "persistentVolumeClaim").get("claimName")),
         eviction_marks={key: sys.intern(mark) for key in DO_NOT_EVICT if (mark := text(annotations, key))},
         protections=sys.intern(text(annotations, names.ANNOTATION_PROTECTIONS)),
+        avoids_nodes=names.ANNOTATION_AVOIDED_NODES in annotations,
         operator_digest=_optional_text(annotations.get(names.ANNOTATION_OPERATOR_DIGEST)),
     )
 

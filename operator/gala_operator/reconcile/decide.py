@@ -5,8 +5,8 @@ must outlive a reconcile is in the cluster, in the run's status and children. A 
 late or see a stale cache, and the operator may restart at any point:
 
 - Names are fixed, so an object that is not yet in the cache is not created twice (409 counts as success).
-- A pod is deleted by uid, and only if it has terminated, its rank has left the plan, the run stops, or its node or
-  claim is lost.
+- A pod is deleted by uid, and only if it has terminated, its rank has left the plan, the run stops, its node or
+  claim is lost, it finds no node but those that it avoids, or the run cannot get the other pods that it needs.
 - A failure is written to the status before its pod is deleted, so it counts exactly once.
 - The default storage is written to the status before any child is created.
 - A terminal state is written to the status before any cleanup, and never changes.
@@ -20,6 +20,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from gala import names
+from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
@@ -31,7 +32,16 @@ from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.children import children, protections
 from gala_operator.reconcile.ended import cleanup, results_serving
-from gala_operator.reconcile.learners import copies, eviction, learners, lost_claims, ring, shared_pods
+from gala_operator.reconcile.learners import (
+    copies,
+    eviction,
+    failed_nodes,
+    gang,
+    learners,
+    lost_claims,
+    ring,
+    shared_pods,
+)
 from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment
 from gala_operator.reconcile.results import FinishState, RunOutcome
 from gala_operator.reconcile.status import events, invalid_spec, status
@@ -104,13 +114,16 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     """Return the actions for a valid run that is neither suspended nor ended."""
     now, spec = ctx.now, ctx.spec
     assess_learner = shared_pods.assess_learner if ctx.is_shared else learners.assess_learner
-    ranks = [assess_learner(ctx, rank, diff) for rank in range(spec.learners)]
+    ranks = [failed_nodes.with_failed_nodes(ctx, assess_learner(ctx, rank, diff)) for rank in range(spec.learners)]
     finish = results.assess_finish(ctx, ranks)
     if finish is not None:
         ranks = [learners.disable_replacement(learner) for learner in ranks]
     outcome = _find_outcome(ctx, ranks, finish)
+    release = gang.assess_gang(ctx, ranks) if finish is None and outcome is None else gang.GangDecision()
+    ranks = release.hold_back(ranks)
     ring_condition = ring.assess_ring(ctx, ranks)
     after, numbers_due = status.build_active_status(ctx, ranks, ring_condition, finish, outcome, diff.conflict)
+    after |= RunStatus(gang=release.status)
     run_events = events.derive_events(ctx.recorded, after, ranks)
     if outcome is not None:
         served = results_serving.assess_serving(
@@ -124,9 +137,9 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
         requeue_at.append(now + timedelta(seconds=5))
     if finish is None:
         stranded, stranded_at = ring.find_stranded(ctx, ranks)
-        requeue_at += [stranded_at, *(learner.requeue_at for learner in ranks)]
+        requeue_at += [stranded_at, release.requeue_at, *(learner.requeue_at for learner in ranks)]
         delete, requests = shared_pods.plan_stops(ctx, stranded)
-        create, delete = _plan_creations(ctx, ranks), (*_plan_deletions(ctx, ranks), *delete)
+        create, delete = _plan_creations(ctx, ranks), (*_plan_deletions(ctx, ranks), *delete, *release.delete)
         requests += shared_pods.plan_commands(ranks)
     else:
         requeue_at.append(finish.requeue_at)
@@ -149,6 +162,7 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
         status=after.to_json(),
         events=run_events,
         requeue_at=min((at for at in requeue_at if at is not None and at > now), default=None),
+        retries_refusal=release.requeue_at is not None,
         poll=any(pod.phase == "Running" and not pod.deleting for pod in ctx.pods.values()),
     )
 
@@ -188,21 +202,22 @@ def _compute_deadline(ctx: ReconcileContext) -> datetime | None:
 def _plan_creations(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -> tuple[Manifest, ...]:
     """Return the missing learner pods. A shared pod is created as soon as one of its learners is due."""
     groups = ([ranks[rank] for rank in pods.ranks_in_pod(ctx.spec, first)] for first in pods.first_ranks(ctx.spec))
-    return tuple(
-        manifests.build_learner_pod(
-            ctx.document,
-            ctx.run,
-            ctx.plan,
-            members[0].rank,
-            attempt=min(learner.history.failures for learner in members),
-            created=ctx.losses.start_time(ctx.pod_name(members[0].rank), ctx.now),
-            settings=ctx.settings,
-            failures=shared_pods.encode_failures(ctx, members),
-            has_trained=ctx.has_trained,
-        )
-        for members in groups
-        if any(learner.create for learner in members)
+    return tuple(_build_pod(ctx, members) for members in groups if any(learner.create for learner in members))
+
+
+def _build_pod(ctx: ReconcileContext, members: Sequence[LearnerAssessment]) -> Manifest:
+    pod = manifests.build_learner_pod(
+        ctx.document,
+        ctx.run,
+        ctx.plan,
+        members[0].rank,
+        attempt=min(learner.history.failures for learner in members),
+        created=ctx.losses.start_time(ctx.pod_name(members[0].rank), ctx.now),
+        settings=ctx.settings,
+        failures=shared_pods.encode_failures(ctx, members),
+        has_trained=ctx.has_trained,
     )
+    return failed_nodes.avoid_failed_nodes(pod, members)
 
 
 def _plan_deletions(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -> tuple[DeletePod, ...]:

@@ -2358,6 +2358,12 @@ spec:
                     type: integer
                     minimum: 0
                     maximum: 2147483647
+                  gangTimeoutSeconds:
+                    description: Seconds until a run that finds no room for all the pods that it needs releases the others
+                      and tries again. 0 = never. Unset = 300, or 15 if a quota refuses a run that has not trained.
+                    type: integer
+                    minimum: 0
+                    maximum: 86400
                   activeDeadlineSeconds:
                     description: Seconds that the run may be active before it fails; unset = no limit.
                     type: integer
@@ -2681,6 +2687,14 @@ spec:
                           type: integer
                           minimum: 1
                           format: int32
+                    failedNodes:
+                      description: Nodes on which its pods have just failed, oldest first. Its next pod avoids them.
+                      type: array
+                      items:
+                        description: A node.
+                        type: string
+                        maxLength: 253
+                      maxItems: 3
                     lastDisruption:
                       description: Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures.
                       type: object
@@ -2741,6 +2755,27 @@ spec:
                       minimum: 0
                       format: int64
                 maxItems: 1025
+              gang:
+                description: Present while the run cannot get the pods that it needs to train.
+                type: object
+                properties:
+                  incompleteTime:
+                    description: Time since which it has held pods and found no room for the rest.
+                    type: string
+                    format: date-time
+                  releases:
+                    description: Number of times that it has released its pods since it last had enough.
+                    type: integer
+                    minimum: 0
+                    format: int32
+                  retryTime:
+                    description: 'While its pods are released: the earliest time of the next attempt.'
+                    type: string
+                    format: date-time
+                  cause:
+                    description: 'While its pods are released: why it could not get the rest.'
+                    type: string
+                    maxLength: 300
               results:
                 description: Status of the pod that makes the final model.
                 type: object

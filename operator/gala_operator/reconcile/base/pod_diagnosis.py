@@ -24,6 +24,7 @@ _WAITING: Final[Mapping[str, str]] = {
 }
 UNSCHEDULABLE: Final = "Unschedulable"
 GATED: Final = "SchedulingGated"
+PODS_RELEASED: Final = "PodsReleased"
 NAME_CONFLICT: Final = "NameConflict"
 BACKOFF_LIMIT_EXCEEDED: Final = "BackoffLimitExceeded"
 OOM_KILLED: Final = "OOMKilled"
@@ -44,7 +45,17 @@ Events.
 FULL_NODES: Final = re.compile(r"\b(Insufficient|Too many pods)\b")
 """Matches the scheduler's message about nodes that are suitable but full."""
 WARNING_REASONS: Final = frozenset(
-    {*_WAITING.values(), UNSCHEDULABLE, GATED, NAME_CONFLICT, NODE_LOST, VOLUME_LOST, FINALIZER, *PREPARING}
+    {
+        *_WAITING.values(),
+        UNSCHEDULABLE,
+        GATED,
+        PODS_RELEASED,
+        NAME_CONFLICT,
+        NODE_LOST,
+        VOLUME_LOST,
+        FINALIZER,
+        *PREPARING,
+    }
 )
 """Reasons that need intervention, and are therefore posted as Warning Events."""
 

@@ -52,6 +52,8 @@ class LearnerAssessment:
     disrupted: bool = False
     """The cluster has ended, or is ending, its current or last pod, which is to be replaced."""
     last_disruption: Failure | None = None
+    failed_nodes: tuple[str, ...] = ()
+    """The nodes that its next pod avoids; see `failed_nodes`."""
     is_process_ready: bool = True
     """In a shared pod: whether the supervisor reports this learner as ready."""
     failure: PodProblem | None = None

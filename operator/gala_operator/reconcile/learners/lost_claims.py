@@ -40,6 +40,8 @@ def is_bound_elsewhere(pod: ObservedPod) -> bool:
     """Return whether the pod waits for a node, and its volume rules some out."""
     if pod.deleting or pod.node is not None or (message := pod.scheduling_problem) is None or not pod.claim:
         return False
+    if pod.avoids_nodes:  # perhaps the volume's own; its successor will not
+        return False
     counts = _NODE_COUNTS.match(message)
     return bool(_VOLUME_CONFLICT.search(message) or (counts and int(counts[2]) < int(counts[1])))
 

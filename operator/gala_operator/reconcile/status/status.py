@@ -103,6 +103,7 @@ def build_active_status(
                 rank=learner.rank,
                 pod=ctx.pod_name(learner.rank) if ctx.is_shared else None,
                 node=None if learner.pod is None else learner.pod.node,
+                failed_nodes=list(learner.failed_nodes) or None,
                 ready=learner.ready,
                 device=devices[learner.rank].name,
                 gpu_problem=devices[learner.rank].problem,

@@ -1,0 +1,60 @@
+"""The nodes on which a learner's pods have just failed, and which its next pod avoids.
+
+After one failure the pod only prefers other nodes, so it starts at once even if there are none. But the scheduler's
+scores favour an empty node, which a broken one soon is. After further failures the pod therefore requires another.
+
+The operator reads no Nodes, so only the scheduler can tell that there is no other: in a cluster of one node, or with a
+local volume. A pod that avoids nodes and stays unschedulable is replaced by one that avoids none. Karpenter needs that
+too, because it adds no node for a pod that selects nodes by name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from gala import names
+from gala.crd.status_schema import MAX_FAILED_NODES
+from gala_operator.actions import Manifest
+from gala_operator.manifests import avoidance
+from gala_operator.observed import ObservedPod
+from gala_operator.reconcile.base import failure_policy
+from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.learners.learners import LearnerAssessment, explain_restart, is_ready
+
+REJECTED: Final = "UnexpectedAdmissionError"
+"""The kubelet's reason for a pod that it cannot give a device. It is no failure, but the next pod would meet it too."""
+
+
+def with_failed_nodes(ctx: ReconcileContext, learner: LearnerAssessment) -> LearnerAssessment:
+    """Return the assessment with the nodes to avoid, and with the deletion of a pod that finds no other."""
+    pod, nodes = learner.pod, tuple(ctx.entry(learner.rank).failed_nodes or ())
+    if pod is None:
+        return replace(learner, failed_nodes=nodes)
+    if pod.node is not None and (failure_policy.has_failed(pod) or pod.termination_reason == REJECTED):
+        nodes = (*(node for node in nodes if node != pod.node), pod.node)[-MAX_FAILED_NODES:]
+    elif is_ready(pod) and (ctx.now - pod.created).total_seconds() >= names.HEALTHY_SECONDS:
+        nodes = ()
+    elif _finds_no_other_node(pod):
+        # The scheduler's message would blame an affinity that the user did not write.
+        learner = replace(learner, problem=explain_restart(ctx, learner.name, None, learner.history))
+        due = pod.created + timedelta(seconds=ctx.settings.restart_seconds)
+        if ctx.now < due:
+            return replace(learner, failed_nodes=nodes, requeue_at=due)
+        # The nodes leave the status before the pod is deleted, or its successor might avoid them again.
+        return replace(learner, delete=not nodes, requeue_at=ctx.now + failure_policy.STATUS_WRITE_DELAY)
+    return replace(learner, failed_nodes=nodes)
+
+
+def avoid_failed_nodes(pod: Manifest, members: Sequence[LearnerAssessment]) -> Manifest:
+    """Return the new pod of these learners with an affinity against the nodes on which they have failed."""
+    nodes = sorted({node for each in members for node in each.failed_nodes})
+    is_repeated = any(each.history.failures > 1 for each in members)
+    was_rejected = any(each.last_disruption and each.last_disruption.reason == REJECTED for each in members)
+    return avoidance.avoid_nodes(pod, nodes, is_required=is_repeated or was_rejected)
+
+
+def _finds_no_other_node(pod: ObservedPod) -> bool:
+    return pod.avoids_nodes and pod.scheduling_problem is not None and not (pod.gates or pod.deleting)

@@ -1,0 +1,98 @@
+"""A replacement avoids the nodes on which its rank has just failed, unless it finds no other."""
+
+import pytest
+
+from action_names import deleted
+from gala import names
+from gala_operator.manifests.avoidance import PREFERRED, REQUIRED
+
+NO_OTHER = "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector."
+WAITS = {"phase": "Pending", "ready": False, "node": None, "avoids_nodes": True, "scheduling_problem": NO_OTHER}
+
+
+def other_than(*nodes):
+    return [{"key": "metadata.name", "operator": "NotIn", "values": [node]} for node in nodes]
+
+
+def replace_pod(run, rank=0, after=0):
+    """Let the operator delete the pod, and return the manifest of its successor."""
+    run.step()
+    assert deleted(run.step(after=after or 300)) == [f"pong-{rank}"]
+    del run.pods[f"pong-{rank}"]
+    (successor,) = run.step().create
+    return successor
+
+
+def fail_on(run, *nodes):
+    """Let pods of rank 0 fail on these nodes in turn, and return the manifest of the next."""
+    for node in nodes:
+        run.fail(0, node=node, uid=f"failed at {run.seconds}")
+        successor = replace_pod(run)
+    return successor
+
+
+@pytest.mark.parametrize("per_pod", [1, 2])
+def test_a_replacement_prefers_other_nodes_after_one_failure_and_requires_them_after_more(scene, per_pod):
+    run = scene(worker={"learnersPerPod": per_pod}).start()
+    preference = {"weight": 100, "preference": {"matchFields": other_than("a")}}
+    assert fail_on(run, "a")["spec"]["affinity"] == {"nodeAffinity": {PREFERRED: [preference]}}
+    successor = fail_on(run, "b")
+    required = {"nodeSelectorTerms": [{"matchFields": other_than("a", "b")}]}
+    assert successor["spec"]["affinity"] == {"nodeAffinity": {REQUIRED: required}}
+    assert successor["metadata"]["annotations"][names.ANNOTATION_AVOIDED_NODES] == "a,b"
+    assert (run.entry(0)["failedNodes"], "failedNodes" in run.entry(2)) == (["a", "b"], False)
+
+
+def test_the_runs_own_affinity_is_narrowed_and_never_widened(scene):
+    zone = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["west"]}]}
+    named = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["z"]}]}
+    own = {REQUIRED: {"nodeSelectorTerms": [zone, {}, named]}, PREFERRED: [{"weight": 1, "preference": zone}]}
+    run = scene(worker={"affinity": {"nodeAffinity": own}}).start()
+    first = fail_on(run, "a")["spec"]["affinity"]["nodeAffinity"]
+    assert (first[REQUIRED], first[PREFERRED][:-1]) == (own[REQUIRED], own[PREFERRED])
+    second = fail_on(run, "a")["spec"]["affinity"]["nodeAffinity"]
+    terms = [zone | {"matchFields": other_than("a")}, {"matchFields": named["matchFields"] + other_than("a")}]
+    assert second == own | {REQUIRED: {"nodeSelectorTerms": terms}}
+
+
+def test_only_the_last_nodes_are_avoided_and_none_after_ten_healthy_minutes(scene):
+    run = scene().start()
+    fail_on(run, "a", "b", "c", "a", "d")
+    run.pod(0, node="e")
+    run.step(after=599)
+    assert run.entry(0)["failedNodes"] == ["c", "a", "d"]
+    run.step(after=1)
+    assert "failedNodes" not in run.entry(0)
+
+
+@pytest.mark.parametrize(("reason", "is_avoided"), [("UnexpectedAdmissionError", True), ("Preempted", False)])
+def test_a_node_that_cannot_hand_out_a_device_is_avoided_unlike_one_that_disrupted_the_pod(scene, reason, is_avoided):
+    run = scene().start()
+    run.fail(0, node="a", disrupted=True, termination_reason=reason)
+    assert (REQUIRED in replace_pod(run)["spec"].get("affinity", {}).get("nodeAffinity", {})) == is_avoided
+    assert run.entry(0)["failures"] == 0
+
+
+@pytest.mark.parametrize("message", [NO_OTHER, "0/3 nodes are available: 2 node(s) had volume node affinity conflict."])
+def test_a_pod_that_finds_no_other_node_is_replaced_by_one_that_avoids_none(scene, message):
+    run = scene(checkpoint={"volume": {"size": "1Gi"}}).start()
+    run.settings = type(run.settings)(restart_seconds=10, restart_seconds_max=10)
+    fail_on(run, "a", "a")
+    run.pod(0, **WAITS | {"scheduling_problem": message}, attempt=2, claim="pong-0")
+    waiting = run.step()
+    assert (waiting.delete, waiting.requeue_at) == ((), run.at(run.seconds + 10))
+    assert run.condition("PodsReady")["reason"] not in ("Unschedulable", "VolumeLost")
+    assert (run.decide(after=10).delete, run.step().delete) == ((), ()), "the status comes first"
+    successor = replace_pod(run, after=1)
+    assert "affinity" not in successor["spec"]
+    assert (run.entry(0)["failures"], "lostPods" in run.status) == (2, False)
+    run.pod(0, **WAITS | {"avoids_nodes": False}, attempt=2)
+    assert (run.step(after=3600).delete, run.step().delete) == ((), ())
+    assert run.condition("PodsReady")["reason"] == "Unschedulable"
+
+
+def test_a_pod_in_a_queue_keeps_its_place(scene):
+    run = scene().start()
+    fail_on(run, "a", "a")
+    run.pod(0, **WAITS, gates=("kueue.x-k8s.io/admission",))
+    assert (run.step(after=3600).delete, run.step().delete, run.entry(0)["failedNodes"]) == ((), (), ["a"])
