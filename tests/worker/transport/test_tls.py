@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import subprocess
+import threading
+import weakref
 from pathlib import Path
 from typing import Any
 
@@ -17,10 +20,11 @@ from gala.errors import GalaError
 from gala_operator.credentials import make_certificate
 from gala_worker.transport import framing
 from gala_worker.transport.grpc import tls as mutual_tls
+from gala_worker.transport.grpc import transport
 from gala_worker.transport.grpc.certificates import Certificates
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import SERVICE
-from gala_worker.transport.messages import Reason
+from gala_worker.transport.messages import Leaving, Reason
 from grpc_ring import WAIT_SECONDS, Ring
 from hub_group import take
 from waiting import eventually
@@ -77,6 +81,66 @@ def test_neighbours_gossip_over_mutual_tls_and_other_clients_are_rejected_and_lo
     assert count_logged(caplog, "refused:") == 2
     assert count_logged(caplog, "for ['gala-learners.other.svc'], not for gala-learners.lab.svc") == 1
     assert not [event for peer in made.peers.values() for event in peer.events() if event["event"] == "peer-gone"]
+
+
+def test_calls_to_a_neighbour_that_is_not_up_yet_are_freed_without_a_garbage_collection(
+    ring: Any, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A call keeps its closed channel reconnecting, and that neighbour would then see a handshake without a call."""
+    calls, construct = [], grpc.aio._call.Call.__init__
+
+    def record(call: Any, *arguments: Any) -> None:
+        calls.append(weakref.ref(call))
+        construct(call, *arguments)
+
+    monkeypatch.setattr(grpc.aio._call.Call, "__init__", record)
+    caller = ring(2, tls=MutualTls(folder, NAME)).start(1)
+    gc.disable()
+    try:
+        assert caller.fetch_state(WAIT_SECONDS) is None
+        caller.join()
+        eventually(lambda: len(calls) >= 2)
+        eventually(lambda: [call() for call in calls[:2]] == [None, None])
+    finally:
+        gc.enable()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ["stream", "state request"])
+def test_a_neighbour_that_abandons_its_call_during_the_handshake_is_not_taken_for_a_refused_client(
+    ring: Any, folder: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    server, proceed = MutualTls(folder, NAME), threading.Event()
+    made = ring(2, tls=server)
+    made.start(0)
+    made.transport["tls"] = MutualTls(folder, NAME)
+    caller, files = made.start(1), server._certificates.latest()
+    monkeypatch.setattr(mutual_tls, "HANDSHAKE_SECONDS", 10 * WAIT_SECONDS)
+    monkeypatch.setattr(transport, "HELLO_SECONDS", WAIT_SECONDS)
+    monkeypatch.setattr(server._certificates, "latest", lambda: proceed.wait(WAIT_SECONDS) and files)
+    if call == "stream":
+        caller.join()
+        eventually(lambda: server._handshakes)
+        out_peers = caller._neighbours.out_peers
+        session = out_peers.edges[0].session
+        made.thread.call_soon(session.leave, Leaving.REKNIT)  # as when a nearer neighbour comes up
+        eventually(lambda: out_peers.edges[0].session is not session)
+    else:
+        assert caller.fetch_state(WAIT_SECONDS, lambda: bool(server._handshakes)) is None
+    assert server._handshakes, "the handshake is still under way"
+    proceed.set()
+    eventually(lambda: not server._handshakes)
+
+
+def test_one_broken_handshake_is_not_blamed_on_the_neighbours_certificates(
+    folder: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    tls, failed = MutualTls(folder, NAME), "failed to connect to all addresses; last error: "
+    for cause in ("Socket closed", "Connection refused", "Socket closed"):
+        tls.log_connection_failure("pong-1:7070", failed + cause)
+    assert not caplog.records
+    tls.log_connection_failure("pong-1:7070", failed + "Socket closed")
+    assert count_logged(caplog, "pong-1:7070") == 1
 
 
 def test_the_operators_certificate_admits_its_run_and_no_other_of_the_namespace(ring: Any, tmp_path: Path) -> None:

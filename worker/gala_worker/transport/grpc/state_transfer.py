@@ -107,7 +107,7 @@ async def fetch(
     seconds: float,
     max_bytes: int,
 ) -> bytes:
-    """Download a state, waiting up to `seconds` for its first chunk, and close the channel.
+    """Download a state, waiting up to `seconds` for its first chunk.
 
     Raises: grpc.RpcError, TimeoutError, RefusedError; MessageError for an invalid chunk or more than `max_bytes`.
     """
@@ -129,5 +129,4 @@ async def fetch(
                 data = await asyncio.wait_for(call.read(), CHUNK_SECONDS)
     finally:
         call.cancel()
-        await channel.close(None)
     raise MessageError("the state transfer ended before the last chunk")

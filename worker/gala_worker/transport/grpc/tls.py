@@ -43,6 +43,8 @@ class MutualTls:
         self._limited_log = RateLimitedLogger(log)
         self._handshakes: deque[float] = deque(maxlen=1000)
         """The start times of handshakes that have not yet led to a call."""
+        self._suspects: set[str] = set()
+        """The addresses whose last connection failed in the handshake."""
 
     def server_credentials(self) -> grpc.ServerCredentials:
         """Return server credentials that use the newest files for each connection."""
@@ -87,8 +89,15 @@ class MutualTls:
             self._limited_log.add("handshake", None, text, now)
 
     def log_connection_failure(self, address: str, details: str) -> None:
-        """Log a failed connection to a neighbour if a certificate on either side is the likely cause."""
-        if _NO_HANDSHAKE.search(details):
+        """Log a failed connection to a neighbour if a certificate on either side is the likely cause.
+
+        It must be the second in a row: a neighbour that is shutting down also breaks a handshake, but only once.
+        """
+        if not _NO_HANDSHAKE.search(details):
+            self._suspects.discard(address)
+        elif address not in self._suspects:
+            self._suspects.add(address)
+        else:
             cause = details.rpartition("last error: ")[2]
             text = f"TLS handshake with {address} failed; it may have other certificates: {cause}"
             self._limited_log.add(address, None, text, time.monotonic())

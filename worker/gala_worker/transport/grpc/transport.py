@@ -7,9 +7,11 @@ limit the resources that unidentified clients can hold.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import threading
 import time
+import traceback
 from collections.abc import AsyncIterator, Callable
 from concurrent import futures
 from typing import Any, Final
@@ -29,7 +31,7 @@ from gala_worker.transport.grpc.state_transfer import StateServer
 from gala_worker.transport.grpc.stream import FLUSH_SECONDS, GrpcLink, Stream, StreamDriver, Wire, describe_error
 from gala_worker.transport.grpc.tls import HANDSHAKE_SECONDS, Handler, MutualTls
 from gala_worker.transport.messages import CHUNK_BYTES, MAX_FRAME_BYTES, Reason, StateRequest
-from gala_worker.transport.timeouts import POLL_SECONDS
+from gala_worker.transport.timeouts import HELLO_SECONDS, POLL_SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -74,6 +76,7 @@ class GrpcTransport:
         self._ticker: asyncio.Task[None] | None = None
         self._links: set[GrpcLink] = set()
         self._stream_tasks: set[asyncio.Task[Any]] = set()
+        self._empty_calls: set[asyncio.Task[None]] = set()
 
     # ---------------------------------------------------------------- Transport
 
@@ -199,12 +202,43 @@ class GrpcTransport:
             if self._tls is not None and call.done():
                 self._tls.log_connection_failure(address, await call.details())
             call.cancel()
-            await channel.close(None)
+            await self._close_channel(channel, is_abandoned=link.aborted.is_set())
 
     async def _fetch(self, address: str, request: StateRequest, seconds: float, max_bytes: int) -> bytes:
-        return await state_transfer.fetch(
-            self._channel(address), self._wire.service, request, seconds=seconds, max_bytes=max_bytes
-        )
+        channel, is_abandoned = self._channel(address), False
+        try:
+            return await state_transfer.fetch(
+                channel, self._wire.service, request, seconds=seconds, max_bytes=max_bytes
+            )
+        except (TimeoutError, asyncio.CancelledError):
+            is_abandoned = True
+            raise
+        except grpc.RpcError as error:
+            # A closed channel keeps reconnecting for as long as its call exists, which these frames would prolong until
+            # the next garbage collection. The neighbour, once it is up, would take that for a refused client.
+            traceback.clear_frames(error.__traceback__)
+            raise
+        finally:
+            await self._close_channel(channel, is_abandoned=is_abandoned)
+
+    async def _close_channel(self, channel: grpc.aio.Channel, *, is_abandoned: bool) -> None:
+        """Close a channel. With TLS, one whose call was abandoned first makes an empty call, in the background.
+
+        The abandoned call may not have arrived, and a server takes a handshake without a call for a refused client.
+        A learner abandons a call when a nearer neighbour comes up, for example.
+        """
+        if self._tls is None or not is_abandoned:
+            await channel.close(None)
+            return
+        task = asyncio.create_task(self._call_empty(channel), name="empty call")
+        self._empty_calls.add(task)
+        task.add_done_callback(self._empty_calls.discard)
+
+    async def _call_empty(self, channel: grpc.aio.Channel) -> None:
+        async with channel:
+            method = channel.stream_stream(f"/{self._wire.service}/{self._wire.stream}", None, None)
+            with contextlib.suppress(grpc.RpcError):
+                await method(iter(()), timeout=HELLO_SECONDS).read()
 
     # ---------------------------------------------------------------- both sides
 
@@ -230,6 +264,9 @@ class GrpcTransport:
             link.abort()
         if self._stream_tasks:
             await asyncio.wait(self._stream_tasks, timeout=FLUSH_SECONDS)
+        if self._empty_calls:
+            for task in (await asyncio.wait(self._empty_calls, timeout=min(grace_seconds, FLUSH_SECONDS)))[1]:
+                task.cancel()
         if self._server is not None:
             await self._server.stop(0.1)
             self._server = None
