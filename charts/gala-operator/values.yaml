@@ -55,6 +55,12 @@ security:
   # -- In new runs, the HTTP routes that serve files or end a learner require the run's token, or a port-forward
   requireToken: false
 
+gangScheduling:
+  # -- schedulerName of Volcano, such as volcano: the essential pods of runs that use it get a PodGroup. Empty = none
+  volcano: ""
+  # -- The same for a scheduler with the Coscheduling plugin of scheduler-plugins, which may be default-scheduler
+  coscheduling: ""
+
 # -- Namespaces to watch; empty = all. With a list, the operator has permissions only in these
 watchNamespaces: []
 

@@ -233,6 +233,11 @@ def results_name(run_name: str) -> str:
     return f"{run_name}-results"
 
 
+def pod_group_name(run_name: str, run_uid: str) -> str:
+    """Return the name of a run's PodGroup, which is also a label's value. The uid keeps it from being taken."""
+    return f"{run_name}-{run_uid.replace('-', '')[:10]}"
+
+
 def secret_name(run_name: str, run_uid: str) -> str:
     """Return the name of the Secret with a run's certificate and token.
 

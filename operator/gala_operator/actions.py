@@ -1,9 +1,9 @@
 """The output of `decide`: every action that the controller can take on a run.
 
-The controller performs `create_secret`, then `apply` in order, then `delete_claims`, then `delete`, `create` and
-`annotate`, then `release`, `finalize` and `requests`, and then writes the status and posts the Events. A failed request
-ends the reconcile, and the next one decides afresh. A refused claim or disruption budget does not end it; only the pod
-of that claim is skipped.
+The controller performs `create_secret`, then `apply` in order, `pod_group`, then `delete_claims`, then `delete`,
+`create` and `annotate`, then `release`, `finalize` and `requests`, and then writes the status and posts the Events. A
+failed request ends the reconcile, and the next one decides afresh. A refused claim or disruption budget does not end
+it; only the pod of that claim is skipped.
 """
 
 from __future__ import annotations
@@ -107,3 +107,5 @@ class Actions:
     """Create the run's Secret, unless it exists. Its content is random, so the controller makes it."""
     retries_refusal: bool = False
     """If a request is refused, reconcile again at `requeue_at` instead of after the work queue's back-off."""
+    pod_group: Manifest | None = None
+    """The run's PodGroup, for server-side apply. It is not watched, since most clusters lack its kind."""

@@ -213,6 +213,8 @@ class Controller:
                 refusals.insert(0 if kind == CLAIM else len(refusals), error)  # report a claim first
                 if kind == CLAIM:
                     refused_claims.add(name)
+        if actions.pod_group is not None:
+            await self._cluster.apply_pod_group(actions.pod_group)
         try:
             await _gather_all(*(self._delete_claim(run, deletion) for deletion in actions.delete_claims))
         except ApiError as error:

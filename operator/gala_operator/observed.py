@@ -134,6 +134,8 @@ class ObservedPod:
     """Its annotations for autoscalers; see `manifests.eviction`."""
     protections: str = ""
     """See `names.ANNOTATION_PROTECTIONS`."""
+    pod_group: str = ""
+    """Name of its PodGroup; see `manifests.pod_groups`."""
     avoids_nodes: bool = False
     """See `names.ANNOTATION_AVOIDED_NODES`."""
     operator_digest: str | None = None

@@ -62,6 +62,10 @@ class OperatorSettings:
     """Whether a new run that does not set `spec.gossip.tls` gets a certificate."""
     require_token: Annotated[bool, _parse_flag] = False
     """Whether a new run's HTTP routes that serve files or end a worker require its token."""
+    volcano_scheduler: Annotated[str, _parse_scheduler_name] = ""
+    """The `schedulerName` whose runs get a PodGroup of Volcano; empty for none."""
+    coscheduling_scheduler: Annotated[str, _parse_scheduler_name] = ""
+    """The `schedulerName` whose runs get a PodGroup of scheduler-plugins; empty for none."""
     default_resources: Annotated[bool, _parse_flag] = True
     """Whether the pods of a run that names neither CPU nor memory request the amounts below."""
     cpu_per_learner: Annotated[str, _parse_amount] = BUILT_IN.cpu_per_learner
@@ -110,6 +114,11 @@ class OperatorSettings:
             problems.append(
                 f"{PREFIX}RESTART_SECONDS_MAX: must be at least {PREFIX}RESTART_SECONDS"
                 f" ({settings.restart_seconds:g}), got {settings.restart_seconds_max:g}"
+            )
+        if settings.volcano_scheduler and settings.volcano_scheduler == settings.coscheduling_scheduler:
+            problems.append(
+                f"{PREFIX}VOLCANO_SCHEDULER: must differ from {PREFIX}COSCHEDULING_SCHEDULER,"
+                f" got {settings.volcano_scheduler} for both"
             )
         if problems:
             raise UsageError("\n".join(problems))
@@ -167,6 +176,12 @@ def _parse_bucket_uri(text: str) -> str:
 def _parse_secret_name(text: str) -> str:
     if not is_dns_subdomain(text):
         raise ValueError("must be the name of a Secret: lower-case letters, digits, hyphens and dots")
+    return text
+
+
+def _parse_scheduler_name(text: str) -> str:
+    if not is_dns_subdomain(text):
+        raise ValueError("must be the name of a scheduler, such as volcano or default-scheduler")
     return text
 
 

@@ -16,6 +16,7 @@ import yaml
 from conda_forge import OLDEST_KUBERNETES
 from gala.spec import parse
 from gala_operator.kube.leader_election import LEASE_NAME
+from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
 from gala_operator.settings import PREFIX, OperatorSettings
 
 ROOT = Path(__file__).parents[2]
@@ -259,8 +260,17 @@ def test_gossip_is_encrypted_and_the_released_routes_are_open_unless_the_values_
     assert [(each.mutual_tls, each.require_token) for each in (default, other)] == [(True, False), (False, True)]
 
 
+@pytest.mark.parametrize(("value", "api"), [("volcano", VOLCANO), ("coscheduling", COSCHEDULING)])
+def test_a_gang_scheduler_gets_its_setting_and_the_rights_for_its_groups(render: Render, value: str, api: Any) -> None:
+    manifests = render({"gangScheduling": {value: "mine"}})
+    assert settings(manifests) == dataclasses.replace(settings(render()), **{f"{value}_scheduler": "mine"})
+    rules = [rule for each in manifests for rule in each.get("rules", ()) if "podgroups" in rule["resources"]]
+    group = api.version.split("/")[0]
+    assert rules == [{"apiGroups": [group], "resources": ["podgroups"], "verbs": ["create", "patch"]}]
+
+
 def test_the_values_of_an_older_chart_give_the_defaults(render: Render) -> None:
-    older = render({}, "--set", "storage=null,security=null,worker.defaultResources=null")
+    older = render({}, "--set", "storage=null,security=null,gangScheduling=null,worker.defaultResources=null")
     assert settings(older) == settings(render())
 
 

@@ -54,6 +54,8 @@ def test_every_setting_is_read() -> None:
         "GALA_OPERATOR_DEFAULT_STORAGE_SECRET": "storage",
         "GALA_OPERATOR_MUTUAL_TLS": "false",
         "GALA_OPERATOR_REQUIRE_TOKEN": "true",
+        "GALA_OPERATOR_VOLCANO_SCHEDULER": "volcano",
+        "GALA_OPERATOR_COSCHEDULING_SCHEDULER": "default-scheduler",
         "GALA_OPERATOR_DEFAULT_RESOURCES": "false",
         "GALA_OPERATOR_CPU_PER_LEARNER": "1",
         "GALA_OPERATOR_CPU_PER_GPU_LEARNER": "2",
@@ -85,6 +87,8 @@ def test_every_setting_is_read() -> None:
         default_storage_secret="storage",
         mutual_tls=False,
         require_token=True,
+        volcano_scheduler="volcano",
+        coscheduling_scheduler="default-scheduler",
         default_resources=False,
         cpu_per_learner="1",
         cpu_per_gpu_learner="2",
@@ -94,6 +98,13 @@ def test_every_setting_is_read() -> None:
         memory_per_gpu_learner="4Gi",
         memory_per_simulator="0",
     )
+
+
+@pytest.mark.parametrize(("volcano", "coscheduling"), [("Volcano!", ""), ("same", "same")])
+def test_a_scheduler_needs_a_valid_name_of_its_own(volcano: str, coscheduling: str) -> None:
+    environment = {"GALA_OPERATOR_VOLCANO_SCHEDULER": volcano, "GALA_OPERATOR_COSCHEDULING_SCHEDULER": coscheduling}
+    with pytest.raises(UsageError, match=f"GALA_OPERATOR_VOLCANO_SCHEDULER.*{volcano}"):
+        OperatorSettings.from_environment(environment)
 
 
 def test_an_empty_variable_counts_as_not_set() -> None:

@@ -79,4 +79,11 @@ app.kubernetes.io/component: operator
 - apiGroups: [""]
   resources: [events]
   verbs: [create, patch]
+{{- range $value, $group := dict "volcano" "scheduling.volcano.sh" "coscheduling" "scheduling.x-k8s.io" }}
+{{- if get ($.Values.gangScheduling | default dict) $value }}
+- apiGroups: [{{ $group }}]
+  resources: [podgroups]
+  verbs: [create, patch]  # a server-side apply needs both
+{{- end }}
+{{- end }}
 {{- end }}

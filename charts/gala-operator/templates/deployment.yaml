@@ -106,6 +106,7 @@ spec:
             {{- $storage := .Values.storage | default dict }}
             {{- $requests := .Values.worker.defaultResources | default dict }}
             {{- $security := .Values.security | default dict }}
+            {{- $gang := .Values.gangScheduling | default dict }}
             {{- if and $storage.secretName (not $storage.uri) }}
             {{- fail "storage.secretName needs storage.uri" }}
             {{- end }}
@@ -117,6 +118,10 @@ spec:
               value: {{ get $security "mutualTls" | quote }}
             - name: GALA_OPERATOR_REQUIRE_TOKEN
               value: {{ get $security "requireToken" | quote }}
+            - name: GALA_OPERATOR_VOLCANO_SCHEDULER
+              value: {{ get $gang "volcano" | quote }}
+            - name: GALA_OPERATOR_COSCHEDULING_SCHEDULER
+              value: {{ get $gang "coscheduling" | quote }}
             - name: GALA_OPERATOR_DEFAULT_RESOURCES
               value: {{ get $requests "enabled" | quote }}
             - name: GALA_OPERATOR_CPU_PER_LEARNER

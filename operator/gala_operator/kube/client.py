@@ -44,6 +44,8 @@ FIELD_MANAGER_QUERY: Final = ("fieldManager", FIELD_MANAGER)
 """Query parameter that names the field manager of a write."""
 STRICT: Final = ("fieldValidation", "Strict")
 """Query parameter that makes the server refuse unknown fields instead of dropping them."""
+APPLY: Final = (FIELD_MANAGER_QUERY, STRICT, ("force", "true"))
+"""Query of a forced server-side apply."""
 REQUEST_SECONDS: Final = 60.0
 """Longer than an admission webhook's maximum timeout of 30 s, so that the server's response names the webhook."""
 PAGE: Final = 500
@@ -145,8 +147,23 @@ class KubeClient:
     async def apply(self, manifest: Mapping[str, Any]) -> Raw:
         """Apply a manifest with forced server-side apply, and return the object."""
         place = manifest["kind"], manifest["metadata"]["namespace"], manifest["metadata"]["name"]
-        query = [FIELD_MANAGER_QUERY, STRICT, ("force", "true")]
-        return await self._request_object("patch", *place, query=query, body=dict(manifest), content_type=APPLY_PATCH)
+        return await self._request_object("patch", *place, query=APPLY, body=dict(manifest), content_type=APPLY_PATCH)
+
+    async def apply_pod_group(self, manifest: Mapping[str, Any]) -> None:
+        """Apply a PodGroup of the API that it names.
+
+        Raises:
+            ApiError: also as a refusal, if the cluster lacks that API.
+        """
+        (group, version), metadata = manifest["apiVersion"].split("/"), manifest["metadata"]
+        path = Resource(group, version, "podgroups").path(metadata["namespace"], metadata["name"], "")
+        try:
+            await self._request("patch", "podgroups", path, query=APPLY, body=manifest, content_type=APPLY_PATCH)
+        except ApiError as error:
+            if error.status != 404:
+                raise
+            remedy = "install its scheduler, or remove that from the chart's value gangScheduling"
+            raise ApiError(400, "NotInstalled", f"the cluster has no PodGroup of {group}/{version}; {remedy}") from None
 
     async def create(self, manifest: Mapping[str, Any]) -> Raw | None:
         """Create an object and return it; return None if the name exists already."""

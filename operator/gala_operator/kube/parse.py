@@ -16,6 +16,7 @@ from gala.formats import pod_status
 from gala.support.safe_json import iso_time, items, mapping, text
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
+from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
 from gala_operator.observed import ChildKind, ObservedChild, ObservedPod, PodPhase, RunObject
 
 Raw = Mapping[str, Any]
@@ -186,6 +187,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         claim=_optional_text(mapping(output, "persistentVolumeClaim").get("claimName")),
         eviction_marks={key: sys.intern(mark) for key in DO_NOT_EVICT if (mark := text(annotations, key))},
         protections=sys.intern(text(annotations, names.ANNOTATION_PROTECTIONS)),
+        pod_group=text(meta, COSCHEDULING.section, COSCHEDULING.key) or text(meta, VOLCANO.section, VOLCANO.key),
         avoids_nodes=names.ANNOTATION_AVOIDED_NODES in annotations,
         operator_digest=_optional_text(annotations.get(names.ANNOTATION_OPERATOR_DIGEST)),
     )

@@ -26,6 +26,7 @@ from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
 from gala_operator import manifests, times
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions
+from gala_operator.manifests.pod_groups import PodGroup, build_pod_group
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile import results, storage
 from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
@@ -135,11 +136,13 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     requeue_at += ctx.losses.due
     if diff.conflict is not None or diff.claims:
         requeue_at.append(now + timedelta(seconds=5))
+    group = build_pod_group(ctx.run, ctx.plan, ctx.pods.values(), ctx.settings) if finish is None else None
     if finish is None:
         stranded, stranded_at = ring.find_stranded(ctx, ranks)
         requeue_at += [stranded_at, release.requeue_at, *(learner.requeue_at for learner in ranks)]
         delete, requests = shared_pods.plan_stops(ctx, stranded)
-        create, delete = _plan_creations(ctx, ranks), (*_plan_deletions(ctx, ranks), *delete, *release.delete)
+        create = tuple(pod if group is None else group.add_to(pod) for pod in _plan_creations(ctx, ranks))
+        delete = (*_plan_deletions(ctx, ranks), *delete, *release.delete)
         requests += shared_pods.plan_commands(ranks)
     else:
         requeue_at.append(finish.requeue_at)
@@ -153,6 +156,7 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     return Actions(
         create_secret=protections.is_secret_due(ctx),
         apply=tuple(each for each in diff.apply if needs_claim or each["metadata"]["name"] != results_name),
+        pod_group=group.manifest if group is not None and _is_group_due(ctx, group, create) else None,
         finalize=() if finish is None else finish.finalize,
         requests=requests,
         create=create,
@@ -218,6 +222,14 @@ def _build_pod(ctx: ReconcileContext, members: Sequence[LearnerAssessment]) -> M
         has_trained=ctx.has_trained,
     )
     return failed_nodes.avoid_failed_nodes(pod, members)
+
+
+def _is_group_due(ctx: ReconcileContext, group: PodGroup, create: Sequence[Manifest]) -> bool:
+    """Return whether to apply the PodGroup, which is not observed: a member needs it, or its size may have changed."""
+    is_needed = any(pod["metadata"]["name"] in group.members for pod in create) or any(
+        pod.name in group.members and pod.scheduling_problem is not None for pod in ctx.pods.values()
+    )
+    return is_needed or ctx.recorded.observed_generation != ctx.run.generation or ctx.recorded.refusal is not None
 
 
 def _plan_deletions(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -> tuple[DeletePod, ...]:
