@@ -14,8 +14,8 @@ from typing import Final
 
 RESULTS: Final = Path(__file__).parents[1] / "docs/results"
 SUITES: Final = {
-    "atari": ("Atari, 10 million steps", "GALA-A2C, one seed", "best published A2C"),
-    "mujoco": ("MuJoCo, 1 million steps", "GALA-PPO, three seeds", "best published PPO"),
+    "atari": ("Atari, 10 million steps", "GALA-A2C, one seed", "published A2C"),
+    "mujoco": ("MuJoCo, 1 million steps", "GALA-PPO, three seeds", "published PPO"),
 }
 """Each chart's title, and the labels of GALA's bars and of the baseline's."""
 
@@ -65,7 +65,7 @@ def draw_chart(suite: str) -> str:
         parts += [
             f'<text x="18" y="{y + 18:.0f}">{row["task"]}</text>',
             draw_bar("gala", LEFT, y, scale * gala, f"{gala:,g}"),
-            draw_bar("baseline", LEFT, y + 16, scale * baseline, f"{baseline:,g} {row['source']}"),
+            draw_bar("baseline", LEFT, y + 16, scale * baseline, f"{baseline:,g} ({row['source']})"),
         ]
     return "\n".join([*parts, "</svg>\n"])
 
