@@ -21,6 +21,7 @@ def test_the_first_page_of_the_manual_has_the_same_example():
 
 @pytest.mark.processes
 @pytest.mark.learning
+@pytest.mark.timeout(600)
 def test_the_example_learns_to_balance_the_pole(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("example.py").write_text(read_example("README.md"))
