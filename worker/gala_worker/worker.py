@@ -15,7 +15,7 @@ import torch
 
 from gala import names
 from gala.errors import RunError
-from gala.formats.complaints import CHECKPOINT_FAILED
+from gala.formats.complaints import CHECKPOINT_FAILED, CONTINUES
 from gala.placement import pods
 from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
@@ -33,7 +33,6 @@ from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import FolderClaim, exit_on_replacement
 from gala_worker.training.agent import Agent
-from gala_worker.training.checkpoint_manager import CONTINUES
 from gala_worker.training.custom import CustomAgent
 from gala_worker.transport.grpc.tls import MutualTls
 

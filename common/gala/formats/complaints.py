@@ -18,7 +18,11 @@ EVALUATION_FAILED: Final = "EvaluationFailed"
 BEST_MODEL_NOT_SAVED: Final = "BestModelNotSaved"
 FINAL_MODEL_NOT_SAVED: Final = "FinalModelNotSaved"
 METRICS_NOT_SAVED: Final = "MetricsNotSaved"
+UNSAVED: Final = (CHECKPOINT_FAILED, METRICS_NOT_SAVED)
+"""The kinds which show that training is not being saved. A full disk hits the metrics before a checkpoint is due."""
 MAX_COMPLAINTS: Final = 8
+CONTINUES: Final = "; training continues"
+"""The end of most messages, which is left out once the learner has ended."""
 
 
 def write_complaints(messages: Mapping[str, str]) -> dict[str, Any]:

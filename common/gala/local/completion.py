@@ -49,7 +49,13 @@ def _report_stop(session: Session) -> int:
     session.write_record("stopped")
     how = "killed" if session.interrupts.is_repeated else "stopped"
     steps = session.directory.saved_steps()  # may be fewer than were taken, after a kill or on a full disk
-    rest = session.restore_replaced_run() or f"; {session.resume_command} resumes"
+    rest = f"; {session.resume_command} resumes"
+    if (lost := session.rollbacks.current) is not None:
+        rest = f", but nothing is saved; {session.resume_command} starts over"
+        if steps:
+            rest = f", but only {steps:,} are saved; {session.resume_command} resumes from there"
+        steps = lost.from_steps
+    rest = session.restore_replaced_run() or rest
     session.display.log(f"{how} at {steps:,} of {session.run.spec.total_steps:,} steps{rest}")
     return session.interrupts.exit_code
 

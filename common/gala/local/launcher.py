@@ -22,7 +22,7 @@ from gala.display.table import RunSnapshot
 from gala.errors import RunError, UsageError, describe_io_error, require_training, translate_read_errors
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
-from gala.local.session_state import Commands, LauncherIntervals, Session
+from gala.local.session_state import CallbackError, Commands, LauncherIntervals, Session
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
@@ -115,12 +115,15 @@ def start(
             stored=stored,
         )
         return launcher.run_to_end()
+    except CallbackError as error:
+        cause: OSError = error.args[0]
     except OSError as error:
         raise RunError(describe_io_error("the launcher", error)) from error
     finally:
         if stored is not None:
             stored.close()
         directory.release()
+    raise cause  # outside the handler, so that its traceback shows no wrapper
 
 
 @contextlib.contextmanager

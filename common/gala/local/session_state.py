@@ -20,6 +20,7 @@ from gala.local.admission import Admission
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
 from gala.local.process import WorkerProcess
+from gala.local.rollbacks import RollbackWatch
 from gala.local.status import StatusPoller
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Supervisor
@@ -34,6 +35,10 @@ from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
 from gala.support.cores import available_cores, threads_per_learner
+
+
+class CallbackError(Exception):
+    """Carries an OSError of `on_progress`, its argument, past the handlers of the launcher's own I/O errors."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -84,6 +89,7 @@ class Session:
     stored: StoredRun | None = None
     ports: PortReservation = field(default_factory=PortReservation)
     poller: StatusPoller = field(default_factory=StatusPoller)
+    rollbacks: RollbackWatch = field(default_factory=RollbackWatch)
     interrupts: Interrupts = field(default_factory=Interrupts)
     fork_server: ForkServer | None = None
     _trackers: trackers.Trackers | None = None
@@ -237,6 +243,8 @@ class Session:
         for warning in warnings - self._warnings:
             self.display.log(warning)
         self._warnings = warnings
+        if rollback := self.rollbacks.check(self.supervisor, self.poller.statuses, self.directory.saved_steps, now):
+            self.display.log(str(rollback))
         if training := [row for row in snapshot.learners if row.state == "training"]:
             self.directory.discard_replaced()
             self.supervisor.has_trained |= any(row.steps for row in training)
@@ -245,8 +253,10 @@ class Session:
         if self.on_progress is not None:
             try:
                 self.on_progress(snapshot)
-            except BaseException:
+            except BaseException as error:
                 self.record.state = "stopped"  # the caller's way to end a run early, which is not a failure
+                if isinstance(error, OSError):
+                    raise CallbackError(error) from error
                 raise
 
     def count_wall_clock(self, now: float) -> None:

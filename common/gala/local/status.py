@@ -12,11 +12,12 @@ from typing import Any, Final
 
 from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, LearnerRow, RunSnapshot, describe_topology
 from gala.formats import worker_status
+from gala.formats.complaints import read_complaints
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
 from gala.support import http_client
-from gala.support.safe_json import count, json_object, number, text
+from gala.support.safe_json import count, json_object, number
 
 TIMEOUT_SECONDS: Final = 2.0
 MAX_STATUS_BYTES: Final = 1_000_000
@@ -126,8 +127,11 @@ def build_snapshot(
 
 def collect_warnings(statuses: Mapping[int, PolledStatus]) -> set[str]:
     """Return the workers' warnings about failed writes. They must be displayed, since a full disk also stops logs."""
-    texts = {rank: text(polled.status, worker_status.COMPLAINT) for rank, polled in statuses.items()}
-    return {f"learner {rank}: {warning}" for rank, warning in texts.items() if warning}
+    return {
+        f"learner {rank}: {each.message}"
+        for rank, polled in statuses.items()
+        for each in read_complaints(polled.status)
+    }
 
 
 def has_joined(learner: SupervisedLearner, statuses: Mapping[int, PolledStatus]) -> bool:

@@ -16,8 +16,9 @@ A learner's phases:
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 from gala.plan import RunPlan
@@ -26,6 +27,7 @@ from gala.processes.restarts import EXIT_USAGE_ERROR
 from gala.processes.supervisor import EXIT_COMPLETE, ProcessSupervisor, SupervisedLearner, describe_crash
 
 Outcome = Literal["finished", "failed", "stopped"]
+_SAVED_EXIT_CODES = (EXIT_COMPLETE, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 
 
 @dataclass(kw_only=True)
@@ -42,6 +44,9 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
     """The reason why the run cannot continue, other than a usage error."""
     last_failure: str = ""
     """A description of the last learner that was given up, with the cause."""
+    stateful_ranks: tuple[int, ...] = ()
+    unsaved_exits: dict[int, str] = field(default_factory=dict)
+    """By rank: a description of its last exit, unless that shows that it had saved its state."""
     _shortage: Callable[[int], str] = lambda left: ""
     _essential: tuple[int, ...] = ()
     _total_steps: int = 0
@@ -59,7 +64,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
         self._total_steps = plan.total_steps
         self._backoff_limit = plan.spec.run_policy.backoff_limit
         self._shortage = plan.describe_shortage
-        self._essential = plan.essential_ranks
+        self._essential, self.stateful_ranks = plan.essential_ranks, tuple(plan.stateful_ranks)
         self._stopping = False
         for entry in plan.learners:
             learner = self.learners.get(entry.rank)
@@ -96,6 +101,10 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
     def _on_exit(self, learner: SupervisedLearner, process: GuardedProcess, code: int, now: float) -> None:
         learner.process = None
         rank, is_over = learner.plan.rank, self._first_finish is not None
+        if code in _SAVED_EXIT_CODES:
+            self.unsaved_exits.pop(rank, None)
+        else:
+            self.unsaved_exits[rank] = describe_crash(process, code)
         if self._count_failure(learner, code, now).is_misconfigured and self.usage_error is None and not is_over:
             self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"

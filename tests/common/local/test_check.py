@@ -137,8 +137,8 @@ def test_python_spellings_in_kwargs_are_refused_unless_the_run_has_trained_with_
 
 @pytest.mark.processes
 def test_a_caller_on_another_thread_passes_files_and_variables_and_stops_the_run(machine: Machine) -> None:
-    class Pruned(Exception):
-        pass
+    class Pruned(OSError):
+        """Not to be taken for an I/O error of the launcher."""
 
     def on_progress(snapshot: RunSnapshot) -> None:
         if snapshot.num_active:

@@ -434,3 +434,16 @@ def test_a_suspended_document_starts_nothing(machine: Machine) -> None:
     code, _, error = machine.call("--set", "spec.runPolicy.suspend=true")
     assert code == 2
     assert "spec.runPolicy.suspend" in error
+
+
+def test_a_lone_learner_that_crashes_is_reported_as_a_rollback(machine: Machine) -> None:
+    launcher = machine.gala("--set", "spec.learners=1")
+    machine.wait_for_start(0)
+    assert launcher.stdout is not None
+    next(line for line in launcher.stdout if "1 of 1 learner" in line)
+    (machine.run / "learner-0/checkpoints/step-000000000001").mkdir(parents=True)
+    machine.script(0, "crash")
+    line = next(line for line in launcher.stdout if "goes back" in line)
+    assert re.search(r"from [\d,]+ to 1 steps .*: learner 0 crashed with exit code 1", line)
+    machine.script(0, "finish")
+    assert "goes back" not in machine.wait_for_exit(launcher, 0)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
+import resource
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import yaml
 from safetensors.torch import load_file
+
+from waiting import eventually
 
 if TYPE_CHECKING:
     from conftest import LiveRun
@@ -158,3 +162,22 @@ def test_a_synchronous_learner_waits_for_a_frozen_peer_until_the_peer_timeout(
         os.kill(frozen, signal.SIGCONT)
     run.until(lambda: run.status(0).get("inPeers") == [1] and run.status(1).get("inPeers") == [0], "both are back")
     assert run.stop() == 130
+
+
+def test_a_stop_on_a_full_disk_says_what_is_lost(live_run: Callable[..., LiveRun]) -> None:
+    """A file size limit of 0 makes the learner's writes fail as a full disk does, those of its log included."""
+    run = live_run(
+        document("full", {"id": "CartPole-v1"}, learners=1, totalSteps=10**9, evaluation={"everySteps": None}),
+        *("--set", "spec.checkpoint.everySeconds=1"),
+    )
+    eventually(lambda: run.events(0, "checkpoint"), 200)
+    resource.prlimit(run.pid(0), resource.RLIMIT_FSIZE, (0, 0))
+    # Each failure names its steps, so the second shows that the launcher has seen steps beyond the first.
+    eventually(lambda: run.log.read_text().count("learner 0: cannot write the checkpoint") >= 2, 200)
+    run.process.send_signal(signal.SIGINT)
+    assert run.process.wait() == 130
+    text = run.log.read_text()
+    saved = max(int(path.name.removeprefix("step-")) for path in run.directory.glob("learner-0/checkpoints/step-*"))
+    lost = re.search(rf"goes back from ([\d,]+) to {saved:,} steps .*File too large", text)
+    assert lost, text
+    assert f"stopped at {lost[1]} of 1,000,000,000 steps, but only {saved:,} are saved" in text

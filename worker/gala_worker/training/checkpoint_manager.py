@@ -41,7 +41,6 @@ log = logging.getLogger(__name__)
 DISK_FULL_SECONDS: Final = 600.0
 """Time for which writing the final model is retried, so that a full disk can be cleared."""
 RETRY_SECONDS: Final = 5.0
-CONTINUES: Final = "; training continues"
 
 
 class CheckpointManager:
@@ -202,7 +201,7 @@ class CheckpointManager:
                     f"{error}; exiting to free file descriptors; check whether the environment leaks open files"
                 ) from error
             # A full disk must not stop an otherwise healthy learner.
-            self._report_error(complaints.CHECKPOINT_FAILED, f"{error}{CONTINUES}")
+            self._report_error(complaints.CHECKPOINT_FAILED, f"{error}{complaints.CONTINUES}")
             return False
         self._clear_error(complaints.CHECKPOINT_FAILED)
         self._metrics.event("checkpoint", globalSteps=counters.global_steps, path=path.name)

@@ -1,0 +1,53 @@
+"""Rollbacks under `gala run`: the last learners that had the training have ended without saving it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from gala.formats import complaints, worker_status
+from gala.local.status import DOWN_STATES, PolledStatus, build_row
+from gala.local.supervisor import Supervisor
+from gala.support.safe_json import count
+
+
+class Rollback(NamedTuple):
+    """A loss of training, in global steps."""
+
+    from_steps: int
+    to_steps: int
+    cause: str
+
+    def __str__(self) -> str:
+        rest = "the newest checkpoint" if self.to_steps else "there is no checkpoint"
+        return f"the training goes back from {self.from_steps:,} to {self.to_steps:,} steps ({rest}): {self.cause}"
+
+
+@dataclass
+class RollbackWatch:
+    """Follows which learners have the run's training in memory."""
+
+    current: Rollback | None = None
+    """The last rollback, until a learner trains again."""
+    _holders: dict[int, PolledStatus] = field(default_factory=dict)
+
+    def check(
+        self, supervisor: Supervisor, statuses: Mapping[int, PolledStatus], saved_steps: Callable[[], int], now: float
+    ) -> Rollback | None:
+        """Return the rollback since the last call, if there was one."""
+        before, self._holders = self._holders, {}
+        for rank in supervisor.learners.keys() & statuses.keys() & set(supervisor.stateful_ranks):
+            if build_row(supervisor.learners[rank], statuses[rank], now).state not in DOWN_STATES:
+                self._holders[rank], self.current = statuses[rank], None
+        if self._holders or not before or not all(rank in supervisor.unsaved_exits for rank in before):
+            return None
+        steps, rank = max((count(each.status, worker_status.GLOBAL_STEPS) or 0, rank) for rank, each in before.items())
+        if (saved := saved_steps()) < steps:
+            # On a full disk the log has no last line, but the learner has complained.
+            said = dict(complaints.read_complaints(before[rank].status))
+            cause = f"learner {rank} {supervisor.unsaved_exits[rank]}"
+            if complaint := next(filter(None, map(said.get, complaints.UNSAVED)), None):
+                cause = f"learner {rank} ended unsaved: {complaint.removesuffix(complaints.CONTINUES)}"
+            self.current = Rollback(steps, saved, cause)
+        return self.current
