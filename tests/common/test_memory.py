@@ -5,7 +5,7 @@ import json
 import pytest
 
 from gala.placement import memory
-from gala.support.cgroups import find_memory_limit
+from gala.support.cgroups import find_free_memory, find_memory_limit
 from local_run import a_run
 
 PONG = {"environment": {"id": "ALE/Pong-v5", "simulators": 4096}, "hyperparameters": {"rolloutLength": 16_384}}
@@ -26,6 +26,22 @@ def test_the_limit_is_the_least_of_the_machine_and_the_cgroups_with_swap(tmp_pat
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert find_memory_limit(tmp_path, tmp_path) == limit
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "free"),
+    [
+        ("0::/", {"memory.max": "max\n", "memory.stat": "anon 1000\n"}, 8 * 1024),
+        ("0::/", {"memory.max": "5000\n", "memory.stat": "anon 1000\nfile 3000\nshmem 500\nanon_thp 9\n"}, 3500),
+        ("4:memory:/", {"memory/memory.limit_in_bytes": "5000", "memory/memory.stat": "rss 9\ntotal_rss 900\n"}, 4100),
+    ],
+)
+def test_free_memory_is_the_limit_less_what_cannot_be_reclaimed(tmp_path, cgroup, files, free):
+    assert find_free_memory(tmp_path, tmp_path) is None
+    for name, text in {"meminfo": "MemAvailable:  8 kB\n", "self/cgroup": cgroup, **files}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert find_free_memory(tmp_path, tmp_path) == free
 
 
 @pytest.mark.parametrize(

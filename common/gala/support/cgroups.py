@@ -37,6 +37,17 @@ def find_memory_limit(proc: Path = PROC, cgroups: Path = CGROUPS) -> int | None:
     return min([sizes["MemTotal"], *map(int, filter(str.isdecimal, limits))]) + sizes.get("SwapTotal", 0)
 
 
+def find_free_memory(proc: Path = PROC, cgroups: Path = CGROUPS) -> int | None:
+    """Return the bytes that this process can still use, without swap. The page cache counts as free."""
+    free = [int(size) * 1024 for size in re.findall(r"MemAvailable: +(\d+) kB", read(proc / "meminfo"))]
+    for folder in list_folders("memory", proc, cgroups):
+        limit = (read(folder / "memory.max") or read(folder / "memory.limit_in_bytes")).strip()
+        used = re.findall(r"^(?:anon|shmem|total_rss|total_shmem) (\d+)$", read(folder / "memory.stat"), re.MULTILINE)
+        if limit.isdecimal():
+            free.append(max(0, int(limit) - sum(map(int, used))))
+    return min(free, default=None)
+
+
 def read(path: Path) -> str:
     """Return a file's text; empty if it cannot be read."""
     try:

@@ -17,7 +17,7 @@ from gala.errors import SupersededError
 from gala.spec import Storage
 from gala_worker.checkpointing import model_file
 from gala_worker.observability.downloads import checksum
-from gala_worker.results import pipeline, storing
+from gala_worker.results import pipeline, report_process, storing
 from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.storage.learner import acquire_lease
@@ -135,11 +135,13 @@ def test_a_lost_rank_is_not_awaited_its_old_model_is_left_out_and_it_stores_noth
     )
 
 
-def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refused_is_not_awaited(run, monkeypatch):
+def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refused_is_not_awaited(
+    run, monkeypatch, caplog
+):
     refused = {"state": "finished", "uid": "uid-1", "storage": {"healthy": False, "flushed": False}}
     monkeypatch.setattr(run.learners[1].server, "_status", lambda: refused)
     monkeypatch.setattr(storing, "STUCK_SECONDS", 0.0)
-    monkeypatch.setattr(storing.report, "write", None)  # and a report that fails costs only the report
+    monkeypatch.setattr(report_process, "MEMORY_SHARE", 0.0)  # and a report that lacks memory costs only the report
     for learner in run.learners[:2]:
         learner.hold()
     run.learners[2].stop()
@@ -149,6 +151,7 @@ def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refuse
     best = storage.download_model(run.store.uri, run.directory / "stored", best=True)
     assert model_file.load_model(best).record["rank"] == 2
     assert run.store.size("report.html") is None
+    assert "without a report: RunError: its process ended with code" in caplog.text
 
 
 def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes_none(run, monkeypatch):
@@ -158,7 +161,7 @@ def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes
         attempts.append(arguments)
         raise SystemExit(137)
 
-    monkeypatch.setattr(storing.report, "write", die)
+    monkeypatch.setattr(storing, "write_report", die)
     for learner in run.learners:
         learner.hold()
     with pytest.raises(SystemExit):

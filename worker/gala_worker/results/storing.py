@@ -15,13 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from gala import names, report, storage
+from gala import names, storage
 from gala.errors import SupersededError, describe_exception
 from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
 from gala.spec.checks.former_defaults import list_changed_defaults
 from gala.support.safe_json import at, count, json_file
 from gala_worker.checkpointing import best_model
+from gala_worker.results.report_process import write_report
 from gala_worker.results.server import ResultsStatus
 from gala_worker.storage import peers, run_files
 from gala_worker.storage.learner import FLUSHED, acquire_lease, open_run_store
@@ -205,7 +206,7 @@ class ResultsStorage:
     def _store_report(self) -> None:
         self._results.mark_storing("writing the report")
         try:
-            report.write([self._run_dir], self._run_dir / names.REPORT_FILE)
+            write_report(self._run_dir)
             self._upload((names.REPORT_FILE,))
         except SupersededError:
             raise
