@@ -16,11 +16,12 @@ from prometheus_client.platform_collector import PlatformCollector
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
-from gala.crd.status_schema import STATES
+from gala.crd.status_schema import STATES, RunStatus
 from gala.support.safe_json import mapping, text
 from gala_operator.kube.cache import Cache
 
 DURATION_BUCKETS: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
+_RUN: Final = ("namespace", "name")
 TRAINING_STATES: Final = frozenset({"Running", "Degraded"})
 RUN_GAUGES: Final = {
     "steps": ("galarun_run_steps", "Environment steps of the run, over all learners."),
@@ -125,6 +126,13 @@ class _RunCollector(Collector):
         isolated = GaugeMetricFamily(
             "galarun_run_isolated_learners", "Learners that receive from nobody.", labels=["namespace", "name"]
         )
+        complaints = GaugeMetricFamily(
+            "galarun_run_complaints", "Present complaints of a run's learners; always 1.", labels=[*_RUN, "reason"]
+        )
+        notices = GaugeMetricFamily("galarun_run_notices", "Notices in a run's status.", labels=[*_RUN, "uid"])
+        rollbacks = GaugeMetricFamily(
+            "galarun_run_last_rollback_timestamp_seconds", "Time at which a run's training last went back.", labels=_RUN
+        )
         numbers = {
             name: GaugeMetricFamily(metric, documentation, labels=["namespace", "name"])
             for name, (metric, documentation) in RUN_GAUGES.items()
@@ -141,10 +149,21 @@ class _RunCollector(Collector):
                 learners.add_metric([*key, learner_state], count)
             if state in TRAINING_STATES:
                 isolated.add_metric(list(key), sum(bool(entry.isolated) for entry in run.recorded.learner_statuses))
+                for reason in _list_complaints(run.recorded):
+                    complaints.add_metric([*key, reason], 1)
+            notices.add_metric([*key, run.uid], len(run.recorded.notices or ()))
+            if (rollback := run.recorded.last_rollback) is not None and rollback.time is not None:
+                rollbacks.add_metric(list(key), rollback.time.timestamp())
             # Export 0 steps for learners that never answer, so that the alert on stalled runs fires.
             unknown = {"steps": 0} if state in TRAINING_STATES else {}
             for name, value in (unknown | run.recorded.pick(RUN_GAUGES)).items():
                 numbers[name].add_metric(list(key), float(value))
         for state, count in states.items():
             by_state.add_metric([state], count)
-        yield from (by_state, info, learners, isolated, *numbers.values())
+        yield from (by_state, info, learners, isolated, complaints, notices, rollbacks, *numbers.values())
+
+
+def _list_complaints(status: RunStatus) -> set[str]:
+    """Return the kinds of the complaints, and the reasons of those that have conditions of their own."""
+    conditions = (status.condition("StorageAvailable"), status.condition("GPUsInUse"))
+    return {each.kind for each in status.complaints or ()} | {each.reason for each in conditions if each.is_false}

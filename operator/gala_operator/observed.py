@@ -15,7 +15,7 @@ from gala import names
 from gala.crd.status_schema import RunStatus
 from gala.formats.notices import Notice
 from gala.formats.pod_status import LearnerState
-from gala.formats.worker_status import FinishRequest, RecentReturns, Score, StorageStatus, TimeShares
+from gala.formats.worker_status import FinishRequest, RecentReturns, Score, Start, StorageStatus, TimeShares
 from gala.spec import GalaRun, parse
 
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
@@ -228,6 +228,10 @@ class LearnerProgress:
     evaluations: tuple[Score, ...] = ()
     """Its latest greedy evaluations."""
     finish_request: FinishRequest | None = None
+    complaints: tuple[Notice, ...] = ()
+    incarnation: int | None = None
+    start: Start | None = None
+    """None while it is starting, and for a worker image that does not report it."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -24,6 +24,7 @@ import aiohttp
 from gala import names
 from gala.crd.status_schema import MAX_CAUSE, MAX_DEVICE, MAX_URI
 from gala.formats import access, pod_status, worker_status
+from gala.formats.complaints import read_complaints
 from gala.formats.notices import read_notices
 from gala.support import http_client
 from gala.support.safe_json import count, json_object, mapping, number, text
@@ -318,6 +319,9 @@ def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str
         success_rate=number(answer, worker_status.SUCCESS_RATE),
         network=worker_status.network(answer)[:MAX_CAUSE],
         notices=read_notices(answer),
+        complaints=read_complaints(answer),
+        incarnation=count(answer, worker_status.INCARNATION),
+        start=worker_status.start(answer),
         staleness=count(answer, worker_status.STALENESS_UPDATES),
         disagreement=number(answer, worker_status.RELATIVE_DISAGREEMENT),
         in_peers=tuple(

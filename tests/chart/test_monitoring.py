@@ -31,8 +31,14 @@ ALL_ON: dict[str, Any] = {
         "dashboards": {"enabled": True},
     }
 }
-RUNS: dict[str, dict[str, float]] = {"pong": dict.fromkeys(RUN_GAUGES, 1.0), "never-reached": {}}
-"""Numeric status fields, by run name."""
+LOSSES = {
+    "complaints": [{"kind": "CheckpointFailed"}],
+    "conditions": [{"type": "StorageAvailable", "status": "False", "reason": "StorageUnavailable"}],
+    "notices": ["one", "two"],
+    "lastRollback": {"time": "2026-01-01T00:00:00Z"},
+}
+RUNS: dict[str, dict[str, Any]] = {"pong": dict.fromkeys(RUN_GAUGES, 1.0) | LOSSES, "never-reached": {}}
+"""Status fields, by run name."""
 FOREIGN = {"up", "DCGM_FI_DEV_GPU_UTIL"}
 """Metrics of Prometheus itself and of NVIDIA's exporter."""
 SCRAPED = {"job", "instance", "namespace", "pod", "container", "service", "endpoint"}
@@ -182,6 +188,22 @@ def test_the_progress_alert_covers_unreachable_runs_and_ignores_runs_that_start_
     assert {sample.labels["name"] for family in families for sample in family.samples} == set(RUNS)
     calls = [node for node in nodes(query) if isinstance(node, promql_parser.Call)]
     assert [call.func.name for call in calls if call.args[0].vector_selector.name == metric] == ["changes"]
+
+
+def test_complaints_notices_and_rollbacks_are_exported_for_their_alerts() -> None:
+    found = {
+        (sample.name.removeprefix("galarun_run_"), sample.labels["name"], sample.labels.get("reason")): sample.value
+        for family in text_string_to_metric_families(operator_exposition())
+        for sample in family.samples
+        if re.search("complaints|notices|rollback", sample.name)
+    }
+    assert found == {
+        ("complaints", "pong", "CheckpointFailed"): 1,
+        ("complaints", "pong", "StorageUnavailable"): 1,
+        ("notices", "pong", None): 2,
+        ("notices", "never-reached", None): 0,
+        ("last_rollback_timestamp_seconds", "pong", None): 1767225600,
+    }
 
 
 def test_the_metric_names_follow_prometheus(known: dict[str, set[str]]) -> None:

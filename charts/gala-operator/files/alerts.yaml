@@ -90,6 +90,28 @@ runs:
     annotations:
       summary: "{{ $value }} learners of GalaRun {{ $labels.namespace }}/{{ $labels.name }} receive from nobody"
       description: "They train alone. status.learnerStatuses marks them as isolated; check DNS and the network between the pods."
+  - alert: GalaLearnersComplain
+    expr: max by (namespace, name, reason) (galarun_run_complaints{job="__JOB__"}) == 1
+    for: 2m
+    labels: {severity: warning}
+    annotations:
+      summary: "The learners of GalaRun {{ $labels.namespace }}/{{ $labels.name }} report {{ $labels.reason }}"
+      description: "gala status {{ $labels.name }} --namespace {{ $labels.namespace }} shows the cause."
+  - alert: GalaRunRolledBack
+    expr: time() - max by (namespace, name) (galarun_run_last_rollback_timestamp_seconds{job="__JOB__"}) < 3600
+    labels: {severity: warning}
+    annotations:
+      summary: "GalaRun {{ $labels.namespace }}/{{ $labels.name }} lost training within the last hour"
+      description: status.lastRollback says from which steps to which it went back, and why.
+  - alert: GalaRunHasNewNotices
+    expr: |
+      max by (namespace, name, uid) (galarun_run_notices{job="__JOB__"}) > 0
+        unless max by (namespace, name, uid) (galarun_run_notices{job="__JOB__"})
+          == max by (namespace, name, uid) (last_over_time(galarun_run_notices{job="__JOB__"}[10m] offset 1h))
+    labels: {severity: info}
+    annotations:
+      summary: "GalaRun {{ $labels.namespace }}/{{ $labels.name }} got a notice within the last hour"
+      description: "gala status {{ $labels.name }} --namespace {{ $labels.namespace }} shows it."
   - alert: GalaRunNotProgressing
     expr: |
       max by (namespace, name) (changes(galarun_run_steps{job="__JOB__"}[30m])) == 0

@@ -12,6 +12,7 @@ from pydantic import Field, OnErrorOmit, WithJsonSchema
 from gala import names
 from gala.crd.record import Count32, Count64, Record, Time, field
 from gala.formats import worker_status
+from gala.formats.complaints import MAX_COMPLAINTS
 from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
 from gala.spec.base import Integer, Number, Switch
 from gala.spec.parsing.schema import Schema, plain
@@ -26,6 +27,8 @@ ConditionType = Literal[
     "GPUsInUse",
     "CPUSufficient",
     "StorageAvailable",
+    "LearnersHealthy",
+    "NoticesReported",
     "Progressing",
     "Suspended",
     "Succeeded",
@@ -71,7 +74,7 @@ OPERATOR_ONLY: Final = "OperatorOnly"
 TOKEN_REQUIRED: Final = "TokenRequired"
 """A protection: the HTTP routes that serve files or end a worker require the run's token."""
 
-SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored"]
+SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored", "CheckpointsFailed"]
 
 _Notice = Annotated[str, Field(description="A notice.", json_schema_extra={"maxLength": MAX_MESSAGE_LENGTH})]
 _NoticeKind = Annotated[str, Field(description="A kind.", json_schema_extra={"maxLength": MAX_KIND_LENGTH})]
@@ -160,6 +163,7 @@ class LearnerStatus(Record):
     time_shares: _TimeShares | None = field("Shares of its recent wall time, each from 0 to 1.")
     gpu_utilization: Number | None = field("Utilisation of its GPU by all processes, from 0 to 1.")
     isolated: Switch | None = field("True while it receives from no other learner; otherwise absent.")
+    incarnation: Count64 | None = field("Its last process that was known to have the run's training.")
     failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
     last_failure: LastFailure | None = field("Most recent failure.")
     failed_nodes: list[OnErrorOmit[_Node]] | None = field(
@@ -168,6 +172,31 @@ class LearnerStatus(Record):
     last_disruption: Termination | None = field(
         "Most recent eviction, pre-emption or other disruption. Disruptions do not count as failures."
     )
+
+
+class Complaint(Record):
+    """One kind of complaint."""
+
+    required = ("kind",)
+
+    kind: str = field("The kind, in CamelCase, such as CheckpointFailed.", str, maxLength=MAX_KIND_LENGTH)
+    message: str = field("The name and the words of one of the learners.", str, maxLength=MAX_MESSAGE_LENGTH)
+    ranks: list[_Rank] = field("Ranks of the learners that have it.", list, maxItems=names.MAX_LEARNERS)
+
+    def describe(self) -> str:
+        """Return the complaint as a sentence."""
+        count = f" ({len(self.ranks)} learners are affected)" if len(self.ranks) > 1 else ""
+        return f"{self.message.rstrip('. ')}{count}."
+
+
+class Rollback(Record):
+    """A loss of training."""
+
+    from_steps: Count64 | None = field("Environment steps of the run when they were last collected before it.")
+    to_steps: Count64 | None = field("Environment steps from which the run continued.")
+    reason: str = field("NoCheckpoint, OldCheckpoint, CheckpointsFailed, or Restarted if unknown.", str, maxLength=64)
+    message: str = field("Human-readable explanation.", str, maxLength=1024)
+    time: Time | None = field("Time at which it was found.")
 
 
 class LostPod(Record):
@@ -289,6 +318,11 @@ class RunStatus(Record):
     notice_kinds: list[OnErrorOmit[_NoticeKind]] | None = field(
         "The kind of each notice, in CamelCase. Absent if all are General.", maxItems=MAX_NOTICES
     )
+    complaints: list[OnErrorOmit[Complaint]] | None = field(
+        "Operations of the learners that fail at present, such as checkpoints.", maxItems=MAX_COMPLAINTS
+    )
+    rollbacks: Count32 | None = field("Number of times that the run's training went back; absent = never.")
+    last_rollback: Rollback | None = field("The last time that it went back.")
     ends_at_steps: Count64 | None = field(
         "Step count at which the run ends early. The cause is one of the next three fields, or else"
         " runPolicy.finishAtSteps."

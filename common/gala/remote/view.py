@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.algorithms import GALA_A2C
-from gala.crd.status_schema import ENDED, GPU_UNUSED
+from gala.crd.status_schema import ENDED, GPU_UNUSED, Complaint
 from gala.display.bottleneck import find_bottleneck
 from gala.display.remarks import NETWORK_PREFIX, list_remarks
 from gala.display.table import (
@@ -157,10 +157,15 @@ class RunView:
 
     @property
     def warnings(self) -> dict[str, str]:
-        """The current warnings, by the type of their condition."""
+        """The current warnings, by the type of their condition or another key that tells a new one."""
         outage = self.storage_outage and f"the storage is unavailable: {self.storage_outage}"
         found = {"GPUsInUse": self.gpu_warning, "CPUSufficient": self.starvation_warning, "StorageAvailable": outage}
         found["RingFormed"] = self.isolation_warning
+        for complaint in map(Complaint.read, items(self.status, "complaints")):
+            found[complaint.kind] = " ".join(complaint.describe().split())
+        if count := integer(self.status, "rollbacks"):
+            when = f"at {_text(self.status, 'lastRollback', 'time')}" + (f", rollback {count}" if count > 1 else "")
+            found[f"rollback {count}"] = f"{_text(self.status, 'lastRollback', 'message')} ({when})"
         return {kind: warning for kind, warning in found.items() if warning}
 
     @property

@@ -42,7 +42,7 @@ def test_a_run_is_degraded_while_an_essential_learner_is_absent(scene: Any, algo
     run.step()
     answers(run, algorithm, {1, 2}, state="waiting")
     actions = run.step(after=1)
-    goes_on = "their state" if algorithm == "A2C" else "its checkpoint"
+    goes_on = "their state" if algorithm == "A2C" else "its last checkpoint, if it has one"
     assert (run.status["state"], run.status["ready"]) == ("Degraded", "2/3")
     assert f"the others wait for pong-0, which resumes from {goes_on}; OOMKilled: pong-0" in run.status["message"]
     progressing = run.condition("Progressing")

@@ -208,7 +208,7 @@ def test_an_essential_rank_resumes_from_the_storage(scene):
     run = scene(storage=STORAGE, algorithm="IMPALA").start()
     run.evict(0)
     run.step()
-    assert "resumes from its checkpoint" in run.status["message"]
+    assert "resumes from its last checkpoint" in run.status["message"]
 
 
 def test_finished_learners_resume_from_the_storage_when_the_run_is_extended(scene):

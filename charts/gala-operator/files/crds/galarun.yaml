@@ -2402,7 +2402,8 @@ spec:
                 format: int64
               conditions:
                 description: 'Conditions of the run: Accepted, PodsReady, RingFormed, GPUsInUse, CPUSufficient, StorageAvailable,
-                  Progressing, Suspended, Succeeded, Failed, ModelAvailable, Reconciling, Stalled.'
+                  LearnersHealthy, NoticesReported, Progressing, Suspended, Succeeded, Failed, ModelAvailable, Reconciling,
+                  Stalled.'
                 type: array
                 items:
                   description: One condition.
@@ -2538,6 +2539,64 @@ spec:
                   type: string
                   maxLength: 64
                 maxItems: 16
+              complaints:
+                description: Operations of the learners that fail at present, such as checkpoints.
+                type: array
+                items:
+                  description: One kind of complaint.
+                  type: object
+                  required:
+                  - kind
+                  properties:
+                    kind:
+                      description: The kind, in CamelCase, such as CheckpointFailed.
+                      type: string
+                      maxLength: 64
+                    message:
+                      description: The name and the words of one of the learners.
+                      type: string
+                      maxLength: 600
+                    ranks:
+                      description: Ranks of the learners that have it.
+                      type: array
+                      items:
+                        description: A rank.
+                        type: integer
+                        minimum: 0
+                        format: int32
+                      maxItems: 1024
+                maxItems: 8
+              rollbacks:
+                description: Number of times that the run's training went back; absent = never.
+                type: integer
+                minimum: 0
+                format: int32
+              lastRollback:
+                description: The last time that it went back.
+                type: object
+                properties:
+                  fromSteps:
+                    description: Environment steps of the run when they were last collected before it.
+                    type: integer
+                    minimum: 0
+                    format: int64
+                  toSteps:
+                    description: Environment steps from which the run continued.
+                    type: integer
+                    minimum: 0
+                    format: int64
+                  reason:
+                    description: NoCheckpoint, OldCheckpoint, CheckpointsFailed, or Restarted if unknown.
+                    type: string
+                    maxLength: 64
+                  message:
+                    description: Human-readable explanation.
+                    type: string
+                    maxLength: 1024
+                  time:
+                    description: Time at which it was found.
+                    type: string
+                    format: date-time
               endsAtSteps:
                 description: Step count at which the run ends early. The cause is one of the next three fields, or else runPolicy.finishAtSteps.
                 type: integer
@@ -2656,6 +2715,11 @@ spec:
                     isolated:
                       description: True while it receives from no other learner; otherwise absent.
                       type: boolean
+                    incarnation:
+                      description: Its last process that was known to have the run's training.
+                      type: integer
+                      minimum: 0
+                      format: int64
                     failures:
                       description: Number of failures, as runPolicy.backoffLimit counts them.
                       type: integer
@@ -2911,7 +2975,7 @@ spec:
                     type: string
                     maxLength: 1024
               suspensionLoss:
-                description: 'Reason why suspending the run loses training: NoVolume, CheckpointsDeleted, CheckpointsNotStored.
-                  Absent if it loses none, or the run is active.'
+                description: 'Reason why suspending the run loses training: NoVolume, CheckpointsDeleted, CheckpointsNotStored,
+                  CheckpointsFailed. Absent if it loses none, or the run is active.'
                 type: string
                 maxLength: 64

@@ -14,6 +14,7 @@ from gala.placement import pods
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, FINISHED, LearnerAssessment, is_isolated
+from gala_operator.reconcile.learners.rollbacks import describe_recovery
 
 FORMING: Final = "Forming"
 """Reason until the ring is first complete. Any other reason means that it has been."""
@@ -120,7 +121,7 @@ def find_failed_essential(ctx: ReconcileContext, learners: Sequence[LearnerAsses
 
 def describe_wait(ctx: ReconcileContext, learner: LearnerAssessment) -> str:
     """Describe the wait for an essential rank and the state that it resumes from, without a full stop."""
-    return f"the others wait for {learner.name}, which {_describe_recovery(ctx, learner)}"
+    return f"the others wait for {learner.name}, which {describe_recovery(ctx, learner)}"
 
 
 def find_stranded(
@@ -148,13 +149,3 @@ def _is_alone(learner: LearnerAssessment) -> bool:
     return (
         learner.ready and learner.state != FINISHED and learner.progress is not None and not learner.progress.in_peers
     )
-
-
-def _describe_recovery(ctx: ReconcileContext, learner: LearnerAssessment) -> str:
-    stateful = ctx.plan.stateful_ranks
-    if any(rank != learner.rank for rank in stateful):
-        return "resumes from their state"
-    restarts_in_pod = ctx.supervised(learner.rank) is not None and learner.pod is not None and learner.pod.ready
-    if not ctx.has_durable_checkpoints and not restarts_in_pod:
-        return "starts over when it is back: there is no spec.checkpoint.volume or spec.storage"
-    return "resumes from its checkpoint"

@@ -11,6 +11,7 @@ from gala_operator.reconcile.base import pod_diagnosis
 from gala_operator.reconcile.base.failure_policy import FailureHistory
 from gala_operator.reconcile.learners import ring
 from gala_operator.reconcile.learners.learners import FAILED, WORKING, LearnerAssessment
+from gala_operator.reconcile.status.complaints import derive_complaint_events
 
 _ALIVE = frozenset({"starting", "stopping", *WORKING})
 
@@ -68,6 +69,9 @@ def _derive_run_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent
         yield RunEvent(type="Warning", reason=STORAGE_UNAVAILABLE, message=message_of("StorageAvailable"))
     if before.condition("StorageAvailable").type and became("StorageAvailable", "True"):
         yield RunEvent(type="Normal", reason="StorageRecovered", message=message_of("StorageAvailable"))
+    yield from derive_complaint_events(before, after)
+    if after.last_rollback is not None and after.rollbacks != before.rollbacks:
+        yield RunEvent(type="Warning", reason="TrainingRolledBack", message=after.last_rollback.message)
     if after.state == "Degraded" != before.state:
         yield RunEvent(type="Warning", reason="RingDegraded", message=after.message)
     if before.learners not in (None, after.learners):

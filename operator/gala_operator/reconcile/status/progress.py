@@ -34,16 +34,18 @@ class ProgressFields:
     """Time at which withheld changes may be written."""
 
 
-def collect_progress(ctx: ReconcileContext, learners: Sequence[LearnerAssessment], *, at_once: bool) -> ProgressFields:
+def collect_progress(
+    ctx: ReconcileContext, learners: Sequence[LearnerAssessment], *, at_once: bool, steps: int | None = None
+) -> ProgressFields:
     """Return the last status's figures while they are recent, else the current ones.
 
-    `at_once` bypasses the throttle, for a status that is written anyway.
+    `at_once` bypasses the throttle, for a status that is written anyway. For `steps` see `Continuity.steps`.
     """
     status, now = ctx.recorded, ctx.now
     before = {rank: ctx.entry(rank).pick(("state", *LEARNER_FIELDS)) for rank in ctx.entries}
     present = {learner.rank: {"state": learner.state, **_collect_learner_fields(ctx, learner)} for learner in learners}
     run_before = status.pick(RUN_FIELDS)
-    run = _collect_run_fields(ctx, learners, present) or run_before
+    run = (_collect_run_fields(ctx, learners, present) or run_before) | _drop_none(steps=steps)
     changed = run != run_before or any(fields != before.get(rank) for rank, fields in present.items())
     taken = status.progress_time
     if taken is not None and taken > now:

@@ -11,6 +11,7 @@ from gala import names
 from gala.crd.status_schema import (
     GPU_STARVED,
     GPU_UNUSED,
+    Complaint,
     FinalModel,
     LearnerStatus,
     PinnedStorage,
@@ -20,6 +21,7 @@ from gala.crd.status_schema import (
     SuspensionLoss,
 )
 from gala.formats import conventions
+from gala.formats.complaints import UNSAVED
 from gala.placement import pods
 from gala.placement.resources import describe_gpu_starvation
 from gala_operator import times
@@ -29,10 +31,11 @@ from gala_operator.reconcile.base import pod_diagnosis
 from gala_operator.reconcile.base.conditions import Conditions
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import MAX_COUNT
-from gala_operator.reconcile.learners import ring
+from gala_operator.reconcile.learners import ring, rollbacks
 from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment, is_isolated
 from gala_operator.reconcile.learners.ring import RingCondition
 from gala_operator.reconcile.results import FINISHING, FinishState, RunOutcome
+from gala_operator.reconcile.status.complaints import collect_complaints, collect_stop_complaints, with_complaints
 from gala_operator.reconcile.status.progress import RUN_FIELDS, STARTING, collect_progress, collect_remarks
 
 MAX_MESSAGE: Final = 1024
@@ -47,6 +50,7 @@ _LOSSES: Final[Mapping[SuspensionLoss, str]] = {
     "NoVolume": f"without spec.checkpoint.volume {STARTS_OVER}",
     "CheckpointsDeleted": f"its checkpoints went with its pods, and {STARTS_OVER}",
     "CheckpointsNotStored": "the storage was unavailable, so it may resume from older checkpoints.",
+    "CheckpointsFailed": "a learner could not write its files, so it may resume from older checkpoints or start over.",
 }
 
 
@@ -61,7 +65,9 @@ def build_active_status(
     """Return the status of an accepted, unsuspended run, and the time at which withheld progress is due."""
     before, now = ctx.recorded, ctx.now
     state = _derive_state(before, learners, ring_condition, finish, outcome)
-    figures = collect_progress(ctx, learners, at_once=state != before.state)
+    continuity = rollbacks.assess_continuity(ctx, learners)
+    at_once = state != before.state or continuity.rollback is not None
+    figures = collect_progress(ctx, learners, at_once=at_once, steps=continuity.steps)
     table = Conditions(before, generation=ctx.run.generation, now=now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
     ready = sum(learner.ready for learner in learners)
@@ -109,6 +115,7 @@ def build_active_status(
                 gpu_problem=devices[learner.rank].problem,
                 isolated=(outcome is None and is_isolated(ctx, learner)) or None,
                 last_disruption=None if learner.last_disruption is None else learner.last_disruption.to_status(),
+                incarnation=continuity.incarnations.get(learner.rank),
                 **figures.learners[learner.rank],
                 **learner.history.to_status(),
             )
@@ -124,7 +131,8 @@ def build_active_status(
         completion_time=None if outcome is None else now,
         final_model=FinalModel.read(outcome.final_model) if outcome is not None and is_stored else None,
     )
-    return _build_common_fields(ctx, state, message, ready) | status, figures.due
+    status = _build_common_fields(ctx, state, message, ready) | status | continuity.to_status(before)
+    return with_complaints(ctx, status, collect_complaints(ctx, learners)), figures.due
 
 
 def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready: int) -> RunStatus:
@@ -212,7 +220,8 @@ def build_suspended_status(ctx: ReconcileContext) -> RunStatus:
     lost = next(filter(None, problems), None)
     table = Conditions(before, generation=ctx.run.generation, now=ctx.now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
-    loss = _find_suspension_loss(ctx)
+    complaints, continuity = collect_stop_complaints(ctx), rollbacks.recall_continuity(ctx)
+    loss = _find_suspension_loss(ctx) or _find_failed_checkpoints(complaints)
     if gone:
         message = f"The run is suspended; {_LOSSES[loss]}" if loss else "The run is suspended."
         state, reason = "Suspended", "Suspended"
@@ -235,13 +244,19 @@ def build_suspended_status(ctx: ReconcileContext) -> RunStatus:
                 pod=ctx.pod_name(rank) if ctx.is_shared else None,
                 ready=False,
                 state="pending" if ctx.pod_of(rank) is None else "stopping",
+                incarnation=continuity.incarnations.get(rank),
                 failures=0,
             )
             for rank in range(asked)
         ],
     )
     stopped = RunStatus(steps_per_second=None if before.steps_per_second is None else 0.0)
-    return _build_common_fields(ctx, state, message, 0) | status | stopped
+    status = _build_common_fields(ctx, state, message, 0) | status | stopped | continuity.to_status(before)
+    return with_complaints(ctx, status, complaints)
+
+
+def _find_failed_checkpoints(complaints: Sequence[Complaint]) -> SuspensionLoss | None:
+    return "CheckpointsFailed" if any(each.kind in UNSAVED for each in complaints) else None
 
 
 def _find_suspension_loss(ctx: ReconcileContext) -> SuspensionLoss | None:
