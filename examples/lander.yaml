@@ -1,4 +1,4 @@
-# A ring of two PPO learners lands on the moon. It needs:  pip install 'gymnasium[box2d]'
+# A ring of two PPO learners lands on the moon.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -6,6 +6,8 @@ metadata:
 spec:
   algorithm: GALA-PPO
   environment: {id: LunarLander-v3, simulators: 16}
+  code:
+    requirements: ["gymnasium[box2d]"]   # gala run and pods install those that they lack
   learners: 2
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1

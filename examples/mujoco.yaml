@@ -1,4 +1,4 @@
-# Two PPO learners make a MuJoCo robot hop. It needs:  pip install 'gymnasium[mujoco]'
+# Two PPO learners make a MuJoCo robot hop.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -8,6 +8,8 @@ spec:
   environment:
     id: Hopper-v5             # or HalfCheetah-v5, Walker2d-v5, Ant-v5, Humanoid-v5
     simulators: 8
+  code:
+    requirements: ["gymnasium[mujoco]"]   # gala run and pods install those that they lack
   learners: 2                 # at most one for each core
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1

@@ -1,5 +1,4 @@
 # Several agents with one policy: two agents of PettingZoo's MPE learn to cover two landmarks.
-# It needs:  pip install 'pettingzoo>=1.25' 'mpe2>=1.2'
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -10,6 +9,8 @@ spec:
     id: "mpe2.simple_spread_v4:parallel_env"   # a ParallelEnv class, or a function that returns one
     kwargs: {N: 2, max_cycles: 25}
     simulators: 8             # games in each learner: 16 agents
+  code:
+    requirements: ["pettingzoo>=1.25", "mpe2>=1.2"]   # gala run and pods install those that they lack
   learners: 2
   totalSteps: 150000          # a step is one action of one agent
   seed: 1

@@ -1,5 +1,4 @@
 # Reinforcement learning of a language model: two learners, which exchange small adapters of it.
-# It needs:  pip install transformers peft
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -11,6 +10,8 @@ spec:
     kwargs:
       writer: distilbert/distilgpt2                                   # any causal language model of huggingface.co, or a folder
       judge: distilbert/distilbert-base-uncased-finetuned-sst-2-english
+  code:
+    requirements: ["transformers>=4.56", "peft>=0.17"]   # gala run and pods install those that they lack
   learners: 2
   totalSteps: 1000             # the trainer defines a step: here, one text
   evaluation: {everySteps: 500}

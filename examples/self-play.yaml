@@ -1,5 +1,4 @@
 # Self-play, from examples/self_play.py: PettingZoo's tic-tac-toe against the run's earlier models.
-# It needs:  pip install 'pettingzoo>=1.25' pygame-ce
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -11,6 +10,8 @@ spec:
     simulators: 16
   callbacks:
     - {id: "examples.self_play:League", kwargs: {every_updates: 5, size: 8}}
+  code:
+    requirements: ["pettingzoo>=1.25", pygame-ce]   # gala run and pods install those that they lack
   learners: 1
   totalSteps: 30000           # moves of the learning side
   seed: 1

@@ -31,7 +31,7 @@ def init(
 ) -> None:
     """Write a commented galarun.yaml into the current folder.
 
-    A template with a custom environment or trainer also writes its Python module. No file is overwritten.
+    A template with a custom environment, network or trainer also writes its Python module. No file is overwritten.
     """
     templates = find_templates()
     if list_templates:
@@ -44,8 +44,6 @@ def init(
     files = render_template(templates[template])
     _write_new_files(files)
     typer.echo(f"wrote {' and '.join(files)} from the template {template}; gala init --list shows the others\nNext:")
-    for command in re.findall(r"It needs: +(.*)", files[names.SPEC_FILE]):
-        typer.echo(f"  {command}")
     typer.echo(f"  gala run {names.SPEC_FILE}")
 
 

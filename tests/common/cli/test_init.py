@@ -22,7 +22,8 @@ def folder(tmp_path, monkeypatch):
 def test_a_template_is_valid_and_brings_the_module_that_it_names(template, tmp_path):
     init(template)
     run = spec.validate(loader.read("galarun.yaml")).spec
-    module, _, name = (run.trainer or run.environment).id.rpartition(":")
+    custom = run.policy.network if ":" in run.policy.network else (run.trainer or run.environment).id
+    module, _, name = custom.rpartition(":")
     module = "" if "." in module else module  # a package's, such as mpe2.simple_spread_v4
     assert {file.name for file in tmp_path.iterdir()} == {"galarun.yaml", *([f"{module}.py"] if module else [])}
     assert not module or f"class {name}" in Path(f"{module}.py").read_text()
