@@ -11,7 +11,9 @@ from gala.formats.pod_status import LearnerState
 def test_learners_survive_the_status_response():
     learners = (
         LearnerState(rank=0, state="running", ready=True),
-        LearnerState(rank=1, state="backoff", restarts=2, failures=3, exit_code=137, message="was killed"),
+        LearnerState(
+            rank=1, state="backoff", restarts=2, failures=3, exit_code=137, message="was killed", log="Loading\n"
+        ),
     )
     assert pod_status.parse_learners({"learners": [each.to_json() for each in learners]}) == learners
 
@@ -37,6 +39,14 @@ def test_the_termination_message_keeps_the_learners_and_ends_with_the_cause():
     message = pod_status.format_termination(learners, learners[0].message)
     assert pod_status.parse_termination(message) == learners
     assert message.splitlines()[-1] == learners[0].message
+
+
+def test_the_termination_message_shortens_the_logs_before_the_messages():
+    failed = {"state": "failed", "exit_code": 1, "message": "m" * 500, "log": "x" * 1995 + "Error"}
+    message = pod_status.format_termination([LearnerState(rank=rank, **failed) for rank in range(3)], "none is left")
+    assert len(message.encode()) <= pod_status.MAX_TERMINATION_BYTES
+    kept = {(len(each.message), each.log[-6:]) for each in pod_status.parse_termination(message)}
+    assert kept == {(500, "xError")}
 
 
 def test_the_termination_message_of_the_largest_pod_fits():

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shlex
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -21,7 +23,6 @@ app = typer.Typer()
 
 SECONDS_PER_UNIT: Final = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
-Run = Annotated[str, typer.Argument(metavar="RUN", help="Name of a run in the cluster.", show_default=False)]
 Namespace = Annotated[
     str | None,
     typer.Option(
@@ -179,7 +180,12 @@ def status(
 
 @app.command()
 def logs(
-    run: Run,
+    run: Annotated[
+        str,
+        typer.Argument(
+            metavar="RUN", help="Name of a run in the cluster, or a folder such as runs/pong.", show_default=False
+        ),
+    ],
     rank: Annotated[
         str | None,
         typer.Argument(
@@ -195,14 +201,35 @@ def logs(
     namespace: Namespace = None,
     context: Context = None,
     kubeconfig: Kubeconfig = None,
+    previous: Annotated[
+        bool, typer.Option("--previous", "-p", help="Show the end of the log of each learner's last failure.")
+    ] = False,
 ) -> None:
-    """Print the logs of a run in a cluster."""
-    from gala.remote.logs import follow_logs, show_logs
+    """Print the logs of a run in a cluster, or in a local folder."""
+    from gala.remote import crash_logs
+    from gala.remote.logs import follow_logs, select_pods, show_logs
+    from gala.remote.view import RunView
+    from gala.run_folder import logs as folder_logs
 
-    cluster = _connect(kubeconfig, context, namespace)
-    show = follow_logs if follow else show_logs
+    select_pods(rank)  # refuses an invalid rank
+    if previous and follow:
+        raise UsageError("--previous shows processes that have ended, so it takes no --follow")
+    note = partial(typer.echo, err=True)
+    show_crashes = partial(folder_logs.show_crashes, name=run, rank=rank, tail=tail, write=typer.echo, note=note)
     try:
-        show(cluster, run, rank=rank, tail=tail, write=typer.echo, note=partial(typer.echo, err=True))
+        if (folder := _parse_folder(run)) is not None:
+            if previous:
+                show_crashes(folder_logs.read_crashes(folder))
+            else:
+                folder_logs.show_logs(folder, rank=rank, tail=tail, follow=follow, write=typer.echo)
+            return
+        with _suggesting_folder("logs", run):
+            cluster = _connect(kubeconfig, context, namespace)
+            if previous:
+                show_crashes(crash_logs.read_crashes(RunView.from_document(cluster.get(run))))
+            else:
+                show = follow_logs if follow else show_logs
+                show(cluster, run, rank=rank, tail=tail, write=typer.echo, note=note)
     except KeyboardInterrupt:
         raise typer.Exit(130) from None
 
@@ -262,23 +289,40 @@ def tensorboard(
     curves.check_installation()
     if storage.is_uri(run):
         raise typer.Exit(curves.show_downloads(curves.follow_uri(run), port=port, echo=typer.echo))
-    # A bare name means the cluster: a folder of that name is usually an earlier fetch, whose curves have stopped.
-    if "/" in run or os.sep in run or run in (os.curdir, os.pardir):
-        if not os.path.isdir(run):  # noqa: PTH112 pathlib raises for some unreadable paths
-            raise UsageError(f"there is no folder {run}")
-        raise typer.Exit(curves.show_folder(Path(run).absolute(), port=port, echo=typer.echo))
+    if (folder := _parse_folder(run)) is not None:
+        raise typer.Exit(curves.show_folder(folder.absolute(), port=port, echo=typer.echo))
     if not run:
         raise UsageError("the name of a run is empty")
-    try:
+    with _suggesting_folder("tensorboard", run, UsageError):
         cluster = _connect(kubeconfig, context, namespace)
         found = RunView.from_document(cluster.get(run))
+    events = curves.ClusterEvents(cluster, found, typer.echo)
+    raise typer.Exit(curves.show_downloads(events.update, port=port, echo=typer.echo))
+
+
+def _parse_folder(run: str) -> Path | None:
+    """Return the folder that RUN names; None for a bare name. Raises: UsageError if it does not exist.
+
+    A bare name means the cluster: a folder of that name is usually an earlier fetch, which is out of date.
+    """
+    if not ("/" in run or os.sep in run or run in (os.curdir, os.pardir)):
+        return None
+    if not os.path.isdir(run):  # noqa: PTH112 pathlib raises for some unreadable paths
+        raise UsageError(f"there is no folder {run}")
+    return Path(run)
+
+
+@contextlib.contextmanager
+def _suggesting_folder(command: str, run: str, kind: type[GalaError] | None = None) -> Iterator[None]:
+    """Add the command for a local folder of that name to an error. It becomes a `kind`, or keeps its exit code."""
+    try:
+        yield
     except GalaError as error:
         folder = next(filter(os.path.isdir, (f"{DEFAULT_OUTPUT}/{run}", f"./{run}")), None)
         if folder is None:
             raise
-        raise UsageError(f"{error}; for the local folder, use: gala tensorboard {shlex.quote(folder)}") from error
-    events = curves.ClusterEvents(cluster, found, typer.echo)
-    raise typer.Exit(curves.show_downloads(events.update, port=port, echo=typer.echo))
+        advice = f"for the local folder, use: gala {command} {shlex.quote(folder)}"
+        raise (kind or type(error))(f"{error}; {advice}") from error
 
 
 def _watch(cluster: RemoteCluster, name: str, *, table: bool, seconds: float | None) -> None:

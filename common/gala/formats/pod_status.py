@@ -54,6 +54,8 @@ EXIT_MISCONFIGURED: Final = 2
 EXIT_FAILED: Final = 1
 MAX_MESSAGE: Final = 900
 """Characters of a learner's message. A configuration error has the field, the values and the remedy."""
+MAX_LOG: Final = 2000
+"""Characters of a failed learner's log. The kubelet keeps about as many of a failed container's."""
 MAX_TERMINATION_BYTES: Final = 4096
 """The kubelet keeps no more of a termination message."""
 
@@ -81,6 +83,8 @@ class LearnerState:
     """Exit code of the last failure in this pod, 128 + the signal after a signal; None before the first."""
     message: str = ""
     """The cause of that failure, in one line."""
+    log: str = ""
+    """The end of the log of the process that failed."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the entry of `LEARNERS`."""
@@ -92,6 +96,7 @@ class LearnerState:
             "failures": self.failures,
             "exitCode": self.exit_code,
             "message": self.message,
+            "log": self.log,
         }
 
 
@@ -109,6 +114,7 @@ def parse_learners(answer: Mapping[str, Any]) -> tuple[LearnerState, ...]:
                 failures=count(entry, "failures") or 0,
                 exit_code=code if code is not None and code < 256 else None,
                 message=text(entry, "message")[:MAX_MESSAGE],
+                log=text(entry, "log")[-MAX_LOG:],
             )
     return tuple(learners.values())
 
@@ -116,13 +122,18 @@ def parse_learners(answer: Mapping[str, Any]) -> tuple[LearnerState, ...]:
 def format_termination(learners: Sequence[LearnerState], summary: str) -> str:
     """Return the termination message: the learners as one line of JSON, then `summary` as the line for people.
 
-    A message that equals the summary is left out, and the others are shortened until the whole fits.
+    A message that equals the summary is left out. The logs, and then the messages, are shortened until the whole fits.
     """
     last_line = " ".join(summary.splitlines()).encode(errors="replace")[:MAX_MESSAGE].decode(errors="ignore")
-    length = MAX_MESSAGE
+    length, log_length = MAX_MESSAGE, MAX_LOG
     while True:
         shortened = (
-            replace(each, message="" if each.message == summary else each.message[:length]) for each in learners
+            replace(
+                each,
+                message="" if each.message == summary else each.message[:length],
+                log=each.log[-log_length:] if log_length else "",
+            )
+            for each in learners
         )
         entries = [
             {
@@ -135,7 +146,7 @@ def format_termination(learners: Sequence[LearnerState], summary: str) -> str:
         message = f"{json.dumps({LEARNERS: entries}, separators=(',', ':'))}\n{last_line}\n"
         if length == 0 or len(message.encode()) <= MAX_TERMINATION_BYTES:
             return message
-        length //= 2
+        length, log_length = (length, log_length // 2) if log_length else (length // 2, 0)
 
 
 def parse_termination(message: str | None) -> tuple[LearnerState, ...]:

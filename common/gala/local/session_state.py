@@ -32,6 +32,7 @@ from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
 from gala.run_folder import summaries
+from gala.run_folder.logs import record_crash
 from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
 from gala.support.cores import available_cores, threads_per_learner
@@ -119,6 +120,7 @@ class Session:
         self.supervisor = Supervisor(
             spawn=self._spawn,
             report=self.display.log,
+            record_crash=lambda rank, cause, log: record_crash(self.directory.learner(rank), cause, log),
             has_joined=lambda learner: status.has_joined(learner, self.poller.statuses),
             reported_total_steps=lambda learner: status.reported_total_steps(learner, self.poller.statuses),
             timeouts=self.timeouts,

@@ -38,6 +38,8 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
     """Returns whether a running worker is known to have joined the others."""
     reported_total_steps: Callable[[SupervisedLearner], int] = lambda learner: 0
     """Returns the total steps in a worker's latest status, or 0 if there is none."""
+    record_crash: Callable[[int, str, str], None] = lambda rank, cause, log: None
+    """Keeps the end of the log of a worker that has failed."""
     usage_error: str | None = None
     """The message of the worker whose usage error has ended the run, at once or after its last restart."""
     failure: str | None = None
@@ -105,6 +107,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             self.unsaved_exits.pop(rank, None)
         else:
             self.unsaved_exits[rank] = describe_crash(process, code)
+            self.record_crash(rank, self.unsaved_exits[rank], process.log_tail())
         if self._count_failure(learner, code, now).is_misconfigured and self.usage_error is None and not is_over:
             self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"

@@ -89,6 +89,10 @@ class GuardedProcess(ABC):
         """Return the complete lines near the end of this process's log."""
         return self._tail().split("\n")[:-1]
 
+    def log_tail(self) -> str:
+        """Return the last `LOG_TAIL` bytes of this process's log."""
+        return self._tail()
+
     def has_said(self, words: str) -> bool:
         """Return whether `words` occur near the end of the log. Unused; it is a released name."""
         return words in self._tail()

@@ -14,6 +14,7 @@ import pytest
 
 from gala.processes.signals import DUPLICATE_SECONDS
 from local_machine import Machine, alive, ignores_sigterm
+from remote_cluster import Gala
 
 
 @pytest.mark.processes
@@ -342,7 +343,7 @@ def test_a_run_below_min_learners_fails(machine: Machine) -> None:
     assert machine.record()["state"] == "failed"
 
 
-def test_a_run_without_learners_left_fails_with_exit_code_1(machine: Machine) -> None:
+def test_a_run_without_learners_left_fails_with_exit_code_1(machine: Machine, gala: Gala) -> None:
     launcher = machine.gala("--set", "spec.runPolicy.backoffLimit=0")
     machine.wait_for_start(0, 1)
     machine.script("all", "crash")
@@ -351,6 +352,8 @@ def test_a_run_without_learners_left_fails_with_exit_code_1(machine: Machine) ->
     assert re.search(f"^error: no learner of pole is left: {cause}; learner 0's log is ", text, re.MULTILINE)
     assert "Traceback" not in text
     assert machine.record()["state"] == "failed"
+    code, out, err = gala("logs", "runs/pole", "1", "--previous")
+    assert (code, out, "exit code 1" in err) == (0, "fake worker 1 started\n", True)
 
 
 def test_a_usage_error_in_a_worker_ends_the_run_with_its_message(machine: Machine) -> None:

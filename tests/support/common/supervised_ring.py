@@ -28,6 +28,9 @@ class FakeProcess:
     def last_line(self) -> str:
         return "the last line"
 
+    def log_tail(self) -> str:
+        return "the log"
+
 
 class Ring:
     """A supervisor, the fake processes that it has spawned per rank, and its messages."""

@@ -82,13 +82,13 @@ def test_a_crashing_learner_uses_up_its_own_limit_and_raising_it_restarts_it():
     pod.exit(4, -9)
     message = "was killed by signal 9 (was there enough memory?)"
     assert pod.learner(4) == LearnerState(
-        rank=4, state="backoff", restarts=1, failures=1, exit_code=137, message=message
+        rank=4, state="backoff", restarts=1, failures=1, exit_code=137, message=message, log="the log"
     )
     for at in (10, 20):
         pod.supervisor.poll(at)
         pod.exit(4, 1, at)
     assert pod.learner(4) == LearnerState(
-        rank=4, state="failed", restarts=3, failures=3, exit_code=1, message="the last line"
+        rank=4, state="failed", restarts=3, failures=3, exit_code=1, message="the last line", log="the log"
     )
     pod.apply(6, at=100)
     assert (pod.starts()[4], pod.supervisor.exit_code) == (3, None)
@@ -117,7 +117,7 @@ def test_a_usage_error_is_final_for_that_learner_alone():
     pod.exit(3, 2)
     pod.apply(6, limit=50)
     assert pod.learner(3) == LearnerState(
-        rank=3, state="failed", restarts=1, failures=1, exit_code=2, message="the last line"
+        rank=3, state="failed", restarts=1, failures=1, exit_code=2, message="the last line", log="the log"
     )
     pod.assert_undisturbed(4, 5)
 

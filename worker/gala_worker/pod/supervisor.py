@@ -66,12 +66,13 @@ class ProbeHistory:
 
 @dataclass(kw_only=True, slots=True)
 class PodLearner(SupervisedLearner):
-    """One rank of the pod. `pod_status.LearnerState` describes `failures`, `exit_code` and `message`."""
+    """One rank of the pod. `pod_status.LearnerState` describes `failures`, `exit_code`, `message` and `log`."""
 
     failures: int = 0
     failed_processes: int = 0
     exit_code: int | None = None
     message: str = ""
+    log: str = ""
     is_misconfigured: bool = False
     health: ProbeHistory = field(default_factory=ProbeHistory)
     readiness: ProbeHistory = field(default_factory=ProbeHistory)
@@ -90,6 +91,7 @@ class PodLearner(SupervisedLearner):
             failures=self.failures,
             exit_code=self.exit_code,
             message=self.message[: pod_status.MAX_MESSAGE],
+            log=self.log,
         )
 
 
@@ -197,9 +199,11 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
             cause = learner.hang or describe_crash(process, code)
             self._on_failure(learner, EXIT_FINISHED if code == EXIT_COMPLETE else code, cause, now)
             learner.message = learner.hang or logged_cause(process, code) or cause
+            learner.log = process.log_tail()[-pod_status.MAX_LOG :]
 
     def _on_failure(self, learner: PodLearner, code: int | None, cause: str, now: float) -> None:
         learner.failures, learner.is_misconfigured = self._count_failure(learner, code, now)
         learner.failed_processes += 1
+        learner.log = ""
         learner.exit_code, learner.message = code if code is None or code >= 0 else 128 - code, cause
         super()._on_failure(learner, code, cause, now)
