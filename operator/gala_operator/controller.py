@@ -26,6 +26,7 @@ from gala_operator.kube.client import ApiError, KubeClient
 from gala_operator.kube.event_recorder import EventRecorder
 from gala_operator.kube.parse import Key, get_run_key
 from gala_operator.kube.patches import compute_merge_patch, without_nulls
+from gala_operator.kube.pod_events import PodEvents
 from gala_operator.logs import run_context
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
 from gala_operator.metrics import Metrics
@@ -33,7 +34,6 @@ from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.base.conditions import NAME_TAKEN, REFUSED
-from gala_operator.reconcile.base.pod_diagnosis import PREPARING
 from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
 from gala_operator.workqueue import DeferredWork
@@ -91,6 +91,7 @@ class Controller:
         """
         self._failed: set[Key] = set()
         """Runs whose last reconcile failed with an error that is neither a refusal nor transient."""
+        self._pod_events = PodEvents(cluster)
         self._tokens = credentials.OperatorTokens()
         self._supplied: dict[Key, frozenset[str]] = {}
         """The uids of each run's starting pods for which its Secret is known to exist."""
@@ -135,9 +136,10 @@ class Controller:
             self._written.pop(key, None)
             self._failed.discard(key)
             self._supplied.pop(key, None)
+            self._pod_events.forget(key)
             return _do_nothing
         now, version = self._clock(), self._cache.version(key)
-        actions = self._decide(run, self._cache.observed(key), now, self._settings)
+        actions = self._decide(run, self._pod_events.add_warnings(key, self._cache.observed(key)), now, self._settings)
         refusal, decided = None, actions.status
         try:
             if await self._apply_actions(key, run, actions):
@@ -183,6 +185,8 @@ class Controller:
                     self._events.post(run, event)
             return CONFLICT_REQUEUE_SECONDS  # the run still exists if its TTL was raised meanwhile
         is_written = await self._write_status(key, run, version, decided)
+        if (due := await self._pod_events.refresh(key, self._cache.pods(key), self._clock())) is not None:
+            actions = replace(actions, requeue_at=min(due, actions.requeue_at or due))
         if is_written:
             for event in actions.events:
                 if event.announces_creation and refusal is not None:
@@ -248,9 +252,7 @@ class Controller:
         """
         name = names.secret_name(run.name, run.uid)
         starting = frozenset(
-            pod.uid
-            for pod in self._cache.pods(key)
-            if pod.waiting_reason in PREPARING and name in pod.secrets and not (pod.deleting or run.deleting)
+            pod.uid for pod in self._cache.pods(key) if pod.is_preparing and name in pod.secrets and not run.deleting
         )
         if starting - self._supplied.get(key, frozenset()):
             try:

@@ -21,6 +21,8 @@ from gala.spec import GalaRun, parse
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
 ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PersistentVolumeClaim"]
 """Kinds of children other than pods, in the order of their creation."""
+PREPARING: Final = frozenset({"ContainerCreating", "PodInitializing"})
+"""Waiting reasons while a node prepares a pod; the second appears with init containers or sidecars."""
 _NODE_ENDINGS: Final = frozenset(
     ["DeletionByPodGC", "DeletionByTaintManager", "NodeLost", "NodeShutdown", "Shutdown", "Terminated"]
 )
@@ -140,6 +142,13 @@ class ObservedPod:
     """See `names.ANNOTATION_AVOIDED_NODES`."""
     operator_digest: str | None = None
     """See `names.ANNOTATION_OPERATOR_DIGEST`; None if the pod does not check the operator's requests."""
+    warning: str | None = None
+    """While it `is_preparing`: the reason and message of its latest Event, if that is a warning."""
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether its node has yet to create the worker's container."""
+        return self.phase == "Pending" and self.waiting_reason in PREPARING and not self.deleting
 
     @property
     def has_exited(self) -> bool:
@@ -228,6 +237,8 @@ class LearnerProgress:
     evaluations: tuple[Score, ...] = ()
     """Its latest greedy evaluations."""
     finish_request: FinishRequest | None = None
+    stalled_seconds: float = 0.0
+    """See `worker_status.STALLED_SECONDS`."""
     complaints: tuple[Notice, ...] = ()
     incarnation: int | None = None
     start: Start | None = None
@@ -252,6 +263,17 @@ class ResultsProgress:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class Silence:
+    """The polls in a row that a learner in a ready pod has not answered."""
+
+    pod_uid: str
+    began: float
+    """Time of the first, on the poller's clock."""
+    seconds: float = 0.0
+    """From the first to the latest."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class Observed:
     """Everything known about a run apart from the GalaRun object."""
 
@@ -264,5 +286,7 @@ class Observed:
     """By name: the last pod of that name that was removed, if the cluster disrupted it."""
     supervisors: Mapping[str, SupervisorReport] = field(default_factory=dict)
     """The last response of each shared pod, by its name."""
+    silences: Mapping[int, Silence] = field(default_factory=dict)
+    """By rank, if the last poll went unanswered."""
     silent_pods: frozenset[str] = frozenset()
     """uids of the pods with a `marked_time` that have answered none of their last polls."""

@@ -1,9 +1,9 @@
 """Background polling of the workers' GET /status, by pod IP.
 
 The controller says which runs to poll. Responses go into the cache, and the run into the work queue. Normally a few
-learners of a run are polled per cycle, in turn; while the ring forms and near the end, up to `MAX_EAGER` are. A run is
-not polled again until it has been reconciled, so polling cannot overload a busy controller. Responses are untrusted:
-their size is bounded and every field is checked.
+learners of a run are polled per cycle, in turn; while the ring forms, during a stall and near the end, up to
+`MAX_EAGER` are. A run is not polled again until it has been reconciled, so polling cannot overload a busy controller.
+Responses are untrusted: their size is bounded and every field is checked.
 
 Where learners share pods, each cycle first asks the supervisors, which say which learners are running.
 """
@@ -144,13 +144,13 @@ class Poller:
 
     async def _cycle(self, key: Key, polled: _PolledRun) -> None:
         try:
-            was_silent = self._cache.silent_pods(key)
+            was_silent = self._cache.silent_pods(key), self._cache.silences(key)
             answered = await self.poll(key, turn=polled.turn)
             polled.turn += 1
             # A starting learner is expected not to respond, so do not back off for it.
             silent = not answered and any(pod.ready for pod in self._cache.pods(key))
             polled.silent_cycles = min(polled.silent_cycles + 1, MAX_BACK_OFF_DOUBLINGS) if silent else 0
-            if answered or self._cache.silent_pods(key) != was_silent:
+            if answered or (self._cache.silent_pods(key), self._cache.silences(key)) != was_silent:
                 polled.answered = True
                 self._add(key)
         except Exception:
@@ -194,6 +194,9 @@ class Poller:
         asked = _select_round_robin(targets, MAX_EAGER if self._is_eager(key) else SAMPLE, turn)
         asked += [(pod, 0) for pod in pods if pod.role == names.ROLE_RESULTS]
         answers = await asyncio.gather(*(self._ask(key, pod, rank) for pod, rank in asked))
+        for (pod, rank), answered in zip(asked, answers, strict=True):
+            if pod.ready and pod.rank is not None and not answered:
+                self._cache.put_silence(key, rank, pod.uid, self._clock())
         return num_reports + sum(answers)
 
     def _list_running_ranks(self, key: Key, pod: ObservedPod) -> list[int]:
@@ -213,13 +216,21 @@ class Poller:
             for report in (self._cache.supervisor(key, pod) for pod in shared)
         )
 
+    def _has_stall(self, key: Key) -> bool:
+        """Return whether a learner in a ready pod is silent or stalled. The others may be too."""
+        ready = {pod.uid for pod in self._cache.pods(key) if pod.ready}
+        stalled = (progress for progress in self._cache.progress(key).values() if progress.stalled_seconds)
+        return not ready.isdisjoint(
+            [*(each.pod_uid for each in stalled), *(each.pod_uid for each in self._cache.silences(key).values())]
+        )
+
     def _is_eager(self, key: Key) -> bool:
         """Return whether the run's next transition depends on the next responses."""
         run = self._cache.run(key)
         if run is None:
             return False
         formed = run.recorded.condition("RingFormed").is_true
-        if not formed or any(pod.role == names.ROLE_RESULTS for pod in self._cache.pods(key)):
+        if not formed or self._has_stall(key) or any(pod.role == names.ROLE_RESULTS for pod in self._cache.pods(key)):
             return True
         known = self._cache.progress(key).values()
         if any(progress.state == "finished" for progress in known) or self._awaits_supervisor(key, run):

@@ -29,6 +29,8 @@ NO_REQUEST: dict[Right, str] = {
         )
     },
 }
+IF_SLOW: set[Right] = {("", "events", "list")}
+"""Used if a node takes ten seconds to create a container, as a busy one may."""
 
 
 def granted(cluster, namespace: str) -> set[Right]:
@@ -103,4 +105,4 @@ def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespa
     assert not elsewhere
     used = {right(record) for record in made}
     assert used - rights == set(), "used without a right: the audit log and the roles are of different accounts?"
-    assert rights - used == set(NO_REQUEST), "unused rights"
+    assert rights - used - IF_SLOW == set(NO_REQUEST), "unused rights"

@@ -20,6 +20,7 @@ from gala_operator.observed import (
     ObservedChild,
     ObservedPod,
     ResultsProgress,
+    Silence,
     SupervisorReport,
 )
 from gala_operator.reconcile.decide import decide
@@ -38,6 +39,7 @@ class RunScenario:
         self.results: ResultsProgress | None = None
         self.disrupted_pods: dict[str, ObservedPod] = {}
         self.supervisors: dict[str, SupervisorReport] = {}
+        self.silences: dict[int, Silence] = {}
         self.silent_pods: frozenset[str] = frozenset()
         self.seconds = 0.0
 
@@ -163,6 +165,7 @@ class RunScenario:
             results=self.results,
             disrupted_pods=self.disrupted_pods,
             supervisors=self.supervisors,
+            silences=self.silences,
             silent_pods=self.silent_pods,
         )
         return decide(self.run, observed, self.now, self.settings)

@@ -426,3 +426,26 @@ def test_pods_on_a_lost_node_are_asked_in_every_cycle_and_are_silent_after_two()
             assert cache.observed(KEY).silent_pods == set()
 
     run(scenario)
+
+
+def test_unanswered_polls_of_a_ready_pod_are_timed_and_reconciled_until_it_answers() -> None:
+    async def scenario() -> None:
+        ready = [{"type": "Ready", "status": "True"}]
+        cache, now, added = cache_of(1, run_status=FORMED, conditions=ready), [100.0], asyncio.Queue[Key]()
+        async with Learners().serving() as learners:
+            learners.answer = lambda rank: web.Response(status=503)
+            options = {"poll_seconds": 10, "metrics": Metrics(), "port": learners.port, "clock": lambda: now[0]}
+            async with Poller(cache=cache, add=added.put_nowait, **options) as poller:
+                assert (await poller.poll(KEY), poller._is_eager(KEY)) == (0, True)
+                now[0] += 13
+                poller.watch(KEY, True)
+                work = asyncio.create_task(poller.work())
+                assert await added.get() == KEY
+                work.cancel()
+                silence = cache.observed(KEY).silences[0]
+                assert (silence.pod_uid, silence.seconds) == ("pod-pong-0", 13)
+                learners.answer = status
+                await poller.poll(KEY)
+                assert (cache.observed(KEY).silences, poller._is_eager(KEY)) == ({}, False)
+
+    run(scenario)

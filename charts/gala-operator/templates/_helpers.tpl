@@ -78,7 +78,7 @@ app.kubernetes.io/component: operator
   verbs: [get, list, watch, create, patch]
 - apiGroups: [""]
   resources: [events]
-  verbs: [create, patch]
+  verbs: [list, create, patch]  # list: why a pod's container is not created
 {{- range $value, $group := dict "volcano" "scheduling.volcano.sh" "coscheduling" "scheduling.x-k8s.io" }}
 {{- if get ($.Values.gangScheduling | default dict) $value }}
 - apiGroups: [{{ $group }}]

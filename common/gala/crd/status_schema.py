@@ -14,6 +14,7 @@ from gala.crd.record import Count32, Count64, Record, Time, field
 from gala.formats import worker_status
 from gala.formats.complaints import MAX_COMPLAINTS
 from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
+from gala.formats.pod_status import MAX_LOG
 from gala.spec.base import Integer, Number, Switch
 from gala.spec.parsing.schema import Schema, plain
 
@@ -48,6 +49,7 @@ MAX_DEVICE: Final = 64
 MAX_CAUSE: Final = 300
 """Maximum length of a learner's `gpuProblem`: a status with 1,024 learners must fit into one object."""
 MAX_URI: Final = 1024
+MAX_CRASH_LOGS: Final = 16
 MAX_FAILED_NODES: Final = 3
 
 GPU_UNUSED: Final = "GPUUnused"
@@ -141,6 +143,23 @@ class LastFailure(Termination):
     )
 
 
+class Stall(Record):
+    """A time in which a ready learner is not seen to train."""
+
+    reason: str = field("NoSteps, or NoAnswer to the operator's polls.", str, maxLength=64)
+    time: Time | None = field("Time at which it began.")
+
+
+class CrashLog(Record):
+    """One failure."""
+
+    rank: Count32 | None = field("Rank of the learner; absent = the results pod.")
+    time: Time | None = field("Time of the failure.")
+    reason: str = field("Reason, as in lastFailure.", str, maxLength=256)
+    exit_code: Integer | None = field("Exit code of the process.")
+    log: str = field("The end of its log.", str, maxLength=MAX_LOG)
+
+
 class LearnerStatus(Record):
     """One learner."""
 
@@ -162,6 +181,7 @@ class LearnerStatus(Record):
     disagreement: Number | None = field("Relative distance of its parameters from its neighbours'.")
     time_shares: _TimeShares | None = field("Shares of its recent wall time, each from 0 to 1.")
     gpu_utilization: Number | None = field("Utilisation of its GPU by all processes, from 0 to 1.")
+    stall: Stall | None = field("Present while it is ready but is not seen to train.")
     isolated: Switch | None = field("True while it receives from no other learner; otherwise absent.")
     incarnation: Count64 | None = field("Its last process that was known to have the run's training.")
     failures: Count32 = field("Number of failures, as runPolicy.backoffLimit counts them.", int)
@@ -342,6 +362,9 @@ class RunStatus(Record):
         "Pods that were lost with their nodes, until their successors are scheduled.", maxItems=names.MAX_LEARNERS + 1
     )
     gang: GangStatus | None = field("Present while the run cannot get the pods that it needs to train.")
+    crash_logs: list[OnErrorOmit[CrashLog]] | None = field(
+        "Each rank's last failure, newest first, for `gala logs --previous`.", maxItems=MAX_CRASH_LOGS
+    )
     results: ResultsStatus = field("Status of the pod that makes the final model.", ResultsStatus.empty)
     final_model: FinalModel | None = field("The averaged model and its score.")
     refusal: Refusal | None = field("Reason why the operator's last request for a child failed; absent if none did.")

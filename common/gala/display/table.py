@@ -24,6 +24,7 @@ STATE_STYLES = {
     "stopping": "yellow",
     "backing off": "red",
     "silent": "red",
+    "stalled": "red",
     "lost": "red",
     "given up": "bold red",
     "failed": "bold red",
@@ -38,7 +39,7 @@ class LearnerRow:
 
     rank: int
     state: str
-    """The worker's state (starting, training, waiting, stopping, finished), the supervisor's phase, or `silent`."""
+    """A worker's state (starting, training, waiting, stopping, finished), the supervisor's phase, silent, stalled."""
     steps: int | None = None
     """The steps of this learner alone."""
     steps_per_second: float | None = None

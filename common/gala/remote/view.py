@@ -273,6 +273,7 @@ def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
         LearnerRow(rank=rank, state="pending") for rank in range(requested)
     ]
     topology = _text(run.spec, "topology", "type") or "Ring"
+    is_healthy = run.state == "Running" and not any(mapping(learner, "stall") for learner in learners)
     return RunSnapshot(
         name=run.name,
         environment=run.task_id,
@@ -281,7 +282,7 @@ def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
         global_steps=steps,
         total_steps=max(ends_at, steps) if ends_at else integer(run.spec, "totalSteps") or 0,
         wall_seconds=run.wall_seconds(now),
-        note=run.describe_old_figures(now) or ("" if run.state == "Running" else run.summary),
+        note=run.describe_old_figures(now) or ("" if is_healthy else run.summary),
         hint=HINT,
         run_return=number(run.status, "meanReturn"),
         success_rate=number(run.status, "successRate"),
@@ -353,6 +354,8 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
     if run.final_model:
         advice = availability or f"gala fetch {run.name}{cli_flags}"
         lines.append(f"  final model  {_format_scores(run)}; {advice}")
+    if items(run.status, "crashLogs"):
+        lines.append(f"  crash logs   gala logs {run.name} --previous{cli_flags}")
     lines += [f"  warning      {warning}" for warning in run.list_warnings(now).values()]
     if run.conditions:
         table = [("CONDITION", "STATUS", "REASON", "MESSAGE")]
@@ -428,7 +431,7 @@ def _format_gpu_problems(run: RunView) -> list[str]:
 def _learner_row(learner: Mapping[str, Any]) -> LearnerRow:
     return LearnerRow(
         rank=integer(learner, "rank") or 0,
-        state=_text(learner, "state") or "pending",
+        state="stalled" if mapping(learner, "stall") else _text(learner, "state") or "pending",
         steps=integer(learner, "steps"),
         steps_per_second=number(learner, "stepsPerSecond"),
         mean_return=number(learner, "meanReturn"),

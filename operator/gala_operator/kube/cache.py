@@ -24,6 +24,7 @@ from gala_operator.observed import (
     ObservedPod,
     ResultsProgress,
     RunObject,
+    Silence,
     SupervisorReport,
 )
 
@@ -60,6 +61,7 @@ class _RunObjects:
     disrupted_pods: dict[str, ObservedPod] = field(default_factory=dict)
     """See `Observed.disrupted_pods`: an evicted pod may be gone before the next reconcile."""
     supervisors: dict[str, SupervisorReport] = field(default_factory=dict)
+    silences: dict[int, Silence] = field(default_factory=dict)
     misses: dict[str, int] = field(default_factory=dict)
     """By uid: the unanswered polls in a row of each pod whose node seems to be lost."""
 
@@ -142,6 +144,7 @@ class Cache:
             results=objects.results,
             disrupted_pods=dict(objects.disrupted_pods),
             supervisors=dict(objects.supervisors),
+            silences=dict(objects.silences),
             silent_pods=self.silent_pods(key),
         )
 
@@ -187,6 +190,18 @@ class Cache:
         """Store a learner's response."""
         if key in self._stored[RUN]:
             self._get_objects(key).progress[progress.rank] = progress
+            self._get_objects(key).silences.pop(progress.rank, None)
+
+    def put_silence(self, key: Key, rank: int, pod_uid: str, now: float) -> None:
+        """Record that a learner has not answered a poll. `now` is in seconds."""
+        if key in self._stored[RUN]:
+            silences = self._get_objects(key).silences
+            began = before.began if (before := silences.get(rank)) and before.pod_uid == pod_uid else now
+            silences[rank] = Silence(pod_uid=pod_uid, began=began, seconds=now - began)
+
+    def silences(self, key: Key) -> Mapping[int, Silence]:
+        """Return a copy of `Observed.silences`."""
+        return dict(self._objects[key].silences) if key in self._objects else {}
 
     def put_results(self, key: Key, results: ResultsProgress) -> None:
         """Store the results pod's response."""
@@ -200,6 +215,10 @@ class Cache:
         objects = self._get_objects(key)
         before = objects.supervisors.get(pod_name, report)
         objects.supervisors[pod_name] = report
+        running = {rank for rank, each in report.learners.items() if each.state == pod_status.RUNNING}
+        objects.silences = {
+            rank: each for rank, each in objects.silences.items() if each.pod_uid != report.pod_uid or rank in running
+        }
         for rank, progress in objects.progress.items():
             if progress.pod_uid != report.pod_uid:
                 continue
@@ -259,6 +278,7 @@ class Cache:
             objects.results = None
             objects.disrupted_pods.clear()
             objects.supervisors.clear()
+            objects.silences.clear()
 
 
 def _read_identity(raw: Raw) -> tuple[str, str, ObjectName]:

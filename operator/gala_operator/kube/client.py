@@ -219,6 +219,11 @@ class KubeClient:
         """Merge-patch an Event. Return None if it has expired."""
         return await self._request_unless_gone("patch", "Event", namespace, name, body=patch)
 
+    async def list_events(self, namespace: str, uid: str) -> list[Raw]:
+        """Return the Events about the object with this uid."""
+        query = [("fieldSelector", f"involvedObject.uid={uid}")]
+        return list((await self._request_object("list", "Event", namespace, query=query)).get("items") or [])
+
     async def replace_lease(self, manifest: Mapping[str, Any]) -> Raw | None:
         """Update a Lease. Return None if it has changed since the manifest's resourceVersion."""
         meta = manifest["metadata"]

@@ -180,7 +180,7 @@ def test_all_learners_may_fail_at_once(scene: Any) -> None:
     for rank in range(3):
         run.fail(rank)
     run.step()
-    assert run.status["state"] == "Starting"
+    assert run.status["state"] == "Degraded"
     assert deleted(run.step(after=1)) == ["pong-0", "pong-1", "pong-2"]
 
 

@@ -166,7 +166,7 @@ def test_a_single_a2c_learner_needs_no_peers(scene: Any) -> None:
     assert (run.status["state"], run.condition("RingFormed")["status"]) == ("Running", "True")
     run.fail(0)
     run.step()
-    assert run.status["state"] == "Starting"
+    assert run.status["state"] == "Degraded"
     assert "wait" not in run.status["message"], "no other learner exists"
 
 

@@ -197,6 +197,10 @@ class FakeCluster:
         stored = self.objects.get(("Event", namespace, name))
         return None if stored is None else self.put({**stored, **patch})
 
+    async def list_events(self, namespace: str, uid: str) -> list[Raw]:
+        self._called("list", "Event", namespace)
+        return [each for each in self.objects.values() if each.get("involvedObject", {}).get("uid") == uid]
+
     async def replace_lease(self, manifest: Mapping[str, Any]) -> Raw | None:
         meta = manifest["metadata"]
         self._called("update", "Lease", meta["name"])

@@ -2712,6 +2712,18 @@ spec:
                     gpuUtilization:
                       description: Utilisation of its GPU by all processes, from 0 to 1.
                       type: number
+                    stall:
+                      description: Present while it is ready but is not seen to train.
+                      type: object
+                      properties:
+                        reason:
+                          description: NoSteps, or NoAnswer to the operator's polls.
+                          type: string
+                          maxLength: 64
+                        time:
+                          description: Time at which it began.
+                          type: string
+                          format: date-time
                     isolated:
                       description: True while it receives from no other learner; otherwise absent.
                       type: boolean
@@ -2840,6 +2852,34 @@ spec:
                     description: 'While its pods are released: why it could not get the rest.'
                     type: string
                     maxLength: 300
+              crashLogs:
+                description: Each rank's last failure, newest first, for `gala logs --previous`.
+                type: array
+                items:
+                  description: One failure.
+                  type: object
+                  properties:
+                    rank:
+                      description: Rank of the learner; absent = the results pod.
+                      type: integer
+                      minimum: 0
+                      format: int32
+                    time:
+                      description: Time of the failure.
+                      type: string
+                      format: date-time
+                    reason:
+                      description: Reason, as in lastFailure.
+                      type: string
+                      maxLength: 256
+                    exitCode:
+                      description: Exit code of the process.
+                      type: integer
+                    log:
+                      description: The end of its log.
+                      type: string
+                      maxLength: 2000
+                maxItems: 16
               results:
                 description: Status of the pod that makes the final model.
                 type: object

@@ -9,7 +9,8 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala_operator import times
-from gala_operator.observed import ObservedPod
+from gala_operator.manifests.overlay import CODE_VOLUME
+from gala_operator.observed import PREPARING, ObservedPod
 from gala_operator.reconcile.base.failure_policy import MISCONFIGURED, FailureHistory
 
 _WAITING: Final[Mapping[str, str]] = {
@@ -34,14 +35,8 @@ VOLUME_LOST: Final = "VolumeLost"
 FINALIZER: Final = "HeldByFinalizer"
 OVERDUE: Final = timedelta(seconds=60)
 """Time after its grace period at which a terminating pod's node counts as lost."""
-PREPARING: Final = frozenset({"ContainerCreating", "PodInitializing"})
-"""Waiting reasons while a node prepares a pod; the second appears with injected init containers or sidecars."""
 SLOW_START: Final = timedelta(minutes=5)
-"""Time after which a container that has not been created is reported.
-
-A large image takes minutes. For a missing volume, Secret or runtime the kubelet retries for ever, and says so only in
-Events.
-"""
+"""Time after which a container that has not been created is reported without a `warning`. A pull takes minutes."""
 FULL_NODES: Final = re.compile(r"\b(Insufficient|Too many pods)\b")
 """Matches the scheduler's message about nodes that are suitable but full."""
 WARNING_REASONS: Final = frozenset(
@@ -90,6 +85,10 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
             message=f"{pod.name}: {pod.waiting_message or pod.waiting_reason}",
             is_repetition=pod.waiting_reason == "ImagePullBackOff",
         )
+    if pod.waiting_reason is not None and pod.is_preparing and pod.warning is not None:
+        lacks_code = f'volume "{CODE_VOLUME}"' in pod.warning and pod.warning.endswith("not found")
+        remedy = "; submit the run again from its folder, which restores its code" if lacks_code else ""
+        return PodProblem(reason=pod.waiting_reason, message=f"{pod.name}: {pod.warning}{remedy}")
     if pod.waiting_reason is not None and (told_at := _slow_start_time(pod)) is not None and now >= told_at:
         since = times.format_time(pod.scheduled or pod.created)
         mounted = f" (it mounts {', '.join(pod.secrets)})" if pod.secrets else ""
@@ -104,9 +103,7 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
 
 def _slow_start_time(pod: ObservedPod) -> datetime | None:
     """Return the time from which a pod that its node is preparing counts as slow."""
-    if pod.deleting or pod.phase != "Pending" or pod.waiting_reason not in PREPARING:
-        return None
-    return (pod.scheduled or pod.created) + SLOW_START
+    return (pod.scheduled or pod.created) + SLOW_START if pod.is_preparing else None
 
 
 def diagnose_deletion(pod: ObservedPod, now: datetime) -> PodProblem | None:

@@ -27,7 +27,7 @@ BACKING_OFF: Final = "backing off"
 LOST: Final = "lost"
 """State of a learner whose pod is on a lost node."""
 _RESTART_WINDOW: Final = timedelta(seconds=60)
-"""Time after a restart for which the last failure explains why a learner is not ready."""
+"""Time after a restart for which the last failure or disruption explains why a learner is not ready."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -93,6 +93,9 @@ def with_disruption(ctx: ReconcileContext, learner: LearnerAssessment) -> Learne
     # The successor may exist already, if the status write of the reconcile that created it was lost.
     disrupted = found is not None and (is_new or pod is None or pod.uid == found.pod_uid)
     learner = replace(learner, disrupted=disrupted, last_disruption=found if is_new else last)
+    is_successor = learner.last_disruption is not None or learner.history.last is not None
+    if is_successor and pod is not None and not (learner.ready or learner.requeue_at) and is_just_restarted(ctx, pod):
+        learner = replace(learner, requeue_at=pod.created + _RESTART_WINDOW)
     if (problem := ctx.losses.problems.get(name)) is None or learner.state == FAILED:
         return learner
     is_there = pod is not None and pod.node is not None and learner.state not in (FINISHED, "stopping")
@@ -226,11 +229,16 @@ def derive_state(pod: ObservedPod, progress: LearnerProgress | None, entry: Lear
     return progress.state if progress.state in LEARNER_STATES else "training"
 
 
+def is_just_restarted(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
+    """Return whether the end of a pod's predecessor still explains that it is not ready. Later it has its own cause."""
+    return pod is None or ctx.now < pod.created + _RESTART_WINDOW
+
+
 def explain_restart(
     ctx: ReconcileContext, name: str, pod: ObservedPod | None, history: FailureHistory
 ) -> PodProblem | None:
     """Return the last failure as the reason why its successor is not ready, but only shortly after the restart."""
-    if history.last is None or (pod is not None and pod.attempt != history.failures):
+    if history.last is None or (pod is not None and pod.attempt != history.failures) or not is_just_restarted(ctx, pod):
         return None
     since = (ctx.now if pod is None else pod.created) - history.last.time
     if abs(since) > history.delay(ctx.settings) + _RESTART_WINDOW:

@@ -61,6 +61,9 @@ def _derive_run_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent
         yield RunEvent(type="Normal", reason="RingFormed", message=message_of("RingFormed"))
     if after.condition("RingFormed").reason == ring.ISOLATED != before.condition("RingFormed").reason:
         yield RunEvent(type="Warning", reason=ring.ISOLATED, message=message_of("RingFormed"))
+    was_stalled, is_stalled = (any(entry.stall for entry in each.learner_statuses) for each in (before, after))
+    if is_stalled and not was_stalled:
+        yield RunEvent(type="Warning", reason="LearnerStalled", message=after.message)
     if became("GPUsInUse", "False"):
         yield RunEvent(type="Warning", reason=GPU_UNUSED, message=message_of("GPUsInUse"))
     if became("CPUSufficient", "False"):

@@ -14,6 +14,7 @@ from gala_operator import times
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, WORKING, LearnerAssessment
+from gala_operator.reconcile.learners.stalls import find_stall
 
 RUN_FIELDS: Final = ("steps", "stepsPerSecond", "meanReturn", "successRate", "disagreement")
 USAGE_FIELDS: Final = ("timeShares", "gpuUtilization")
@@ -68,11 +69,12 @@ def collect_progress(
 def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -> dict[str, Any]:
     progress = ctx.observed.progress.get(learner.rank)
     entry = ctx.entry(learner.rank)
+    is_stalled = find_stall(ctx, learner) is not None
     if progress is None:
-        return entry.pick(LEARNER_FIELDS)
+        return entry.pick(LEARNER_FIELDS) | ({"stepsPerSecond": 0.0} if is_stalled else {})
     if progress.state == STARTING:
         return {**entry.pick(LEARNER_FIELDS), "steps": entry.steps or 0, "stepsPerSecond": 0.0}
-    active = learner.progress is not None and learner.ready and learner.state in WORKING
+    active = learner.progress is not None and learner.ready and learner.state in WORKING and not is_stalled
     return _drop_none(
         steps=max(0, progress.steps),
         stepsPerSecond=_round(progress.steps_per_second, 1) if active else 0.0,

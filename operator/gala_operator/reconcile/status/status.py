@@ -31,11 +31,12 @@ from gala_operator.reconcile.base import pod_diagnosis
 from gala_operator.reconcile.base.conditions import Conditions
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import MAX_COUNT
-from gala_operator.reconcile.learners import ring, rollbacks
-from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment, is_isolated
+from gala_operator.reconcile.learners import ring, rollbacks, stalls
+from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment, is_isolated, is_just_restarted
 from gala_operator.reconcile.learners.ring import RingCondition
 from gala_operator.reconcile.results import FINISHING, FinishState, RunOutcome
 from gala_operator.reconcile.status.complaints import collect_complaints, collect_stop_complaints, with_complaints
+from gala_operator.reconcile.status.crash_logs import collect_crash_logs
 from gala_operator.reconcile.status.progress import RUN_FIELDS, STARTING, collect_progress, collect_remarks
 
 MAX_MESSAGE: Final = 1024
@@ -64,14 +65,14 @@ def build_active_status(
 ) -> tuple[RunStatus, datetime | None]:
     """Return the status of an accepted, unsuspended run, and the time at which withheld progress is due."""
     before, now = ctx.recorded, ctx.now
-    state = _derive_state(before, learners, ring_condition, finish, outcome)
+    state = _derive_state(ctx, learners, ring_condition, finish, outcome)
     continuity = rollbacks.assess_continuity(ctx, learners)
     at_once = state != before.state or continuity.rollback is not None
     figures = collect_progress(ctx, learners, at_once=at_once, steps=continuity.steps)
     table = Conditions(before, generation=ctx.run.generation, now=now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
     ready = sum(learner.ready for learner in learners)
-    pods_ready = _derive_pods_ready(before, learners, ready, conflict)
+    pods_ready = _derive_pods_ready(ctx, learners, ready, conflict)
     table.set("PodsReady", *pods_ready)
     away = ring.find_absent_essential(ctx, learners) if state == "Degraded" and finish is None else None
     waiting = None if away is None else ring.describe_wait(ctx, away)
@@ -79,15 +80,19 @@ def build_active_status(
         table.set("RingFormed", ring_condition.formed, ring_condition.reason, ring_condition.message)
     end = outcome or finish
     isolation = ring_condition.message if ring_condition.reason == ring.ISOLATED else None
-    remark = isolation or _describe_unreachable(ctx, learners)
+    standstill = stalls.assess_standstill(ctx, learners) if waiting is None else None
+    remark = ". ".join(filter(None, (standstill.description if standstill else None, isolation))).removesuffix(".")
+    remark = remark and f"{remark}."
     message = (
         end.message
         if end is not None
-        else _compose_message(state, learners, ready, conflict, waiting, pods_ready, remark)
+        else _compose_message(
+            state, learners, ready, conflict, waiting, pods_ready, remark or _describe_unreachable(ctx, learners)
+        )
     )
-    if isolation is not None and end is None and state != "Running":
-        message = f"{message.removesuffix('.')}. {isolation}"
-    _set_progressing(table, state, f"{ready} of {len(learners)} learners are ready.", finish, outcome, waiting)
+    if remark and end is None and state != "Running":
+        message = f"{message.removesuffix('.')}. {remark}"
+    _set_progressing(table, state, learners, finish, outcome, waiting, standstill)
     _set_suspended(table, before)
     devices = {learner.rank: _find_device(ctx, learner) for learner in learners}
     _set_gpus_in_use(table, ctx, learners, devices)
@@ -114,6 +119,7 @@ def build_active_status(
                 device=devices[learner.rank].name,
                 gpu_problem=devices[learner.rank].problem,
                 isolated=(outcome is None and is_isolated(ctx, learner)) or None,
+                stall=stalls.find_stall(ctx, learner) if end is None else None,
                 last_disruption=None if learner.last_disruption is None else learner.last_disruption.to_status(),
                 incarnation=continuity.incarnations.get(learner.rank),
                 **figures.learners[learner.rank],
@@ -132,6 +138,7 @@ def build_active_status(
         final_model=FinalModel.read(outcome.final_model) if outcome is not None and is_stored else None,
     )
     status = _build_common_fields(ctx, state, message, ready) | status | continuity.to_status(before)
+    status |= collect_crash_logs(ctx, status)
     return with_complaints(ctx, status, collect_complaints(ctx, learners)), figures.due
 
 
@@ -143,6 +150,7 @@ def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready:
         conventions=None if version == conventions.ORIGINAL else version,
         protections=ctx.recorded.protections,
         lost_pods=ctx.losses.to_status(),
+        crash_logs=ctx.recorded.crash_logs,
     )
     return build_header(ctx, state, message) | build_readiness(ready, asked) | planned | collect_remarks(ctx)
 
@@ -184,12 +192,14 @@ def _set_gpus_in_use(
 def _set_progressing(
     table: Conditions,
     state: str,
-    otherwise: str,
+    learners: Sequence[LearnerAssessment],
     finish: FinishState | None,
     outcome: RunOutcome | None,
     waiting: str | None,
+    standstill: stalls.Standstill | None,
 ) -> None:
-    """Set Progressing, and at the end Succeeded and Failed. `otherwise` is the default message."""
+    """Set Progressing, and at the end Succeeded and Failed."""
+    ready = sum(learner.ready for learner in learners)
     if outcome is not None:
         table.set("Progressing", False, outcome.reason, outcome.message)
         table.set("Succeeded", outcome.succeeded, outcome.reason, outcome.message)
@@ -198,8 +208,13 @@ def _set_progressing(
         table.set("Progressing", True, FINISHING, finish.message)
     elif waiting is not None:
         table.set("Progressing", False, ring.ESSENTIAL_AWAY, f"{waiting[0].upper()}{waiting[1:]}.")
+    elif standstill is not None and standstill.is_total:
+        table.set("Progressing", False, stalls.NO_PROGRESS, f"{standstill.description}.")
+    elif state == "Degraded" and not ready:
+        table.set("Progressing", False, "NoLearners", "No learner is ready.")
     else:
-        table.set("Progressing", True, "Training" if state in ("Running", "Degraded") else "Starting", otherwise)
+        reason = "Training" if state in ("Running", "Degraded") else "Starting"
+        table.set("Progressing", True, reason, f"{ready} of {len(learners)} learners are ready.")
 
 
 def _set_suspended(table: Conditions, before: RunStatus) -> None:
@@ -327,7 +342,7 @@ def build_readiness(ready: int, asked: int) -> RunStatus:
 
 
 def _derive_state(
-    before: RunStatus,
+    ctx: ReconcileContext,
     learners: Sequence[LearnerAssessment],
     ring_condition: RingCondition,
     finish: FinishState | None,
@@ -335,13 +350,16 @@ def _derive_state(
 ) -> str:
     if outcome is not None:
         return "Succeeded" if outcome.succeeded else "Failed"
-    previous = before.state
+    previous = ctx.recorded.state
     if finish is not None:
         return previous if previous in ("Running", "Degraded") else "Running"
     ready = sum(learner.ready for learner in learners)
     if ready == len(learners):
         return "Running"
     if ready == 0:
+        is_resumed = ctx.recorded.condition("RingFormed").reason == "Suspended"
+        if ring_condition.was_formed or (ctx.has_trained and previous in ("Running", "Degraded") and not is_resumed):
+            return "Degraded"
         nothing_yet = previous in ("", "Pending", "Suspended") and all(learner.pod is None for learner in learners)
         return "Pending" if nothing_yet else "Starting"
     if not ring_condition.was_formed and not select_problem(learners):
@@ -365,31 +383,32 @@ def _describe_unreachable(ctx: ReconcileContext, learners: Sequence[LearnerAsses
 
 
 def _derive_pods_ready(
-    before: RunStatus, learners: Sequence[LearnerAssessment], ready: int, conflict: str | None
+    ctx: ReconcileContext, learners: Sequence[LearnerAssessment], ready: int, conflict: str | None
 ) -> tuple[bool, str, str]:
     if ready == len(learners):
         return True, "AllReady", f"{ready} of {ready} learners are ready."
     trouble = select_problem(learners)
     if trouble is not None:
-        return False, trouble.reason, _choose_problem_message(before, trouble)
+        return False, trouble.reason, _choose_problem_message(ctx.recorded, trouble)
     if conflict is not None:
         return False, pod_diagnosis.NAME_CONFLICT, conflict
-    disruption = _describe_disruption(before, learners)
+    disruption = _describe_disruption(ctx, learners)
     if disruption is not None:
         return False, DISRUPTED, disruption
     return False, "Waiting", f"{ready} of {len(learners)} learners are ready."
 
 
-def _describe_disruption(before: RunStatus, learners: Sequence[LearnerAssessment]) -> str | None:
+def _describe_disruption(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> str | None:
     """Describe a disrupted learner that is not ready again yet."""
     away = [learner for learner in learners if learner.disrupted and not learner.ready]
-    old = before.condition("PodsReady")
+    old = ctx.recorded.condition("PodsReady")
     if not away and old.reason == DISRUPTED and old.last_transition_time is not None:
         # The successors exist. A disruption from before all were last ready is over, but the latest one may only have
         # been noticed late.
         ends = {learner.rank: learner.last_disruption.time for learner in learners if learner.last_disruption}
         since = min(old.last_transition_time, max(ends.values(), default=old.last_transition_time))
         away = [each for each in learners if not each.ready and each.rank in ends and ends[each.rank] >= since]
+        away = [each for each in away if is_just_restarted(ctx, each.pod)]
         away.sort(key=lambda each: ends[each.rank], reverse=True)
     return f"{away[0].name}: the cluster ended it ({away[0].last_disruption}); it is replaced." if away else None
 
