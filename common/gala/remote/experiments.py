@@ -27,7 +27,11 @@ from gala.run_folder.rundir import RunDirectory
 from gala.spec.parsing import loader
 from gala.support.safe_json import json_file, mapping, text
 
-CAPACITY_REASONS: Final = {"Unschedulable": "the cluster", "SchedulingGated": "its queue"}
+CAPACITY_REASONS: Final = {
+    "Unschedulable": "the cluster",
+    "SchedulingGated": "its queue",
+    "PodsReleased": "the cluster",
+}
 """Maps each reason for which a pod waits for capacity to the place that is full."""
 OVER_QUOTA: Final = "exceeded quota"
 """Part of Kubernetes's message for an exhausted ResourceQuota. It can also affect a ready run, at its end."""

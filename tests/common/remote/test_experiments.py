@@ -83,6 +83,7 @@ class TestLoop:
         [
             ({"state": "Pending", **STUCK}, "the cluster"),
             ({"state": "Pending", **QUEUED}, "its queue"),
+            ({"conditions": [{"type": "PodsReady", "status": "False", "reason": "PodsReleased"}]}, "the cluster"),
             ({"state": "Running", **NO_RESULTS}, "its queue"),
             ({"state": "Running", **OVER_QUOTA}, "the quota of namespace default"),
             ({"state": "Running", "results": {"waitingReason": "Unschedulable"}}, "the cluster"),

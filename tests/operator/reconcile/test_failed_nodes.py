@@ -1,5 +1,7 @@
 """A replacement avoids the nodes on which its rank has just failed, unless it finds no other."""
 
+import dataclasses
+
 import pytest
 
 from action_names import deleted
@@ -76,7 +78,7 @@ def test_a_node_that_cannot_hand_out_a_device_is_avoided_unlike_one_that_disrupt
 @pytest.mark.parametrize("message", [NO_OTHER, "0/3 nodes are available: 2 node(s) had volume node affinity conflict."])
 def test_a_pod_that_finds_no_other_node_is_replaced_by_one_that_avoids_none(scene, message):
     run = scene(checkpoint={"volume": {"size": "1Gi"}}).start()
-    run.settings = type(run.settings)(restart_seconds=10, restart_seconds_max=10)
+    run.settings = dataclasses.replace(run.settings, restart_seconds_max=10)
     fail_on(run, "a", "a")
     run.pod(0, **WAITS | {"scheduling_problem": message}, attempt=2, claim="pong-0")
     waiting = run.step()
@@ -96,3 +98,37 @@ def test_a_pod_in_a_queue_keeps_its_place(scene):
     fail_on(run, "a", "a")
     run.pod(0, **WAITS, gates=("kueue.x-k8s.io/admission",))
     assert (run.step(after=3600).delete, run.step().delete, run.entry(0)["failedNodes"]) == ((), (), ["a"])
+
+
+@pytest.mark.parametrize(
+    ("message", "is_avoided"), [("exceeded quota: team", True), ("affinity is not allowed", False)]
+)
+def test_a_pod_that_is_refused_is_tried_without_the_affinity_unless_a_quota_is_full(scene, message, is_avoided):
+    run = scene().start()
+    fail_on(run, "a")
+    run.run = dataclasses.replace(run.run, status={**run.status, "refusal": {"reason": "Refused", "message": message}})
+    assert ("affinity" in run.step().create[0]["spec"]) == is_avoided
+
+
+def crash_in_place(run, *ranks, failures):
+    for rank in ranks:
+        run.supervise(rank, "backoff", failures=failures, restarts=failures, exit_code=1)
+
+
+def test_a_shared_pod_is_moved_once_all_its_learners_keep_failing(scene):
+    run = scene(worker={"learnersPerPod": 2}).start().place("a", "b")
+    for ranks, failures in (((0, 1), 1), ((0,), 2)):
+        crash_in_place(run, *ranks, failures=failures)
+        assert (run.step().delete, run.step(after=1).delete) == ((), ())
+    crash_in_place(run, 1, failures=2)
+    assert run.decide().delete == (), "the status comes first"
+    successor = replace_pod(run)
+    required = {"nodeSelectorTerms": [{"matchFields": other_than("a")}]}
+    assert successor["spec"]["affinity"] == {"nodeAffinity": {REQUIRED: required}}
+    assert [run.entry(rank)["failures"] for rank in range(3)] == [2, 2, 0]
+
+
+def test_a_shared_pod_with_the_only_copy_of_the_training_stays(scene):
+    run = scene(learners=2, worker={"learnersPerPod": 2}).start().place("a")
+    crash_in_place(run, 0, 1, failures=2)
+    assert (run.step().delete, run.step(after=1).delete) == ((), ())

@@ -7,6 +7,9 @@ from datetime import datetime
 import pytest
 
 from action_names import deleted
+from gala.formats.complaints import CHECKPOINT_FAILED
+from gala.formats.notices import Notice
+from gala.formats.worker_status import StorageStatus
 from gala_operator.reconcile.status.status import with_problem
 
 QUOTA = 'pods "pong-1" is forbidden: exceeded quota: team, requested: pods=1, used: pods=2, limited: pods=2'
@@ -140,6 +143,10 @@ def test_a_run_that_has_trained_waits_longer_and_never_releases_the_only_copy(sc
     [
         pytest.param({}, lambda run: run.progress.clear(), id="not polled"),
         pytest.param(VOLUME, lambda run: run.pod(0, temporary_output=True), id="older than the volume"),
+        pytest.param(
+            VOLUME, lambda run: run.answer(0, complaints=(Notice(CHECKPOINT_FAILED, "full"),)), id="disk full"
+        ),
+        pytest.param(STORAGE, lambda run: run.answer(0, storage=StorageStatus(False)), id="storage unavailable"),
     ],
 )
 def test_a_pod_is_kept_if_its_training_may_not_be_saved(scene, spec, change):

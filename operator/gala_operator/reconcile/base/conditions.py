@@ -75,6 +75,11 @@ def get_refusal(status: RunStatus) -> str:
     return status.refusal.message if status.refusal is not None and status.refusal.reason == REFUSED else ""
 
 
+def is_over_quota(status: RunStatus) -> bool:
+    """Return whether a ResourceQuota refused a request in the last reconcile."""
+    return "exceeded quota" in get_refusal(status)
+
+
 def choose_refusal_message(status: RunStatus, message: str) -> str:
     """Return the recorded refusal's message if `message` has the same clauses, else `message`.
 

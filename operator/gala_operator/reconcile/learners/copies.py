@@ -31,7 +31,7 @@ def has_other_copy(ctx: ReconcileContext, pod: ObservedPod, record: LostPod) -> 
     least = MIN_SHARE_OF_STEPS * (record.steps or 0)
     for rank in stateful:
         other, progress = ctx.pod_of(rank), ctx.observed.progress.get(rank)
-        if other is None or not is_ready(other) or progress is None or progress.pod_uid != other.uid:
+        if other is None or other is pod or not is_ready(other) or progress is None or progress.pod_uid != other.uid:
             continue
         if progress.state == FINISHED or (progress.state in WORKING and progress.global_steps >= least):
             return True

@@ -6,6 +6,8 @@ scores favour an empty node, which a broken one soon is. After further failures 
 The operator reads no Nodes, so only the scheduler can tell that there is no other: in a cluster of one node, or with a
 local volume. A pod that avoids nodes and stays unschedulable is replaced by one that avoids none. Karpenter needs that
 too, because it adds no node for a pod that selects nodes by name.
+
+Learners that share a pod are restarted inside it. That pod is moved once all of them keep failing.
 """
 
 from __future__ import annotations
@@ -16,12 +18,16 @@ from datetime import timedelta
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import MAX_FAILED_NODES
+from gala.crd.status_schema import MAX_FAILED_NODES, LostPod
+from gala.formats import pod_status
+from gala.placement import pods
 from gala_operator.actions import Manifest
 from gala_operator.manifests import avoidance
 from gala_operator.observed import ObservedPod
-from gala_operator.reconcile.base import failure_policy
+from gala_operator.reconcile.base import conditions, failure_policy
 from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.base.failure_policy import FailureHistory
+from gala_operator.reconcile.learners import copies
 from gala_operator.reconcile.learners.learners import LearnerAssessment, explain_restart, is_ready
 
 REJECTED: Final = "UnexpectedAdmissionError"
@@ -32,9 +38,15 @@ def with_failed_nodes(ctx: ReconcileContext, learner: LearnerAssessment) -> Lear
     """Return the assessment with the nodes to avoid, and with the deletion of a pod that finds no other."""
     pod, nodes = learner.pod, tuple(ctx.entry(learner.rank).failed_nodes or ())
     if pod is None:
-        return replace(learner, failed_nodes=nodes)
+        # An admission policy may forbid the affinity.
+        is_refused = learner.problem is not None and learner.problem.reason == conditions.REFUSED
+        return replace(learner, failed_nodes=() if is_refused and not conditions.is_over_quota(ctx.recorded) else nodes)
     if pod.node is not None and (failure_policy.has_failed(pod) or pod.termination_reason == REJECTED):
-        nodes = (*(node for node in nodes if node != pod.node), pod.node)[-MAX_FAILED_NODES:]
+        nodes = _add_node(nodes, pod.node)
+    elif pod.node is not None and _fails_in_place(ctx, learner.rank, pod):
+        nodes, ranks = _add_node(nodes, pod.node), pods.ranks_in_pod(ctx.spec, learner.rank)
+        is_recorded = all(ctx.history(rank) == FailureHistory.from_status(ctx.entry(rank)) for rank in ranks)
+        learner = replace(learner, delete=is_recorded, requeue_at=ctx.now + failure_policy.STATUS_WRITE_DELAY)
     elif is_ready(pod) and (ctx.now - pod.created).total_seconds() >= names.HEALTHY_SECONDS:
         nodes = ()
     elif _finds_no_other_node(pod):
@@ -58,3 +70,19 @@ def avoid_failed_nodes(pod: Manifest, members: Sequence[LearnerAssessment]) -> M
 
 def _finds_no_other_node(pod: ObservedPod) -> bool:
     return pod.avoids_nodes and pod.scheduling_problem is not None and not (pod.gates or pod.deleting)
+
+
+def _add_node(nodes: Sequence[str], node: str) -> tuple[str, ...]:
+    return (*(each for each in nodes if each != node), node)[-MAX_FAILED_NODES:]
+
+
+def _fails_in_place(ctx: ReconcileContext, rank: int, pod: ObservedPod) -> bool:
+    """Return whether all learners of a running shared pod are down after repeated failures, and it may be deleted."""
+    own = ctx.supervised(rank)
+    if own is None or own.state != pod_status.BACKOFF or pod.phase != "Running":
+        return False
+    reports = (ctx.supervised(each) for each in pods.ranks_in_pod(ctx.spec, rank))
+    down = (pod_status.BACKOFF, pod_status.FAILED)
+    if not all(report is not None and report.state in down and report.failures > 1 for report in reports):
+        return False
+    return not copies.holds_only_copy(ctx, pod, LostPod(steps=ctx.recorded.steps))

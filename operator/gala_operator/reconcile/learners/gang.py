@@ -18,6 +18,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala.crd.status_schema import MAX_CAUSE, GangStatus
+from gala.formats.complaints import UNSAVED
 from gala.spec.run import DEFAULT_GANG_TIMEOUT_SECONDS, DEFAULT_QUOTA_TIMEOUT_SECONDS
 from gala_operator import times
 from gala_operator.actions import DeletePod, plan_deletions
@@ -68,8 +69,8 @@ def assess_gang(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
         return unchanged
     if before.retry_time is not None:
         return _continue_release(ctx, learners, before, before.retry_time)
-    short = [each for each in learners if _finds_no_room(each)]
-    obtainable = {each.rank for each in learners if each.state != FAILED and not _finds_no_room(each)}
+    short = [each for each in learners if _finds_no_room(ctx, each)]
+    obtainable = {each.rank for each in learners if each.state != FAILED and not _finds_no_room(ctx, each)}
     is_over_quota = any(each.pod is None for each in short)
     # A pod counts against a quota even while it has no node.
     held = [pod for pod in ctx.pods.values() if _is_live(pod) and (is_over_quota or _has_node(pod))]
@@ -119,12 +120,12 @@ def _can_train(ctx: ReconcileContext, ranks: Collection[int]) -> bool:
     return not essential or (all(rank in ranks for rank in essential) and len(ranks) >= least)
 
 
-def _finds_no_room(learner: LearnerAssessment) -> bool:
+def _finds_no_room(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
     """Return whether a quota refuses the learner's pod, or the pod waits for a node or in a queue."""
     if learner.problem is None:
         return False
     if learner.problem.reason == conditions.REFUSED:
-        return "exceeded quota" in learner.problem.message
+        return conditions.is_over_quota(ctx.recorded)
     return learner.problem.reason in (pod_diagnosis.UNSCHEDULABLE, pod_diagnosis.GATED)
 
 
@@ -150,7 +151,8 @@ def _would_lose_training(ctx: ReconcileContext, learner: LearnerAssessment) -> b
     """Return whether the learner may have training that it could not save if its pod were deleted."""
     has_volume = ctx.spec.checkpoint.volume is not None and not (learner.pod and learner.pod.temporary_output)
     has_storage = ctx.spec.storage is not None and not ctx.recorded.condition("StorageAvailable").is_false
-    return _may_hold_training(ctx, learner) and not (has_volume or has_storage)
+    cannot_write = any(each.kind in UNSAVED and learner.rank in each.ranks for each in ctx.recorded.complaints or ())
+    return _may_hold_training(ctx, learner) and (cannot_write or not (has_volume or has_storage))
 
 
 def _choose_timeout(ctx: ReconcileContext, learners: Sequence[LearnerAssessment], *, is_over_quota: bool) -> timedelta:
