@@ -52,6 +52,9 @@ install-dev: $(VENV)/installed-dev ## also install the test dependencies
 
 install-integrations: $(VENV)/installed-integrations ## also install the large packages that the slow tests use
 
+install-browser: ## install Chromium for the dashboard's tests, if there is none (Debian, root)
+	tests/support/install_chromium.sh
+
 run: $(VENV)/installed-run ## train: a ring of actor-learners learns FILE (default examples/quickstart.yaml)
 	$(BIN)/gala run $(FILE)
 	@echo 'for the commands above in this shell:  source $(VENV)/bin/activate'
@@ -73,6 +76,7 @@ test-slow: $(VENV)/installed-integrations ## run the other tests that need no Ku
 	$(LOCAL_TESTS) --part=slow
 
 test-rest: ## run all tests that test leaves out: test-slow and then test-cluster
+	-@$(MAKE) --no-print-directory install-browser
 	@$(MAKE) --no-print-directory --jobs 1 --keep-going test-slow test-cluster
 
 test-all: test ## run test and then test-rest
@@ -142,4 +146,4 @@ test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, w
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev install-integrations run test test-quick test-slow test-rest test-all test-local check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations install-browser run test test-quick test-slow test-rest test-all test-local check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

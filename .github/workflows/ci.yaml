@@ -40,6 +40,7 @@ jobs:
         run: make check test-local
         env:
           GALA_REQUIRE_KUBERNETES: "1"
+          GALA_REQUIRE_BROWSER: "1" # the runner has Chrome
 
   release:
     if: github.ref_type == 'tag'

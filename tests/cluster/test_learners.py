@@ -8,7 +8,9 @@ from datetime import datetime
 from typing import Any
 
 import pytest
+from playwright.sync_api import expect
 
+from dashboard_page import find_learner, open_page, serve_dashboard, wait_for_edges
 from live_cluster import TIMEOUT_SECONDS
 
 RUN = "pole"
@@ -66,7 +68,7 @@ class RingSnapshot:
 
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(900, func_only=True)
-def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(namespace, slow_pole):
+def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(namespace, slow_pole, tmp_path):
     namespace.apply(slow_pole(RUN, learners=3))
     namespace.wait_condition(RUN, "RingFormed", "Formed", 120)
     namespace.wait_state(RUN, "Running")
@@ -126,15 +128,30 @@ def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(
     before = RingSnapshot(namespace)
     node = namespace.get("pods", f"{RUN}-2")["spec"]["nodeName"]
     first = f"--pod-selector=gala.dev/run={RUN},gala.dev/rank=0"
-    try:
-        namespace.cluster.kubectl("drain", node, first, "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS:g}s")
-        stuck = namespace.wait_condition(RUN, "PodsReady", "Unschedulable")
-        assert f"{RUN}-0" in stuck["message"]
-        assert namespace.status(RUN)["state"] == "Degraded"
-        assert "disruption budget" in evict_rejected(namespace, f"{RUN}-1")
-    finally:
-        namespace.cluster.kubectl("uncordon", node)
-    before.assert_replaced(0)
+    # The dashboard watches this, in Chromium.
+    here = ("--kubeconfig", str(namespace.cluster.kubeconfig), "-n", namespace.name)
+    with serve_dashboard(*here, cwd=tmp_path, env=namespace.cluster.environment) as url, open_page(url) as page:
+        page.get_by_role("link", name=RUN).click()
+        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
+        expect(find_learner(page, 0)).to_have_attribute("aria-label", f"Learner 0: training, on {node}")
+        try:
+            namespace.cluster.kubectl("drain", node, first, "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS:g}s")
+            stuck = namespace.wait_condition(RUN, "PodsReady", "Unschedulable")
+            assert f"{RUN}-0" in stuck["message"]
+            assert namespace.status(RUN)["state"] == "Degraded"
+            assert "disruption budget" in evict_rejected(namespace, f"{RUN}-1")
+            wait_for_edges(page, used={"1-2"}, bypass={"2-1"})
+            expect(find_learner(page, 0)).to_have_attribute("aria-label", "Learner 0: lost, bypassed")
+            expect(page.locator("#events")).to_contain_text("Learner 2 now sends to learner 1")  # from its metrics
+            expect(page.locator("#events")).to_contain_text(f"{RUN}-0")  # from the operator's Events
+            expect(page.locator("#plot canvas")).to_be_visible()
+            find_learner(page, 2).click()
+            expect(page.locator("#log-2")).to_contain_text(namespace.kubectl("logs", f"{RUN}-2", "--tail=1").strip())
+            page.screenshot(path=tmp_path / "dashboard.png", full_page=True)
+        finally:
+            namespace.cluster.kubectl("uncordon", node)
+        before.assert_replaced(0)
+        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
     before.assert_untouched(1, 2)
     assert [entry["failures"] for entry in namespace.status(RUN)["learnerStatuses"]] == [0, 2, 1]
 

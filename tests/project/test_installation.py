@@ -78,6 +78,11 @@ def test_a_wheel(source, programs, tmp_path):
     run(sys.executable, "-m", "pip", "wheel", *OFFLINE, "--wheel-dir", tmp_path, source)
     shutil.rmtree(source)
     install(programs, tmp_path / f"gala_rl-{VERSION}-py3-none-any.whl")
+    (installed,) = programs.parent.glob("lib/*/site-packages/gala/dashboard/static")
+    static = ROOT / "common/gala/dashboard/static"
+    assert {file.relative_to(installed) for file in installed.rglob("*")} == {
+        file.relative_to(static) for file in static.rglob("*")
+    }
     card = train(programs, tmp_path / "empty", "custom")
     assert card["spec"]["environment"]["id"] == "corridor:Corridor"
     assert card["evaluation"]["greedy"]["meanReturn"] > 0.35

@@ -18,6 +18,7 @@ import typer
 
 from gala import names
 from gala.cli import cluster
+from gala.cli.dashboard import dashboard
 from gala.cli.experiments import experiment
 from gala.cli.init import init
 from gala.cli.options import (
@@ -270,6 +271,7 @@ def crd(
         typer.echo(render_crd(), nl=False)
 
 
+app.command()(dashboard)
 app.add_typer(cluster.app)  # unnamed, so its commands appear at the top level
 
 

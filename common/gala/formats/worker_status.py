@@ -54,6 +54,8 @@ RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
 """||x - m|| / ||x||."""
 IN_PEERS: Final = "inPeers"
 """List of the ranks that it receives from."""
+OUT_PEERS: Final = "outPeers"
+"""List of the ranks that it sends to, with the substitutes for those that are gone."""
 ISOLATED_SECONDS: Final = "isolatedSeconds"
 """Seconds for which a gossip learner has received from nobody although the plan has other learners; 0 until that has
 lasted longer than `gossip.peerTimeoutSeconds`."""

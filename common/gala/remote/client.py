@@ -244,6 +244,15 @@ class RemoteCluster:
         pods = [_parse_pod(item) for item in items(body, "items")]
         return sorted(pods, key=lambda pod: (pod.rank is None, pod.rank or 0, pod.name))
 
+    def list_events(self, run_name: str, run_uid: str) -> list[Mapping[str, Any]]:
+        """Return the Events about the GalaRun with this uid. The cluster keeps them for about an hour."""
+        body = self._request_json(
+            self._core.list_namespaced_event,
+            namespace=self.namespace,
+            field_selector=f"involvedObject.name={run_name},involvedObject.uid={run_uid}",
+        )
+        return items(body, "items")
+
     def stream_log(
         self, pod: Pod, *, follow: bool = False, tail: int | None = None, since_seconds: int | None = None
     ) -> Iterator[str]:

@@ -89,14 +89,14 @@ def test_a_model_that_is_replaced_during_the_download_arrives_with_its_own_recor
     gala: Gala, learners: ServingLearners, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     learners.save_best(0, 1)
-    download, improvements = live._download_file, [22]
+    download, improvements = live.download_file, [22]
 
     def improve_in_between(connection: Any, entry: Any, *rest: Any) -> None:
         if entry["path"] == "best/model.safetensors" and improvements:
             learners.save_best(0, improvements.pop())
         download(connection, entry, *rest)
 
-    monkeypatch.setattr(live, "_download_file", improve_in_between)
+    monkeypatch.setattr(live, "download_file", improve_in_between)
     assert gala("fetch", "pole")[0] == 0
     assert not improvements
     assert (RUN / "best/model.safetensors").read_text() == "22"

@@ -149,7 +149,7 @@ class Telemetry:
             worker_status.RELATIVE_DISAGREEMENT: stats.relative_disagreement,
             worker_status.IN_PEERS: list(stats.in_peers),
             worker_status.ISOLATED_SECONDS: stats.isolated_seconds,
-            "outPeers": list(stats.out_peers),
+            worker_status.OUT_PEERS: list(stats.out_peers),
             **self._usage,
         }
 

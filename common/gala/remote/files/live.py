@@ -97,7 +97,7 @@ def _download_learner(
     connection: PodConnection, run: RunView, rank: int, folder: Path, include: Callable[[str], bool]
 ) -> None:
     """Download one learner's files. They appear together, so that a model always has its own record beside it."""
-    entries = {path: entry for path, entry in _list_files(connection, run, rank).items() if include(path)}
+    entries = {path: entry for path, entry in list_files(connection, run, rank).items() if include(path)}
     learner = folder / names.learner_directory(rank)
     try:
         with tempfile.TemporaryDirectory(prefix=".", dir=folder) as scratch:
@@ -105,7 +105,7 @@ def _download_learner(
             for path, part in parts.items():
                 has_start = is_event_file(path) and (learner / path).exists()
                 with part.open("wb") as file:
-                    _download_file(connection, entries[path], (learner / path).stat().st_size if has_start else 0, file)
+                    download_file(connection, entries[path], (learner / path).stat().st_size if has_start else 0, file)
             for path, part in parts.items():
                 (learner / path).parent.mkdir(parents=True, exist_ok=True)
                 with part.open("rb") as new, (learner / path).open("ab" if is_event_file(path) else "wb") as file:
@@ -116,7 +116,8 @@ def _download_learner(
         raise RunError(f"{learner} cannot be written: {error.strerror or error}") from error
 
 
-def _list_files(connection: PodConnection, run: RunView, rank: int) -> dict[str, Mapping[str, Any]]:
+def list_files(connection: PodConnection, run: RunView, rank: int) -> dict[str, Mapping[str, Any]]:
+    """Return the entries of the files that a learner serves, by path. Raises: ClusterError."""
     body = io.BytesIO()
     try:
         connection.download(live_files.ROUTE, body, max_bytes=MAX_LISTING_BYTES)
@@ -134,7 +135,7 @@ def _list_files(connection: PodConnection, run: RunView, rank: int) -> dict[str,
     return entries
 
 
-def _download_file(connection: PodConnection, entry: Mapping[str, Any], offset: int, file: IO[bytes]) -> None:
+def download_file(connection: PodConnection, entry: Mapping[str, Any], offset: int, file: IO[bytes]) -> None:
     """Write a listed file from byte `offset` to at least its listed size, or to its last whole line."""
     route = f"{live_files.ROUTE}/{quote(text(entry, live_files.PATH))}"
     while offset < (size := count(entry, live_files.BYTES) or 0):

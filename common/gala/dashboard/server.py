@@ -1,0 +1,175 @@
+"""The dashboard's HTTP server. It listens on loopback and answers only GET. Its routes are private to its page.
+
+    /, /static/NAME                            the page
+    /api/sources                               the sources, and the reason why there is no cluster
+    /api/runs?source=S                         these four answer {value, error}; see `Reading`
+    /api/run?source=S&run=ID
+    /api/history?source=S&run=ID
+    /api/log?source=S&run=ID&rank=N
+    /result?source=S&run=ID&name=NAME          the report or a video
+
+It is built on the standard library, because the command line does not depend on aiohttp.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import errno
+import json
+import os
+import re
+import sys
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import parse_qsl
+
+from gala import names
+from gala.dashboard.model import RESULT_TYPES, Source, list_results
+from gala.dashboard.refresher import Refresher
+from gala.errors import GalaError, NotFoundError, UnreachableError, UsageError
+from gala.processes.ports import LOOPBACK
+
+DEFAULT_PORTS: Final = range(7080, 7180)
+STATIC: Final = Path(__file__).with_name("static")
+_STATIC_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_LOCAL_HOST: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d{1,5})?", re.ASCII | re.IGNORECASE)
+"""Any other Host may be a web site's name that resolves to loopback. Any port is accepted, for SSH tunnels."""
+_RANGE: Final = re.compile(r"bytes=(\d{1,15})-(\d{0,15})", re.ASCII)
+_PAGE_POLICY: Final = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+_RESULT_POLICY: Final = "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'"
+"""A report may come from a storage that others write to. It runs no script, and does not get the page's origin."""
+_CHUNK_BYTES: Final = 1 << 20
+
+
+class DashboardServer(ThreadingHTTPServer):
+    """Serves the page for `sources`, by their names in its URLs."""
+
+    allow_reuse_address = sys.platform != "win32"  # there it would share a port that is in use
+    request_queue_size = 64
+
+    def __init__(self, sources: Mapping[str, Source], port: int, note: str = "") -> None:
+        self.sources = sources
+        self.note = note
+        """The reason why there is no cluster among the sources."""
+        self.refresher = Refresher()
+        self.static_files = {
+            f"/static/{file.relative_to(STATIC).as_posix()}": file
+            for file in STATIC.rglob("*")
+            if file.suffix in _STATIC_TYPES
+        } | {"/": STATIC / "index.html"}
+        super().__init__((LOOPBACK, port), _Handler)
+
+    @property
+    def url(self) -> str:
+        return f"http://{LOOPBACK}:{self.server_address[1]}/"
+
+
+def listen(sources: Mapping[str, Source], port: int | None, note: str = "") -> DashboardServer:
+    """Open `port`, or else the first free one of `DEFAULT_PORTS`. Raises: UsageError."""
+    for candidate in DEFAULT_PORTS if port is None else [port]:
+        try:
+            return DashboardServer(sources, candidate, note)
+        except OSError as error:
+            if port is not None or error.errno != errno.EADDRINUSE:
+                raise UsageError(
+                    f"cannot listen on port {candidate}: {error.strerror}; choose another --port"
+                ) from error
+    raise UsageError(f"ports {DEFAULT_PORTS[0]} to {DEFAULT_PORTS[-1]} are in use; choose another --port")
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: DashboardServer
+    timeout = 60
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # the user has left the page
+            super().handle()
+
+    def log_message(self, format: str, *args: Any) -> None:
+        """Log nothing: the page makes several requests a second."""
+
+    def do_GET(self) -> None:
+        path, _, query = self.path.partition("?")
+        if not _LOCAL_HOST.fullmatch(self.headers.get("Host", "")):
+            self._send_text(HTTPStatus.FORBIDDEN, f"the dashboard answers only at {self.server.url}")
+        elif file := self.server.static_files.get(path):
+            self._send_file(file, f"{_STATIC_TYPES[file.suffix]}; charset=utf-8", _PAGE_POLICY)
+        elif self.headers.get("Sec-Fetch-Site", "none") not in ("same-origin", "none"):
+            self._send_text(HTTPStatus.FORBIDDEN, "other sites may not read the dashboard")
+        elif path == "/api/sources":
+            sources = [{"id": key, "title": it.title, "place": it.place} for key, it in self.server.sources.items()]
+            self._send_json({"value": {"sources": sources, "note": self.server.note}})
+        else:
+            try:
+                self._answer(path, dict(parse_qsl(query)))
+            except GalaError as error:
+                self._send_text(HTTPStatus.NOT_FOUND, str(error))
+
+    def _answer(self, path: str, query: Mapping[str, str]) -> None:
+        source, run, rank = (
+            self.server.sources.get(query.get("source", "")),
+            query.get("run", ""),
+            query.get("rank", ""),
+        )
+        if source is None:
+            raise NotFoundError("there is no such page or source")
+        if path == "/result":
+            folder, name = source.find_folder(run), query.get("name", "")
+            if name not in list_results(folder):
+                raise NotFoundError(f"{run} has no report or video of this name")
+            self._send_file(folder / name, RESULT_TYPES[Path(name).suffix.lower()], _RESULT_POLICY)
+            return
+        reads: dict[str, Callable[[], object]] = {
+            "/api/runs": source.list_runs,
+            "/api/run": lambda: source.read_run(run),
+            "/api/history": lambda: source.read_history(run),
+        }
+        if re.fullmatch(r"[0-9]{1,4}", rank) and int(rank) < names.MAX_LEARNERS:
+            reads["/api/log"] = lambda: source.read_log(run, int(rank))
+        if path not in reads:
+            raise NotFoundError("there is no such page")
+        value, error = self.server.refresher.get((path, source.title, run, rank), reads[path], source.refresh_seconds)
+        problem = error and {"message": str(error), "is_unreachable": isinstance(error, UnreachableError)}
+        self._send_json({"value": value, "error": problem})
+
+    def _send_json(self, document: Mapping[str, object]) -> None:
+        self._send_body(HTTPStatus.OK, json.dumps(document, default=_list_fields).encode(), "application/json")
+
+    def _send_text(self, status: HTTPStatus, message: str) -> None:
+        self._send_body(status, f"{message}\n".encode(errors="replace"), "text/plain; charset=utf-8")
+
+    def _send_body(self, status: HTTPStatus, body: bytes, content_type: str) -> None:
+        self._begin(status, content_type, len(body), _PAGE_POLICY)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def _send_file(self, path: Path, content_type: str, policy: str) -> None:
+        """Send a file, or the range of it that the request names. Safari plays no video without ranges."""
+        with path.open("rb") as file:
+            size, asked = os.fstat(file.fileno()).st_size, _RANGE.fullmatch(self.headers.get("Range", ""))
+            start, end = (int(asked[1]), min(size, int(asked[2] or size) + 1)) if asked else (0, 0)
+            is_partial = start < end
+            start, end = (start, end) if is_partial else (0, size)
+            self._begin(HTTPStatus.PARTIAL_CONTENT if is_partial else HTTPStatus.OK, content_type, end - start, policy)
+            if is_partial:
+                self.send_header("Content-Range", f"bytes {start}-{end - 1}/{size}")
+            self.end_headers()
+            file.seek(start)
+            while chunk := file.read(min(_CHUNK_BYTES, end - file.tell())):
+                self.wfile.write(chunk)
+
+    def _begin(self, status: HTTPStatus, content_type: str, num_bytes: int, policy: str) -> None:
+        self.send_response(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(num_bytes))
+        self.send_header("Content-Security-Policy", policy)
+        self.send_header("X-Content-Type-Options", "nosniff")
+        self.send_header("Cache-Control", "no-store")
+
+
+def _list_fields(record: Any) -> dict[str, Any]:
+    return {field.name: getattr(record, field.name) for field in dataclasses.fields(record)}

@@ -1,0 +1,250 @@
+// The page of one run.
+import {
+  banner,
+  chip,
+  compact,
+  duration,
+  empty,
+  html,
+  moment,
+  percent,
+  plural,
+  progress,
+  score,
+  sentence,
+  table,
+  tone,
+  whole,
+} from "./dom.js";
+import { describe, drawRing } from "./ring.js";
+import { showError } from "./runs.js";
+
+const LEARNER_COLUMNS = [["Learner"], ["Condition"], ["Steps", "number"], ["Steps/s", "number"], ["Return", "number"]];
+const EDGE_NAMES = { used: "edge in use", bypass: "bypass", planned: "planned edge" };
+
+const card = (id, title, tools, ...content) =>
+  html(
+    "section",
+    { id, class: "card", "aria-label": title },
+    html("header", null, html("h2", null, title), tools),
+    content,
+  );
+
+function showFigures(run) {
+  const tile = (label, value, unit, ...more) =>
+    html(
+      "div",
+      null,
+      html("dt", null, label),
+      html("dd", null, html("b", null, value), " ", html("small", null, unit), more),
+    );
+  const left = run.steps_per_second > 0 && (run.total_steps - run.steps) / run.steps_per_second;
+  return html(
+    "dl",
+    { class: "tiles" },
+    tile("Progress", percent(run), `${compact(run.steps)} of ${compact(run.total_steps)} steps`, progress(run)),
+    tile("Return", score(run.mean_return), "in training"),
+    run.score == null
+      ? tile("Speed", whole(run.steps_per_second), "steps/s")
+      : tile("Final score", score(run.score), "in evaluation"),
+    tile(
+      "Time",
+      duration(run.seconds),
+      left > 0 ? `${duration(left < 120 ? left : Math.round(left / 60) * 60)} left` : "",
+    ),
+  );
+}
+
+function showRing(ring, selected) {
+  if (!ring) return card("ring", "Ring", null, empty("No learners yet", "They appear when the run has started."));
+  const counts = [...Map.groupBy(ring.learners, (learner) => learner.condition)].sort(
+    (a, b) => b[1].length - a[1].length,
+  );
+  const kinds = new Set(ring.edges.map((edge) => edge[2]));
+  return card(
+    "ring",
+    `${ring.shape} of ${ring.learners.length}`,
+    html(
+      "p",
+      { class: "counts", role: "status" },
+      counts.map(([condition, learners]) => chip(condition, `${learners.length} ${condition}`)),
+    ),
+    drawRing(ring, selected),
+    html(
+      "p",
+      { class: "legend" },
+      Object.entries(EDGE_NAMES).map(([kind, name]) => kinds.has(kind) && html("span", { class: kind }, name)),
+      ring.learners.some(({ node }) => node) && html("span", { class: "band" }, "node"),
+      ring.omitted_edges > 0 && `${plural(ring.omitted_edges, "longer edge")} not drawn`,
+    ),
+  );
+}
+
+function showCurve(history, axis) {
+  const button = (name) =>
+    html("button", { type: "button", "data-axis": name, "aria-pressed": String(name === axis) }, sentence(name));
+  const hasPoints = history && history.curve.length + history.evaluations.length > 0;
+  return card(
+    "curve",
+    "Return",
+    html("div", { class: "switch", role: "group", "aria-label": "Horizontal axis" }, button("steps"), button("time")),
+    hasPoints
+      ? html("div", {
+          id: "plot",
+          "data-keep": true,
+          role: "img",
+          "aria-label": "The return over the course of the run",
+        })
+      : empty(history ? "No returns yet" : "Loading…", history && "The curve begins with the first finished episodes."),
+  );
+}
+
+function showEvents(notices, events) {
+  const line = (level, when, words) =>
+    html("li", { class: level }, html("time", null, when), html("span", null, words));
+  const lines = [
+    ...notices.map((notice) => line("warning", "Notice", sentence(notice))),
+    ...events.map(([time, level, words]) => line(level, moment(time), words)),
+  ];
+  return card(
+    "events",
+    "Events",
+    null,
+    lines.length
+      ? html("ol", { class: "scroll", tabindex: 0, "aria-label": "Events, newest first" }, lines)
+      : empty("No events yet"),
+  );
+}
+
+function showLearners(ring, selected) {
+  const row = (learner) =>
+    html(
+      "tr",
+      { "data-rank": learner.rank, "aria-current": learner.rank === selected && "true" },
+      html(
+        "td",
+        null,
+        html(
+          "button",
+          {
+            type: "button",
+            tabindex: learner.rank === (selected ?? 0) ? 0 : -1,
+            "aria-label": `Learner ${learner.rank}`,
+          },
+          learner.rank,
+        ),
+      ),
+      html(
+        "td",
+        null,
+        chip(learner.condition, describe(learner)),
+        learner.detail && html("small", null, learner.detail),
+      ),
+      [whole(learner.steps), whole(learner.steps_per_second), score(learner.mean_return)].map((figure) =>
+        html("td", { class: "number" }, figure),
+      ),
+    );
+  const byNode = Map.groupBy(ring?.learners ?? [], (learner) => learner.node);
+  const hasNodes = [...byNode.keys()].some(Boolean);
+  const groups = [...byNode]
+    .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }))
+    .map(([node, learners]) =>
+      html(
+        "tbody",
+        null,
+        hasNodes &&
+          html("tr", null, html("th", { colspan: LEARNER_COLUMNS.length, scope: "rowgroup" }, node || "On no node")),
+        learners.map(row),
+      ),
+    );
+  const nodes = hasNodes && html("small", null, `on ${plural([...byNode.keys()].filter(Boolean).length, "node")}`);
+  return card("learners", "Learners", nodes, html("div", { class: "scroll" }, table(LEARNER_COLUMNS, groups)));
+}
+
+function showLog(reading, rank) {
+  const lines = reading.value ?? [];
+  const missing = reading.error
+    ? empty("No log", `${sentence(reading.error.message)}.`)
+    : empty(reading.value ? "The log is empty" : "Loading…");
+  return card(
+    "log",
+    `Log of learner ${rank}`,
+    html(
+      "small",
+      null,
+      reading.error && lines.length
+        ? `out of date: ${reading.error.message}`
+        : "select a learner in the ring or the table",
+    ),
+    lines.length ? html("pre", { id: `log-${rank}`, class: "scroll", tabindex: 0 }, lines.join("\n")) : missing,
+  );
+}
+
+function showResults(history, route) {
+  const url = (name) => `/result?${new URLSearchParams({ source: route.source, run: route.run, name })}`;
+  const hasReport = history.results.includes("report.html");
+  const videos = history.results
+    .filter((name) => name !== "report.html")
+    .map((name) => {
+      const player = name.endsWith(".mp4")
+        ? html("video", { src: url(name), controls: true, loop: true, "aria-label": name })
+        : html("img", { src: url(name), alt: `The policy playing, from ${name}` });
+      return html("figure", null, player, html("figcaption", null, name));
+    });
+  const missing =
+    history.video_command && empty("No video yet", "It appears here after ", html("code", null, history.video_command));
+  return [
+    hasReport &&
+      card(
+        "report",
+        "Report",
+        html("a", { href: url("report.html"), target: "_blank" }, "Open in a new tab"),
+        html("iframe", { src: url("report.html"), sandbox: "", title: "The run's report", loading: "lazy" }),
+      ),
+    (videos.length > 0 || missing) &&
+      card("video", "Video", null, videos.length ? html("div", { class: "videos" }, videos) : missing),
+  ];
+}
+
+/** `readings` has `run`, `history` and `log`. `route` has `source`, `run`, `axis`, and the selected `rank` or null. */
+export function showRun(readings, route) {
+  const { run: reading = {}, history: past = {}, log = {} } = readings;
+  if (!reading.value)
+    return html("div", { class: "page" }, html("h1", null, route.run), showError(reading) ?? empty("Loading…"));
+  const { row, ring, message, warnings, notices } = reading.value;
+  const history = past.value;
+  const problem = history?.problem || (!reading.error && past.error?.message);
+  return html(
+    "div",
+    { id: "run", class: `page ${tone(row.state)}${reading.error ? " stale" : ""}` },
+    html(
+      "header",
+      { class: "title" },
+      html(
+        "div",
+        null,
+        html("h1", null, row.name),
+        chip(row.state),
+        html("p", null, [row.algorithm, row.environment, message].filter(Boolean).join(" · ")),
+      ),
+      showFigures(row),
+    ),
+    html(
+      "div",
+      { class: "banners" },
+      showError(reading),
+      warnings.map((warning) => banner("warning", "Warning.", sentence(warning))),
+      problem && banner("warning", "Curves or results are missing.", sentence(problem)),
+    ),
+    html(
+      "div",
+      { class: "panels" },
+      showRing(ring, route.rank),
+      showCurve(history, route.axis),
+      showEvents(notices, history?.events ?? []),
+      showLearners(ring, route.rank),
+      showLog(log, route.rank ?? 0),
+    ),
+    html("div", { class: "results" }, history && showResults(history, route)),
+  );
+}

@@ -1,0 +1,157 @@
+"""The dashboard's page in real Chromium. tests/cluster/test_learners.py watches a run in a cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from playwright.sync_api import Page, expect
+
+from bare_environment import create_environment
+from dashboard_page import find_learner, open_page, require_chromium, serve_dashboard, wait_for_edges
+from local_run import a_run
+from remote_cluster import SPEC, FakeCluster
+from synthetic_run import SyntheticRun
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[3]
+MARKUP = "<img src=x onerror=alert(1)>"
+# Only the curve is opaque blue.
+COUNT_CURVE_PIXELS = """canvas => {
+    const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
+    return data.filter((red, at) => at % 4 === 0 && red < 70 && data[at + 2] > 190 && data[at + 3] > 200).length;
+}"""
+
+
+@pytest.fixture(autouse=True)
+def _browser() -> None:
+    require_chromium()
+
+
+@pytest.mark.processes
+def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(tmp_path: Path) -> None:
+    environment = {"id": "CartPole-v1", "simulators": 2, "wrappers": [{"id": "paced:Paced"}]}
+    run = a_run(
+        environment=environment,
+        totalSteps=10**12,
+        gossip={"peerTimeoutSeconds": 5},
+        evaluation={"everySteps": None, "episodes": 1},
+        worker={"gpus": 0},
+    )
+    (tmp_path / "galarun.yaml").write_text(yaml.safe_dump(run.document()))
+    gala = [sys.executable, "-P", "-m", "gala"]
+    paths = [str(ROOT / "tests/support/environments"), *filter(None, [os.environ.get("PYTHONPATH")])]
+    options: dict[str, Any] = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": os.pathsep.join(paths)}}
+    with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page, contextlib.ExitStack() as stack:
+        expect(page.get_by_text("No runs yet")).to_be_visible()
+        launcher = stack.enter_context(subprocess.Popen([*gala, "run"], **options))
+        stack.callback(launcher.terminate)
+        expect(page.get_by_role("row", name="pole")).to_contain_text("Running")
+        page.get_by_role("link", name="pole").click()
+        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
+
+        victim = json.loads((tmp_path / "runs/pole/run.json").read_text())["workerPids"][1]
+        os.kill(victim, signal.SIGSTOP)  # a killed learner would be back before the page shows the gap
+        try:
+            wait_for_edges(page, used={"2-0"}, bypass={"0-2"})
+            expect(find_learner(page, 1)).to_have_attribute("aria-label", "Learner 1: lost, bypassed")
+            expect(page.locator(".title .chip")).to_have_text("Degraded")
+            expect(page.locator("#events")).to_contain_text("lost contact with learner 1")
+            bar = page.locator("progress")
+            expect(bar).not_to_have_attribute("value", bar.get_attribute("value"))
+        finally:
+            os.kill(victim, signal.SIGKILL)
+        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
+        expect(page.locator(".title .chip")).to_have_text("Running")
+        expect(page.locator("#events")).to_contain_text("Learner 1 joined")
+        find_learner(page, 1).click()
+        log = (tmp_path / "runs/pole/learner-1/log.txt").read_text().splitlines()
+        expect(page.get_by_role("region", name="Log of learner 1")).to_contain_text(log[-1])
+
+        subprocess.run([*gala, "run", "--set", "spec.totalSteps=100"], check=True, **options)
+        assert launcher.wait() == 0
+        expect(page.locator(".title .chip")).to_have_text("Succeeded")
+        expect(page.locator("#ring .counts")).to_have_text("3 finished")
+        assert page.locator("#plot canvas").evaluate(COUNT_CURVE_PIXELS) > 100
+        page.locator("#report").scroll_into_view_if_needed()
+        expect(page.frame_locator("#report iframe").locator("h1")).to_contain_text("pole")
+        suggested = page.locator("#video code").inner_text().split()
+        subprocess.run([*gala, *suggested[1:], "--episodes", "1"], check=True, **options)
+        page.wait_for_function("() => document.querySelector('#video img')?.naturalWidth > 0")
+
+
+def add_large_run(cluster: FakeCluster, name: str, size: int, **spec: Any) -> None:
+    """Add a run with eight learners on each node, in which learner 1 has failed."""
+    entries = [{"rank": rank, "state": "training", "node": f"node-{rank // 8}"} for rank in range(size)]
+    entries[1] |= {"state": "failed", "lastFailure": {"reason": "Error", "message": MARKUP}}
+    status = cluster.status("Degraded", learnerStatuses=entries, message=MARKUP, notices=[MARKUP])
+    cluster.add_run(name, {**SPEC, "learners": size, **spec}, status)
+
+
+def measure_discs(page: Page) -> list[tuple[float, float, float]]:
+    """Return the centre and the radius of each learner on the screen, in pixels."""
+    boxes = page.locator(".disc").evaluate_all("discs => discs.map(disc => disc.getBoundingClientRect().toJSON())")
+    return [(box["x"] + box["width"] / 2, box["y"] + box["height"] / 2, box["width"] / 2) for box in boxes]
+
+
+def test_with_only_the_cluster_extra_every_view_works_by_keyboard_and_text_stays_text(tmp_path: Path) -> None:
+    python = create_environment(tmp_path / "venv", "cluster")
+    local = SyntheticRun(tmp_path / "runs", MARKUP, learners=2, seconds=100)
+    local.write("learner-0/log.txt", f"{MARKUP}\n")
+    local.write("report.html", "<h1>report</h1><script>document.querySelector('h1').textContent = 'script'</script>")
+    with contextlib.ExitStack() as api_server:
+        cluster = api_server.enter_context(FakeCluster())
+        for size in (2, 256):
+            add_large_run(cluster, f"ring-{size}", size)
+        add_large_run(cluster, "star", 9, algorithm="IMPALA")
+        kubeconfig = cluster.kubeconfig(tmp_path / "kubeconfig")
+        with serve_dashboard("--kubeconfig", kubeconfig, cwd=tmp_path, python=python) as url, open_page(url) as page:
+            page.get_by_role("link", name=MARKUP).press("Enter")
+            expect(page.locator("h1")).to_have_text(MARKUP)
+            expect(page.locator("#log pre")).to_have_text(MARKUP)
+            assert page.locator("#plot canvas").evaluate(COUNT_CURVE_PIXELS) > 100
+            page.get_by_role("button", name="Time").press("Enter")
+            expect(page.locator("#plot .u-series").first).to_have_text("Time")
+            page.locator("#report").scroll_into_view_if_needed()
+            page.frame_locator("#report iframe").locator("script").wait_for(state="attached")
+            assert page.frame_locator("#report iframe").locator("h1").inner_text() == "report"
+
+            for name, size in (("star", 9), ("ring-2", 2), ("ring-256", 256)):
+                page.get_by_role("link", name="Runs").press("Enter")
+                page.get_by_role("link", name=name, exact=True).press("Enter")
+                expect(find_learner(page, 1)).to_have_attribute("aria-label", "Learner 1: lost, on node-0")
+                for place in (".title p", "#events li", "#learners td small"):
+                    expect(page.locator(place)).to_contain_text(MARKUP)
+                assert page.locator("main img").count() == 0
+                assert page.locator(".node").count() == (size + 7) // 8
+                first, lost, *others = discs = measure_discs(page)
+                assert (len(discs), lost[2] >= 4) == (size, True)
+                for (x, y, radius), (next_x, next_y, _) in itertools.pairwise(others):
+                    assert abs(complex(x - next_x, y - next_y)) > 2 * radius > 2
+                if name == "star":
+                    assert first[:2] == pytest.approx([(lost[axis] + discs[5][axis]) / 2 for axis in (0, 1)], abs=2)
+
+            page.get_by_role("button", name="Dark theme").press("Enter")
+            expect(page.locator("body")).to_have_css("background-color", "rgb(17, 19, 23)")
+            page.keyboard.press("Tab")
+            expect(find_learner(page, 0)).to_be_focused()
+            page.keyboard.press("ArrowLeft")
+            expect(page.locator("#log h2")).to_have_text("Log of learner 255")
+            expect(find_learner(page, 255)).to_be_focused()
+
+            api_server.close()
+            expect(page.locator(".banner.bad")).to_contain_text("Cluster unreachable")
+            assert len(measure_discs(page)) == 256
+            page.get_by_role("link", name="Runs").press("Enter")
+            expect(page.get_by_role("region", name="Cluster")).to_contain_text("Cluster unreachable")
+            expect(page.get_by_role("region", name="This machine")).to_contain_text("Succeeded")
