@@ -16,15 +16,17 @@ from gala.dashboard.history import MAX_EVENTS, build_history
 from gala.dashboard.mirror import Answer, RunMirror
 from gala.dashboard.model import LOG_LINES, Event, History, RunDetail, RunRow, list_results
 from gala.dashboard.ring import ACTIVE, Report, build_ring
-from gala.errors import ForbiddenError, NotFoundError
+from gala.errors import ForbiddenError, GalaError, NotFoundError
 from gala.formats import worker_status
 from gala.formats.notices import read_notices
 from gala.placement import pods
 from gala.remote.client import Pod, RemoteCluster
+from gala.remote.crash_logs import read_crashes
 from gala.remote.logs import show_logs
 from gala.remote.summary import summarise_run
 from gala.remote.view import RunView, last_failures
 from gala.report.clock import load_run
+from gala.run_folder.logs import show_crashes
 from gala.support.safe_json import count, iso_time, number, text
 
 FRESH_SECONDS: Final = 10.0
@@ -108,8 +110,17 @@ class ClusterSource:
         )
 
     def read_log(self, run_id: str, rank: int) -> list[str]:
+        """Begin with the end of the learner's last failed process, whose pod may be gone."""
         lines: list[str] = []
-        show_logs(self._cluster, run_id, rank=str(rank), tail=LOG_LINES, write=lines.append, note=lines.append)
+        if crashes := [crash for crash in read_crashes(self._open(run_id)[0]) if crash.rank == rank]:
+            show_crashes(crashes, run_id, rank=str(rank), tail=None, write=lines.append, note=lines.append)
+            lines += ["", "its present log:"]
+        try:
+            show_logs(self._cluster, run_id, rank=str(rank), tail=LOG_LINES, write=lines.append, note=lines.append)
+        except GalaError as error:
+            if not crashes:
+                raise
+            lines.append(str(error))
         return lines
 
     def find_folder(self, run_id: str) -> Path:
@@ -147,6 +158,8 @@ class ClusterSource:
 def _report(run: RunView, entry: Mapping[str, Any], pod: Pod | None, answer: Answer | None) -> Report:
     """Combine a learner's entry in the status with its last answer. `pod` is None unless it is known to be running."""
     state, status = text(entry, worker_status.STATE) or "pending", entry
+    if text(entry, "stall", "reason") == "NoAnswer":
+        state = "silent"
     has_trained = answer is not None or any(entry.get(key) for key in ("steps", "lastFailure", "lastDisruption"))
     if pod is not None and answer is not None and answer.pod_uid == pod.uid:
         if time.monotonic() - answer.time <= FRESH_SECONDS:
@@ -157,7 +170,7 @@ def _report(run: RunView, entry: Mapping[str, Any], pod: Pod | None, answer: Ans
         state = "lost"
     elif run.state == "Suspended" or (run.ended and state != "finished"):
         state = "stopped"
-    elif state not in (*ACTIVE, "stopping", "finished"):
+    elif state not in (*ACTIVE, "silent", "stopping", "finished"):
         # Until its next pod runs, a learner that has trained is missing from the ring.
         state = "lost" if pod is None and has_trained and run.state == "Degraded" else "starting"
     disruption = text(entry, "lastDisruption", "reason") if state == "lost" else ""

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.dashboard.history import RECORD_SECONDS, build_history, read_return
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.model import LOG_LINES, Event, History, RunDetail, RunRow, list_results
 from gala.dashboard.ring import ACTIVE, Report, build_ring
 from gala.errors import GalaError, NotFoundError
 from gala.formats import worker_status
@@ -29,6 +29,7 @@ from gala.remote.files.destination import CHECKSUMS_FILE
 from gala.report.clock import load_run
 from gala.report.read import Run, get_number, read_latest
 from gala.report.thinning import iter_lines_backwards
+from gala.run_folder.logs import read_crashes
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.summaries import describe_missing_score, format_path
 from gala.support.safe_json import count, number, text
@@ -107,7 +108,14 @@ class FolderSource:
         run = load_run(folder)
         command = shlex.join(["gala", "evaluate", run_id, "--video", f"{run_id}/video.gif"])
         command = command if run.card and not run.has_trainer else ""
-        return replace(build_history(run), results=list_results(folder), video_command=command)
+        history = build_history(run)
+        crashes = [
+            Event(crash.time.timestamp(), "bad", f"Learner {crash.rank} failed: {crash.cause}")
+            for crash in read_crashes(folder)
+            if crash.time is not None
+        ]
+        events = sorted([*history.events, *crashes], key=lambda event: -event.time)
+        return replace(history, events=events, results=list_results(folder), video_command=command)
 
     def read_log(self, run_id: str, rank: int) -> list[str]:
         path = self.find_folder(run_id) / names.learner_directory(rank) / names.LOG_FILE

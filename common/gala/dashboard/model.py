@@ -14,8 +14,9 @@ RESULT_TYPES: Final = {".html": "text/html; charset=utf-8", ".gif": "image/gif",
 """The media types of a run's report and videos."""
 
 Condition = Literal[
-    "training", "slow", "waiting", "isolated", "silent", "starting", "catching up", "lost", "stopped", "finished"
-]
+    "training", "slow", "waiting", "stalled", "isolated", "silent", "lost",
+    "starting", "catching up", "stopped", "finished",
+]  # fmt: skip
 Level = Literal["info", "good", "warning", "bad"]
 
 

@@ -74,6 +74,7 @@ def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(
         wait_for_edges(page, used={"0-1", "1-2", "2-0"})
         expect(page.locator(".title .chip")).to_have_text("Running")
         expect(page.locator("#events")).to_contain_text("Learner 1 joined")
+        expect(page.locator("#events")).to_contain_text("signal 9")
         find_learner(page, 1).click()
         log = (tmp_path / "runs/pole/learner-1/log.txt").read_text().splitlines()
         expect(page.get_by_role("region", name="Log of learner 1")).to_contain_text(log[-1])

@@ -66,6 +66,11 @@ def test_isolation_comes_from_the_learner_or_from_the_operator() -> None:
     assert conditions(ring) == ["isolated", "isolated"]
 
 
+def test_a_stall_comes_from_the_learner_or_from_the_operator() -> None:
+    ring = build(sending(1, stalledSeconds=31.0), Report(state="training", status={"stall": {"reason": "NoSteps"}}))
+    assert conditions(ring) == ["stalled", "stalled"]
+
+
 def test_the_centre_of_a_star_is_not_slow() -> None:
     ring = build(sending(1, 2, speed=1), sending(0), sending(0), algorithm="IMPALA")
     assert (ring.shape, ring.learners[0].role, conditions(ring)) == ("Star", "learner", ["training"] * 3)

@@ -15,7 +15,7 @@ import pytest
 from gala.dashboard import mirror
 from gala.dashboard.cluster import ClusterSource
 from gala.dashboard.folders import FolderSource
-from gala.errors import ForbiddenError, NotFoundError
+from gala.errors import ForbiddenError, NotFoundError, UsageError
 from gala.remote.client import RemoteCluster
 from gala.run_folder.rundir import RunDirectory
 from remote_cluster import SPEC
@@ -107,6 +107,20 @@ def test_without_the_right_to_forward_ports_the_ring_comes_from_the_status(
     assert shown == [("training", "a", ""), ("training", "a", ""), ("lost", "", "OOMKilled")]
     assert run.ring.edges == [(0, 1, "planned")]
     assert ["pods/portforward" in warning for warning in run.warnings] == [True]
+
+
+def test_a_learner_without_a_pod_has_the_log_of_its_crash(source: ClusterSource, cluster: Any) -> None:
+    crash = {"rank": 1, "reason": "Error", "log": "ValueError: no simulator"}
+    cluster.add_run("pole", SPEC, cluster.status("Degraded", crashLogs=[crash]))
+    assert "ValueError: no simulator" in source.read_log("pole", 1)
+    with pytest.raises(UsageError, match="no learner 0"):
+        source.read_log("pole", 0)
+
+
+def test_a_learner_that_does_not_answer_the_operator_is_not_shown_training(source: ClusterSource, cluster: Any) -> None:
+    entries = [{"rank": 0, "state": "training"}, {"rank": 1, "state": "training", "stall": {"reason": "NoAnswer"}}]
+    cluster.add_run("pole", SPEC, cluster.status("Degraded", learnerStatuses=entries))
+    assert [each.condition for each in source.read_run("pole").ring.learners] == ["training", "lost"]
 
 
 @pytest.mark.slow

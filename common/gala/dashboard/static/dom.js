@@ -63,7 +63,7 @@ const TONES = {
   good: ["Succeeded", "finished"],
   live: ["Running", "Finishing", "training"],
   warning: ["Degraded", "Interrupted", "slow", "waiting", "silent"],
-  bad: ["Failed", "lost", "isolated"],
+  bad: ["Failed", "lost", "stalled", "isolated"],
   joining: ["catching up"],
 };
 
