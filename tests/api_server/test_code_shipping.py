@@ -74,8 +74,12 @@ def test_a_named_module_is_shipped_unasked_in_a_config_map_of_the_run(submit, na
     ]
 
     namespace.delete("configmaps", config_map["metadata"]["name"]).checked()
-    assert submit()[1].startswith("maze unchanged")
+    repaired = submit()[1]
+    assert repaired.startswith("maze updated")
+    assert "code was missing" in repaired
     assert read_config_maps(namespace)
+    assert submit()[1].startswith("maze unchanged")
+    assert submit("--set", "metadata.labels.team=a")[1].startswith("maze updated")
 
 
 def test_a_role_without_config_maps_submits_a_run_that_asks_for_no_code(submit, namespace, monkeypatch, tmp_path):
@@ -139,6 +143,8 @@ def test_a_large_bundle_goes_through_the_storage(submit, namespace, s3):
     assert submit(**fields)[0] == 0
     assert get_section(namespace).config_map_names == ()
     assert hashlib.sha256(store.read(path)).hexdigest() == get_section(namespace).sha256
+    store.delete(path)
+    assert [submit(**fields)[1].split()[1] for _ in range(2)] == ["updated", "unchanged"]
 
 
 def test_a_large_bundle_goes_through_the_operators_default_storage(submit, namespace, s3, tmp_path):

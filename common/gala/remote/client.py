@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
@@ -179,18 +180,22 @@ class RemoteCluster:
             _content_type="application/merge-patch+json",
         )
 
-    def apply_config_map(self, document: Mapping[str, Any], *, dry_run: bool = False) -> dict[str, Any]:
-        """Create or update a ConfigMap by server-side apply, as `apply` does for a GalaRun."""
-        return self._request_json(
-            self._core.patch_namespaced_config_map,
-            namespace=self.namespace,
-            name=document["metadata"]["name"],
-            body=dict(document),
-            field_manager=FIELD_MANAGER,
-            dry_run="All" if dry_run else None,
-            force=True,
-            _content_type="application/apply-patch+yaml",
-        )
+    def apply_config_map(self, document: Mapping[str, Any], *, dry_run: bool = False) -> bool:
+        """Create or update a ConfigMap by server-side apply, as `apply` does a GalaRun. Return whether it is new."""
+        with self._translate_errors():
+            response = self._request(
+                self._core.patch_namespaced_config_map,
+                timeout=TIMEOUT_SECONDS,
+                namespace=self.namespace,
+                name=document["metadata"]["name"],
+                body=dict(document),
+                field_manager=FIELD_MANAGER,
+                dry_run="All" if dry_run else None,
+                force=True,
+                _content_type="application/apply-patch+yaml",
+            )
+            json.loads(response.data)  # frees the connection, and raises for a proxy's login page
+        return bool(response.status == HTTPStatus.CREATED)
 
     def get(self, name: str) -> dict[str, Any]:
         """Return a GalaRun. Raises: NotFoundError if it does not exist."""

@@ -79,16 +79,16 @@ class Shipment:
             for part, name in enumerate(self.section.config_map_names)
         ]
 
-    def upload(self, run_uri: str) -> str:
-        """Put the bundle into a run's storage, with this machine's credentials. Return its URI."""
+    def upload(self, run_uri: str) -> tuple[str, bool]:
+        """Put the bundle into a run's storage, with this machine's credentials. Return its URI, and if it is new."""
         store, path = storage.open_store(run_uri), locate(self.bundle.sha256)
         try:
-            if store.size(path) != len(self.bundle.data):
+            if is_new := store.size(path) != len(self.bundle.data):
                 store.write(path, self.bundle.data)
         except storage.StorageRefusedError as error:
             why = f"{self.describe_size()}, so it is uploaded with the credentials of this machine"
             raise UsageError(f"{why}: {error}") from error
-        return f"{run_uri}/{path}"
+        return f"{run_uri}/{path}", is_new
 
     def describe_size(self) -> str:
         """Return the start of a message about a bundle that is too large for ConfigMaps."""
@@ -210,7 +210,7 @@ def render_manifests(
                 raise shipment.refuse_without_storage()
             if not upload:
                 raise UsageError(f"{shipment.describe_size()}; add --upload-code to put it into {base.uri} now")
-            echo(f"code uploaded to {shipment.upload(storage.run_uri(base.uri, name))}")
+            echo(f"code uploaded to {shipment.upload(storage.run_uri(base.uri, name))[0]}")
         document = with_bundle(document, shipment.section)
         config_maps = shipment.build_config_maps(name, document["metadata"].get("namespace"))
     check_document(document)

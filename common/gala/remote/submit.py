@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from gala import names, spec, storage
 from gala.code import Bundle
@@ -110,15 +110,18 @@ def submit_run(
         _check_replacement(cluster, replaced, body)
     if not warns_of_modules and (missing := code.list_missing_modules(body)):
         echo(f"warning: no local module {', '.join(missing)} is shipped, so the workers' image must have it")
-    is_staged = shipment is None or _stage(cluster, body, shipment, existing, is_update=before is not None, echo=echo)
+    staged = _Staged(has_arrived=True)
+    if shipment is not None:
+        staged = _stage(cluster, body, shipment, existing, is_update=before is not None, echo=echo)
     if replaced is not None:
         if not replaced.deleting:
             cluster.delete(name, replaced.uid)
         _wait_until_deleted(cluster, replaced)
     # A briefly busy cluster must not leave the user with neither the old run nor the new one.
     retry_seconds = 0.0 if replaced is None else UNREACHABLE_SECONDS
-    after = RunView.from_document(_retry_while_unreachable(lambda: cluster.apply(body), retry_seconds))
-    if shipment is not None and not is_staged:
+    applied = _retry_while_unreachable(lambda: cluster.apply(body), retry_seconds)
+    after = RunView.from_document(applied)
+    if shipment is not None and not staged.has_arrived:
         _ship_to_new_run(cluster, after, shipment, echo)
     if replaced is not None and _shares_storage(replaced, body):
         echo(f"warning: if {replaced.storage_uri} holds checkpoints, the new run continues from them")
@@ -132,6 +135,11 @@ def submit_run(
         finishing = "finishingTime" in after.status
         effect = "its learners had finished; see its status for whether they resume" if finishing else "it continues"
         return after, f"{name} updated {where}; {effect}"
+    # Neither of these changes the generation.
+    if staged.was_missing:
+        return after, f"{name} updated {where}; its code was missing, and is restored"
+    if any(at(applied, "metadata", key) != at(found, "metadata", key) for key in ("labels", "annotations")):
+        return after, f"{name} updated {where}; only its labels or annotations differ"
     return after, f"{name} unchanged {where}"
 
 
@@ -208,6 +216,13 @@ def _check_replacement(cluster: RemoteCluster, old: RunView, body: Mapping[str, 
             raise
 
 
+class _Staged(NamedTuple):
+    has_arrived: bool
+    """Whether the code is where the pods will look for it."""
+    was_missing: bool = False
+    """Whether it was not there before."""
+
+
 def _stage(
     cluster: RemoteCluster,
     body: Mapping[str, Any],
@@ -216,27 +231,25 @@ def _stage(
     *,
     is_update: bool,
     echo: code.Echo,
-) -> bool:
-    """Ship the code as far as is possible before the run is applied. Return whether it has arrived."""
+) -> _Staged:
+    """Ship the code as far as is possible before the run is applied."""
     for line in shipment.bundle.describe():
         echo(line)
     name = body["metadata"]["name"]
     if not shipment.needs_storage:
         if is_update and existing is not None:
-            _apply_config_maps(cluster, existing, shipment, echo)
-            return True
+            return _Staged(has_arrived=True, was_missing=_apply_config_maps(cluster, existing, shipment, echo))
         for config_map in shipment.build_config_maps(name, cluster.namespace):
             cluster.apply_config_map(config_map, dry_run=True)  # its owner has no uid yet
-        return False
+        return _Staged(has_arrived=False)
     if base := at(body, "spec", "storage", "uri"):
-        echo(f"code shipped to {shipment.upload(storage.run_uri(str(base), name))}")
-        return True
+        return _Staged(has_arrived=True, was_missing=_upload(shipment, storage.run_uri(str(base), name), echo))
     if existing is None:
-        return False
+        return _Staged(has_arrived=False)
     if not _shares_storage(existing, body):
         raise shipment.refuse_without_storage()
-    echo(f"code shipped to {shipment.upload(existing.storage_uri)}")
-    return is_update  # the operator's default may have changed since the old run began
+    # The operator's default may have changed since the old run began.
+    return _Staged(has_arrived=is_update, was_missing=_upload(shipment, existing.storage_uri, echo))
 
 
 def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> None:
@@ -250,17 +263,28 @@ def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipme
             raise UsageError(f"{run.name} is not accepted: {judged.refusal}")
         if not judged.storage_uri:
             raise shipment.refuse_without_storage()
-        echo(f"code shipped to {shipment.upload(judged.storage_uri)}")
+        _upload(shipment, judged.storage_uri, echo)
     except (GalaError, KeyboardInterrupt):
         with contextlib.suppress(GalaError):  # without the right to delete, submitting again ships the code
             cluster.delete(run.name, run.uid)
         raise
 
 
-def _apply_config_maps(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> None:
-    for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid):
+def _apply_config_maps(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> bool:
+    """Return whether one of them is new."""
+    are_new = [
         _retry_while_unreachable(partial(cluster.apply_config_map, config_map), UNREACHABLE_SECONDS)
+        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid)
+    ]
     echo(f"code shipped in ConfigMap {shipment.section.config_map_name}")
+    return any(are_new)
+
+
+def _upload(shipment: code.Shipment, run_uri: str, echo: code.Echo) -> bool:
+    """Return whether the bundle is new in the storage."""
+    uri, is_new = shipment.upload(run_uri)
+    echo(f"code shipped to {uri}")
+    return is_new
 
 
 def _resolve_name(cluster: RemoteCluster, data: Mapping[str, Any]) -> tuple[Mapping[str, Any], dict[str, Any] | None]:
