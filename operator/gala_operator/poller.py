@@ -349,6 +349,7 @@ def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str
         storage=worker_status.storage(answer),
         time_shares=worker_status.time_shares(answer),
         gpu_utilization=worker_status.gpu_utilization(answer),
+        stalled_seconds=max(0.0, number(answer, worker_status.STALLED_SECONDS) or 0.0),
         is_isolated=(number(answer, worker_status.ISOLATED_SECONDS) or 0.0) > 0,
     )
 

@@ -270,6 +270,7 @@ class Learner:
     def _between_steps(self) -> None:
         """Beat and check the stop flag. With slow simulators, a rollout can outlast the hang and stop timeouts."""
         self.monitor.heartbeat.beat()
+        self.monitor.stalls.on_step()
         if self._stop.is_set():
             raise RolloutInterrupted
 
@@ -282,6 +283,7 @@ class Learner:
         next_tick, has_callbacks = 0.0, bool(self._plan.spec.callbacks)
         if self._checkpoints:
             self._checkpoints.set_plan(self._plan, counters)
+        self.monitor.stalls.start(counters.updates)
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
             update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
             skipped.check_update(update, self._collector, counters)
@@ -297,12 +299,14 @@ class Learner:
             if self._checkpoints:
                 self._checkpoints.on_update(counters, self._generator)
             self.monitor.heartbeat.beat()
+            self.monitor.stalls.on_iteration(counters.updates)
             if (now := time.monotonic()) >= next_tick:
                 next_tick = now + TICK_SECONDS
                 if self._storage:
                     self._storage.check()
                 self._poll_plan()
                 self._tick(now)
+        self.monitor.stalls.stop()
         if self.is_complete:
             skipped.check_end(counters)
             self._avoided_success.end()

@@ -59,6 +59,8 @@ OUT_PEERS: Final = "outPeers"
 ISOLATED_SECONDS: Final = "isolatedSeconds"
 """Seconds for which a gossip learner has received from nobody although the plan has other learners; 0 until that has
 lasted longer than `gossip.peerTimeoutSeconds`."""
+STALLED_SECONDS: Final = "stalledSeconds"
+"""Seconds since a training learner's last step or update; 0 until that is unusually long, and 30 s at least."""
 BEST: Final = "bestEvaluation"
 """The greedy evaluation with the highest mean return so far: an object with `MEAN_RETURN` and the `GLOBAL_STEPS` of the
 evaluated parameters. Null before the first."""

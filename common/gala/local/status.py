@@ -155,6 +155,8 @@ def build_row(learner: SupervisedLearner, polled: PolledStatus | None, now: floa
             state = "starting"
         elif now - polled.time > SILENT_SECONDS:
             state = "silent"
+        elif number(status, worker_status.STALLED_SECONDS):
+            state = "stalled"
         else:
             state = str(status.get(worker_status.STATE, "training"))
             is_fresh = True

@@ -1,4 +1,4 @@
-"""Hang detection: the learner thread's heartbeat, and a watchdog that exits the process when it stops."""
+"""Hang detection: the learner thread's heartbeat, a watchdog that exits the process when it stops, and stalls."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from typing import Final
 
 HUNG_SECONDS: Final = 300.0
 """Time without a step or an update after which a learner counts as hung: /healthz fails and the process exits."""
+STALL_SECONDS: Final = 30.0
+"""Least time without a step or an update after which /status reports a stall."""
 
 
 class LearnerHeartbeat:
@@ -49,6 +51,45 @@ class LearnerHeartbeat:
         """Return a message if the learner is hung; None while it is healthy."""
         late = self._clock() - self._deadline
         return None if late <= 0 else f"no progress for {late + self._limit_seconds:.0f} s while {self._doing}"
+
+
+class StallWatch:
+    """Measures the time since the learner thread's last step or update. Unlike the heartbeat, it counts waits.
+
+    A gap is a stall only if it is also twice the longest of the previous iteration, since one update may take minutes.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._last: float | None = None
+        """None outside the training loop."""
+        self._longest = self._usual = 0.0
+        self._updates = 0
+
+    def start(self, updates: int) -> None:
+        """Begin to measure."""
+        self._last, self._updates = self._clock(), updates
+
+    def stop(self) -> None:
+        """End the measurement."""
+        self._last = None
+
+    def on_step(self) -> None:
+        """Record a step of the simulators."""
+        if self._last is not None:
+            now = self._clock()
+            self._last, self._longest = now, max(self._longest, now - self._last)
+
+    def on_iteration(self, updates: int) -> None:
+        """Record a pass of the training loop. If the count of `updates` is the same, the learner has only waited."""
+        if updates != self._updates:
+            self.on_step()
+            self._updates, self._usual, self._longest = updates, self._longest, 0.0
+
+    def stalled_seconds(self) -> float:
+        """Return `worker_status.STALLED_SECONDS`. Any thread may call it."""
+        gap = 0.0 if (last := self._last) is None else self._clock() - last
+        return gap if gap >= max(STALL_SECONDS, 2 * self._usual) else 0.0
 
 
 @contextlib.contextmanager

@@ -12,7 +12,7 @@ from gala.formats import worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.plan import RunPlan
 from gala_worker.config import WorkerConfig
-from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, exit_on_hang
+from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, StallWatch, exit_on_hang
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
 from gala_worker.observability.server import StatusServer
@@ -48,6 +48,7 @@ class Monitor:
         # Waiting for peers because of the staleness bound is not a hang.
         self.heartbeat = LearnerHeartbeat(HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds)
         complain = partial(self.telemetry.set_complaint, METRICS_NOT_SAVED)
+        self.stalls = StallWatch()
         self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds, complain=complain)
         self.notices = Notices(self.metrics, self.telemetry)
         self.server = StatusServer(
@@ -74,6 +75,7 @@ class Monitor:
         status = self.telemetry.status()
         if status[worker_status.STATE] == "training" and self._is_waiting():
             status[worker_status.STATE] = "waiting"
+        status[worker_status.STALLED_SECONDS] = self.stalls.stalled_seconds()
         if self._storage_status:
             status[worker_status.STORAGE] = self._storage_status()
         return status
