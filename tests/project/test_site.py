@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import io
 import json
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from dashboard_page import open_page
 
 pytestmark = pytest.mark.slow
 
@@ -23,6 +27,44 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return folder
+
+
+@pytest.fixture
+def url(site: Path) -> Iterator[str]:
+    """The address of a web server with the site."""
+    command = [sys.executable, "-u", "-m", "http.server", "--bind", "127.0.0.1", "--directory", site, "0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as server:
+        try:
+            yield re.findall(r"http://[\d.:]+/", server.stdout.readline())[0]
+        finally:
+            server.terminate()
+
+
+def test_a_reader_switches_colours_navigates_and_searches_without_another_host(url: str) -> None:
+    """Scripts can load what the files do not name. `open_page` fails on a request to any other address."""
+    from PIL import Image
+    from playwright.sync_api import expect
+
+    with open_page(url) as page:
+
+        def measure_diagram_brightness() -> int:
+            picture = Image.open(io.BytesIO(page.locator('img[src$="ring.svg"]').screenshot()))
+            return picture.convert("L").getpixel((20, 20))
+
+        assert measure_diagram_brightness() > 200
+        page.get_by_title("Switch to dark mode").click()
+        expect(page.locator("body")).to_have_attribute("data-md-color-scheme", "slate")
+        assert measure_diagram_brightness() < 50
+
+        navigation = page.get_by_role("navigation", name="Navigation")
+        architecture = navigation.locator('a[href$="architecture/"]')
+        expect(architecture).to_be_hidden()
+        navigation.locator("label.md-nav__link", has_text="Contributing").click()
+        architecture.click()
+        page.wait_for_url(f"{url}architecture/")
+
+        page.get_by_role("textbox", name="Search").press_sequentially("learnersPerPod")
+        expect(page.locator('.md-search-result a[href*="galarun/"]').first).to_be_visible()
 
 
 def test_nothing_is_loaded_from_another_host(site: Path) -> None:
