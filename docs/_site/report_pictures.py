@@ -8,18 +8,18 @@ It needs the `[dev]` extra, and `chromium` on PATH.
 from __future__ import annotations
 
 import os
-import runpy
-import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 from typing import Final
 
-from playwright.sync_api import sync_playwright
-
 ROOT: Final = Path(__file__).parents[2]
-OFFLINE: Final = ["--disable-quic", "--disable-background-networking", "--disable-component-update", "--disable-sync"]
+sys.path[:0] = [str(ROOT / "tests/support"), str(ROOT / "tests/support/common")]
+
+import tutorial  # noqa: E402
+from dashboard_page import open_page  # noqa: E402
+
 FOUR_LEARNERS: Final = (
     "gala run galarun.yaml --name four --set spec.learners=4 --set spec.totalSteps=40000"
     " --set spec.hyperparameters.learningRate=1.0e-3"
@@ -44,21 +44,17 @@ KEEP_FIGURES: Final = """titles => {
 
 def train(parent: Path) -> Path:
     """Run the tutorial's local commands and a run of four learners in a new folder, and return it."""
-    tutorial = runpy.run_path(str(ROOT / "tests/support/common/tutorial.py"))
-    folder: Path = tutorial["write_folder"](parent)
+    folder = tutorial.write_folder(parent)
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    for block in [*tutorial["LOCAL_BLOCKS"], FOUR_LEARNERS]:
+    for block in [*tutorial.LOCAL_BLOCKS, FOUR_LEARNERS]:
         subprocess.run(["bash", "-ec", block], cwd=folder, env=environment, check=True)
     return folder
 
 
 def take_pictures(folder: Path) -> None:
     """Write the pictures of the reports in `folder` to docs/images."""
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=OFFLINE)
-        page = browser.new_page(viewport={"width": 1180, "height": 800})
-        for name, (report, titles) in PICTURES.items():
-            page.goto((folder / report).as_uri())
+    for name, (report, titles) in PICTURES.items():
+        with open_page((folder / report).as_uri(), width=1180) as page:
             page.evaluate(KEEP_FIGURES, titles)
             page.locator("main").screenshot(path=ROOT / f"docs/images/{name}.png")
 
