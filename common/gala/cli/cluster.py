@@ -23,6 +23,12 @@ app = typer.Typer()
 
 SECONDS_PER_UNIT: Final = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
+Run = Annotated[
+    str,
+    typer.Argument(
+        metavar="RUN", help="Name of a run in the cluster, or a folder such as runs/pong.", show_default=False
+    ),
+]
 Namespace = Annotated[
     str | None,
     typer.Option(
@@ -180,12 +186,7 @@ def status(
 
 @app.command()
 def logs(
-    run: Annotated[
-        str,
-        typer.Argument(
-            metavar="RUN", help="Name of a run in the cluster, or a folder such as runs/pong.", show_default=False
-        ),
-    ],
+    run: Run,
     rank: Annotated[
         str | None,
         typer.Argument(
