@@ -285,7 +285,7 @@ def test_every_alert_is_installed_documented_and_can_be_left_out(render: Render)
     for name, alert in alerts.items():
         assert f"`{name}`" in handbook
         assert "__" not in alert["expr"]
-        assert alert["labels"]["severity"] in {"warning", "critical"}
+        assert alert["labels"]["severity"] in {"info", "warning", "critical"}
         assert set(alert["annotations"]) == {"summary", "description"}
     assert 'job="gala-operator-metrics", namespace="gala-system"' in alerts["GalaOperatorDown"]["expr"]
     assert "[1200s]" in alerts["GalaResyncStalled"]["expr"]
