@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import numpy as np
 import yaml
 from PIL import Image
 from playwright.sync_api import Page
@@ -33,9 +34,12 @@ from dashboard_page import open_page, serve_dashboard  # noqa: E402
 
 IMAGES = ROOT / "docs/images"
 VICTIM = 3
-FREEZE_AT, LOST_FOR, FRAME_EVERY = 0.3, 0.22, 0.01
+FREEZE_AT, LOST_FOR, FRAME_EVERY = 0.25, 0.25, 0.01
 """Shares of the run's steps."""
-FRAME_MILLISECONDS = 170
+PLAY_MILLISECONDS = 13_000
+SIZE = {"width": 1200, "height": 720}
+SHOWN = {"x": 0, "y": 0, **SIZE, "height": 708}
+"""Without the top of the next row of cards."""
 MAX_BYTES = 1_500_000
 WRAPPER = """
 import time, gymnasium
@@ -46,14 +50,14 @@ class Paced(gymnasium.Wrapper):
     def step(self, action):
         self.steps += 1
         if self.steps % 8 == 0:
-            time.sleep(0.01)
+            time.sleep(0.025)
         return super().step(action)
 """
 
 
 def write_run(folder: Path) -> None:
     document = yaml.safe_load((ROOT / "examples/cartpole.yaml").read_text())
-    document["spec"] |= {"learners": 8, "totalSteps": 300_000, "gossip": {"peerTimeoutSeconds": 5}}
+    document["spec"] |= {"learners": 8, "totalSteps": 180_000, "gossip": {"peerTimeoutSeconds": 5}}
     document["spec"]["evaluation"] = {"everySteps": 0, "episodes": 1}
     document["spec"]["environment"] |= {"wrappers": [{"id": "paced:Paced"}]}
     (folder / "paced.py").write_text(WRAPPER)
@@ -70,10 +74,10 @@ def record(page: Page, run: Path, launcher: subprocess.Popen[bytes]) -> tuple[li
 
     def shoot_until(is_done: Callable[[], object]) -> None:
         while not is_done():
-            frames.append(Image.open(io.BytesIO(page.screenshot())).convert("RGB"))
+            frames.append(Image.open(io.BytesIO(page.screenshot(clip=SHOWN))).convert("RGB"))
             due = share() + FRAME_EVERY
             while share() < due and not is_done():
-                time.sleep(0.5)
+                time.sleep(0.2)
 
     page.locator("#plot canvas").wait_for()
     page.get_by_text("8 of 8").wait_for()
@@ -99,9 +103,21 @@ def write_gif(frames: list[Image.Image], path: Path) -> None:
     sheet = Image.new("RGB", (width, height * len(samples)))
     for index, frame in enumerate(samples):
         sheet.paste(frame, (0, height * index))
-    palette = sheet.quantize(255, Image.Quantize.MAXCOVERAGE, kmeans=1)
-    first, *rest = (frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in frames)
-    durations = [FRAME_MILLISECONDS] * len(rest) + [2000]
+    # The page's flat colours must stay exact, which Pillow's own mapping to a palette does not do.
+    flat = [colour for _, colour in sorted(sheet.getcolors(1 << 24), reverse=True)[:48]]
+    others = sheet.quantize(200, Image.Quantize.MAXCOVERAGE).getpalette()[:600]
+    palette = np.vstack([flat, np.reshape(others, (-1, 3))])
+
+    def convert(frame: Image.Image) -> Image.Image:
+        packed, places = np.unique(np.asarray(frame, np.int32) @ [1 << 16, 1 << 8, 1], return_inverse=True)
+        colours = packed[:, None] >> [16, 8, 0] & 255
+        nearest = ((colours[:, None] - palette) ** 2).sum(axis=2).argmin(axis=1)
+        image = Image.fromarray(nearest[places].reshape(height, width).astype(np.uint8))
+        image.putpalette(palette.astype(np.uint8).tobytes())
+        return image
+
+    first, *rest = map(convert, frames)
+    durations = [PLAY_MILLISECONDS // len(rest)] * len(rest) + [2000]
     first.save(path, save_all=True, append_images=rest, duration=durations, loop=0, optimize=True)
     assert path.stat().st_size < MAX_BYTES, f"{path} has {path.stat().st_size:,} bytes"
 
@@ -112,7 +128,7 @@ def main() -> None:
         write_run(folder)
         with (
             serve_dashboard("--no-cluster", cwd=folder) as url,
-            open_page(url, width=1200, height=720) as page,
+            open_page(url, **SIZE) as page,
             subprocess.Popen([sys.executable, "-P", "-m", "gala", "run"], cwd=folder) as launcher,
         ):
             try:
