@@ -11,15 +11,43 @@ from kubernetes.aio.config import load_kube_config
 from gala_operator.kube.client import KubeClient
 
 
+def with_pod_fields(run: dict[str, Any], **fields: Any) -> dict[str, Any]:
+    """Add to the run's `podTemplate.spec`; a list is extended."""
+    pod = run["spec"]["worker"]["podTemplate"]["spec"]
+    pod |= {name: pod[name] + value if name in pod else value for name, value in fields.items()}
+    return run
+
+
+def with_volume(run: dict[str, Any], **source: Any) -> dict[str, Any]:
+    return with_pod_fields(run, volumes=[{"name": "a", **source}], volumeMounts=[{"name": "a", "mountPath": "/a"}])
+
+
 @pytest.mark.usefixtures("operator")
-def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace, slow_pole):
+def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace, slow_pole, until):
     secret = {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "token"}}}
     path = {"name": "PYTHONPATH", "value": "/opt/environments"}
+    node = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
+    variables = {"env": [path, secret, node], "envFrom": [{"secretRef": {"name": "token"}}]}
+    fetch = {
+        "name": "fetch",
+        "image": namespace.cluster.operator_image,
+        "command": ["sh", "-c", "echo fetched with $token as $(id -u) > /data/note"],
+        "volumeMounts": [{"name": "scratch", "mountPath": "/data"}],
+    }
+    fails = {"name": "fetch", "command": ["sh", "-c", "echo no such data set; exit 2"]}
     namespace.apply(
+        with_pod_fields(slow_pole("no-data", learners=1, runPolicy={"backoffLimit": 1}), initContainers=[fails]),
+        with_volume(slow_pole("no-nfs", learners=1), nfs={"server": "files.invalid", "path": "/"}),
+        with_volume(slow_pole("no-driver", learners=1), csi={"driver": "none.invalid"}),
         slow_pole("no-image", learners=1, worker={"image": "localhost/none:1", "imagePullPolicy": "Never"}),
         slow_pole("no-registry", learners=1, worker={"image": "registry.invalid/none:1"}),
         slow_pole("no-gpus", learners=1, worker={"gpus": 5}),
-        slow_pole("no-secret", learners=1, worker={"env": [path, secret]}),
+        with_pod_fields(
+            slow_pole("no-secret", learners=1, worker=variables),
+            initContainers=[fetch],
+            hostAliases=[{"ip": "127.0.0.9", "hostnames": ["licences.invalid"]}],
+            dnsConfig={"searches": ["data.invalid"]},
+        ),
     )
 
     reasons = {
@@ -37,8 +65,30 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
         for part in ("0 of 1", reason, message):
             assert part in status["message"]
 
-    namespace.kubectl("create", "secret", "generic", "token", "--from-literal=token=1")
+    namespace.kubectl("create", "secret", "generic", "token", "--from-literal=token=1", "--from-literal=GALA_RANK=7")
     namespace.wait_state("no-secret", "Running")
+
+    # The pod's settings have taken effect, but the Secret has not replaced the operator's variable.
+    script = (
+        "cat /scratch/note; echo $token $GALA_RANK $NODE; getent hosts licences.invalid; grep search /etc/resolv.conf"
+    )
+    note, values, host, search = namespace.kubectl("exec", "no-secret-0", "--", "sh", "-c", script).splitlines()
+    assert note == "fetched with 1 as 65532"
+    assert values.split() == ["1", "0", namespace.get("pods", "no-secret-0")["spec"]["nodeName"]]
+    assert (host.split()[0], search.split()[-1]) == ("127.0.0.9", "data.invalid")
+
+    # An init container's failure is retried whatever its exit code.
+    (learner,) = namespace.wait_state("no-data", "Failed")["learnerStatuses"]
+    assert learner["failures"] == 2
+    assert all(part in learner["lastFailure"]["message"] for part in ("no such data set", "fetch", "exit code 2"))
+
+    # The namespace's level refuses NFS. It allows CSI, and the kubelet looks for the driver.
+    namespace.wait("galaruns", "no-nfs", lambda run: 'volume type "nfs"' in run.get("status", {}).get("message", ""))
+    assert not namespace.pods("no-nfs")
+    until(
+        "the kubelet misses the driver",
+        lambda: any(e["reason"] == "FailedMount" and "none.invalid" in e["message"] for e in namespace.items("events")),
+    )
 
     # The deadline also applies to a run that never started, and its pods are deleted.
     namespace.patch("no-gpus", runPolicy={"activeDeadlineSeconds": 1})
