@@ -1,9 +1,9 @@
-"""Simulators that sleep, which stand for expensive ones with a core each. `time_to_return` trains on them.
+"""Simulators that sleep, which stand for expensive ones with a core each. `ppo_contenders` train on them.
 
 They coordinate with the benchmark through files in a contender's folder:
 
     ready       one line from each simulator that waits for its first step
-    start       created by the benchmark when all contenders are ready
+    start       the Unix time of the first step, written by the benchmark when all contenders are ready
     absent      the Unix time until which a learner that starts again stays away
     episodes    one line for each episode: the Unix time of its end, its steps, and its return (nan if shortened)
 """
@@ -14,12 +14,13 @@ import math
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, SupportsFloat
+from typing import Any, Final, Literal, SupportsFloat
 
 import gymnasium as gym
 import numpy as np
 
 LEARNERS: Final = 8
+"""Those of a run with uneven times."""
 SIMULATORS: Final = 8
 """Simulators per learner."""
 STEP_SECONDS: Final = 0.15
@@ -30,17 +31,24 @@ UNEVEN_SIGMA: Final = 0.7
 SLOW_FACTOR: Final = 2.0
 """The factor on the last learner's step and reset times, if times are uneven."""
 
+Times = Literal["even", "uneven", "none"]
+"""How long steps take. With `none` the simulators do not sleep."""
+
 
 class TimedSimulator(gym.Wrapper):
-    """A task with actions in [-1, 1], which records its episodes and adds up the time that it should have taken."""
+    """Records a task's episodes and adds up the time that it should have taken. Continuous actions are in [-1, 1]."""
 
-    def __init__(self, task: str, folder: str, learner: int, *, uneven: bool) -> None:
-        super().__init__(gym.wrappers.RescaleAction(gym.make(task).unwrapped, np.float32(-1), np.float32(1)))
+    def __init__(self, task: str, folder: str, learner: int, times: Times) -> None:
+        simulator = gym.make(task).unwrapped
+        if isinstance(simulator.action_space, gym.spaces.Box):
+            simulator = gym.wrappers.RescaleAction(simulator, np.float32(-1), np.float32(1))
+        super().__init__(simulator)
+        uneven = times == "uneven"
         self._episode_steps = gym.spec(task).max_episode_steps or 0
         self.owed_seconds = 0.0
         self._folder = Path(folder)
         self._sigma = UNEVEN_SIGMA if uneven else 0.0
-        self._slowness = SLOW_FACTOR if uneven and learner == LEARNERS - 1 else 1.0
+        self._slowness = SLOW_FACTOR if uneven and learner == LEARNERS - 1 else float(times != "none")
         self._has_started = False
         self._steps, self._limit, self._return = 0, 0, 0.0
 
@@ -88,14 +96,14 @@ class SleepingSimulator(TimedSimulator):
 class SleepingBatch(gym.vector.SyncVectorEnv):
     """A learner's simulators. A step takes as long as the slowest of them, as if each had a process."""
 
-    def __init__(self, num_envs: int, task: str, folder: str, uneven: bool, simulator_index: int) -> None:
+    def __init__(self, num_envs: int, task: str, folder: str, times: Times, simulator_index: int) -> None:
         self._folder = Path(folder)
         self._trains = num_envs == SIMULATORS  # the check before training makes one
         self._has_started = False
         if (absent := self._folder / "absent").exists():
             time.sleep(max(0.0, float(absent.read_text()) - time.time()))  # stands for a pod's start
         learner = (simulator_index - 10) // (SIMULATORS + 10)  # docs/environments.md gives the indices
-        make = partial(TimedSimulator, task, folder, learner, uneven=uneven)
+        make = partial(TimedSimulator, task, folder, learner, times)
         super().__init__([make] * num_envs, autoreset_mode=gym.vector.AutoresetMode.SAME_STEP)
 
     def step(self, actions: Any) -> Any:
@@ -109,7 +117,8 @@ class SleepingBatch(gym.vector.SyncVectorEnv):
 
 
 def _sleep(simulators: list[Any]) -> None:
-    time.sleep(max(simulator.owed_seconds for simulator in simulators))  # stands for their computation
+    if seconds := max(simulator.owed_seconds for simulator in simulators):
+        time.sleep(seconds)  # stands for their computation
     for simulator in simulators:
         simulator.owed_seconds = 0.0
 
@@ -118,6 +127,7 @@ def _wait_for_start(folder: Path, simulators: int) -> None:
     _append(folder / "ready", "\n" * simulators)
     while not (folder / "start").exists():
         time.sleep(STEP_SECONDS)  # another process creates the file
+    time.sleep(max(0.0, float((folder / "start").read_text()) - time.time()))  # nobody gets a head start
 
 
 def _append(file: Path, text: str) -> None:

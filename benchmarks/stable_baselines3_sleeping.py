@@ -2,7 +2,7 @@
 
     python benchmarks/stable_baselines3_sleeping.py RUN.yaml
 
-`time_to_return` writes the GalaRun, which gives the hyperparameters and the simulators' arguments.
+`ppo_contenders` writes the GalaRun, which gives the hyperparameters and the simulators' arguments.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ from __future__ import annotations
 import argparse
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 import torch
-from sleeping_simulators import SIMULATORS, SleepingSimulator
+from sleeping_simulators import SIMULATORS, SleepingSimulator, Times
 from stable_baselines3.common.vec_env import SubprocVecEnv
 from stable_baselines3_run import make_model, wrap_normalisation
 
@@ -26,14 +27,9 @@ def main() -> None:
     run = spec.load(parser.parse_args().file).spec
     torch.set_num_threads(1)
     given = run.environment.kwargs
+    times = cast("Times", given["times"])
     makers = [
-        partial(
-            SleepingSimulator,
-            str(given["task"]),
-            str(given["folder"]),
-            index // SIMULATORS,
-            uneven=bool(given["uneven"]),
-        )
+        partial(SleepingSimulator, str(given["task"]), str(given["folder"]), index // SIMULATORS, times)
         for index in range(run.learners * SIMULATORS)
     ]
     make_model(run, wrap_normalisation(run, SubprocVecEnv(makers, start_method="fork"))).learn(run.total_steps)

@@ -1,0 +1,161 @@
+"""The tasks, contenders and goal that `steps_to_return` and `time_to_return` share.
+
+A contender has reached the goal when its last episodes, one for each simulator, have the task's mean return.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import shutil
+import sys
+import time
+from collections import deque
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from contenders import BENCHMARKS, START_SECONDS, Contender, LaunchPlan
+from sleeping_simulators import LEARNERS, SIMULATORS, STEP_SECONDS, Times
+
+RING: Final = "GALA-PPO, Ring"
+ONE_PEER: Final = "GALA-PPO, OnePeerExponential"
+WHOLE_ROLLOUTS: Final = "GALA-PPO, whole rollouts"
+SYNCHRONOUS: Final = "PPO"
+STABLE_BASELINES3: Final = "Stable-Baselines3"
+
+
+class Task(NamedTuple):
+    """A task's goal and settings. Each learning rate is the best of `steps_to_return --rates` with seed 0."""
+
+    threshold: float
+    max_steps: int
+    """The steps after which one learner has failed."""
+    discount: float
+    initial_log_std: float
+    single_rate: float
+    ring_rate: float
+    """For both graphs and any number of learners. GALA-PPO multiplies it by up to 8."""
+    synchronous_rate: float
+    """For eight learners or more."""
+    stable_baselines3_rate: float = 3e-3
+
+    def choose_rate(self, contender: str, learners: int) -> float:
+        """Return the learning rate. That of synchronous PPO grows geometrically from one learner to eight."""
+        if contender == SYNCHRONOUS:
+            share = min(1.0, math.log(learners, LEARNERS))
+            return float(f"{self.single_rate ** (1 - share) * self.synchronous_rate**share:.2g}")
+        rates = {STABLE_BASELINES3: self.stable_baselines3_rate, WHOLE_ROLLOUTS: self.single_rate}
+        return rates.get(contender, self.ring_rate)
+
+
+TASKS: Final = {
+    "Pendulum-v1": Task(-300.0, 30_000, 0.95, 0.0, 3e-3, 3e-3, 1e-2),
+    "InvertedDoublePendulum-v5": Task(5000.0, 60_000, 0.99, -0.5, 1e-3, 1e-3, 3e-3),
+    # These two had no part in the choice of the rolling window's rule.
+    "Acrobot-v1": Task(-100.0, 40_000, 0.99, 0.0, 1e-3, 1e-3, 3e-3),
+    "Reacher-v5": Task(-10.0, 80_000, 0.95, -0.5, 1e-3, 1e-3, 3e-3),
+}
+
+
+class Entry(NamedTuple):
+    """One contender's settings. All have rollouts of 32 steps, and 10 epochs of 4 minibatches."""
+
+    task: str
+    contender: str
+    learners: int
+    rate: float
+    seed: int
+
+
+def write_run(folder: Path, entry: Entry, times: Times) -> Path:
+    """Write a contender's GalaRun, with the simulators' module beside it."""
+    shutil.copy(BENCHMARKS / "sleeping_simulators.py", folder)
+    task, name = TASKS[entry.task], entry.contender
+    run = {
+        "algorithm": "PPO" if name in (SYNCHRONOUS, STABLE_BASELINES3) else "GALA-PPO",
+        "environment": {
+            "id": "sleeping_simulators:SleepingBatch",
+            "simulators": SIMULATORS,
+            "kwargs": {"task": entry.task, "folder": str(folder), "times": times},
+        },
+        "learners": entry.learners,
+        "totalSteps": 10**9,
+        "seed": entry.seed,
+        "hyperparameters": {
+            "discount": task.discount,
+            "learningRate": entry.rate,
+            "learningRateSchedule": "constant",
+            "rolloutLength": 32,
+            "minibatches": 4,
+            "recomputeAdvantages": name != STABLE_BASELINES3,
+            **({"rollingWindow": False} if name == WHOLE_ROLLOUTS else {}),
+        },
+        "policy": {"initialLogStd": task.initial_log_std},
+        "topology": {"type": "OnePeerExponential" if name == ONE_PEER else "Ring"},
+        "gossip": {"peerTimeoutSeconds": 180},  # learners wait this long for the other contenders to start
+        "worker": {"gpus": 0},
+        "evaluation": {"everySteps": 0},
+        "code": {"path": "."},
+    }
+    file = folder / "run.yaml"
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "timed"}, "spec": run}
+    file.write_text(json.dumps(document))
+    return file
+
+
+def start_contender(folder: Path, entry: Entry, times: Times) -> Contender:
+    """Start a contender in a new folder. It waits before its first step."""
+    folder.mkdir()
+    file = str(write_run(folder, entry, times))
+    if entry.contender == STABLE_BASELINES3:
+        command = [sys.executable, str(BENCHMARKS / "stable_baselines3_sleeping.py"), file]
+    else:
+        command = [sys.executable, "-P", "-m", "gala", "run", file, "--output", str(folder / "runs")]
+    return Contender(folder, LaunchPlan([command], []))
+
+
+def start_together(contenders: list[Contender], learners: int) -> float:
+    """Wait until all simulators wait for their first step, let them make it, and return its Unix time."""
+    deadline = time.monotonic() + START_SECONDS
+    for contender in contenders:
+        while len(_read_lines(contender.folder / "ready")) < learners * SIMULATORS:
+            contender.check_running(deadline)
+            time.sleep(0.5)  # other processes write the file
+    began = time.time() + 3 * STEP_SECONDS  # the simulators look for the file once per step time
+    for contender in contenders:
+        (written := contender.folder / "start.new").write_text(str(began))
+        written.rename(contender.folder / "start")
+    return began
+
+
+def find_crossing(contender: Contender, threshold: float, learners: int) -> tuple[float | None, int]:
+    """Return the Unix time at which the contender reached the goal, if it has, and its steps per learner until then.
+
+    The steps are those of the episodes that have ended, and half an episode for each simulator.
+    """
+    window = learners * SIMULATORS
+    recent: deque[tuple[float, float]] = deque(maxlen=window)
+    steps, total, crossing = 0.0, 0.0, None
+    for line in _read_lines(contender.folder / "episodes"):
+        ended_at, length, score = map(float, line.split())
+        steps += length
+        if not math.isnan(score):
+            total += score - (recent[0][1] if len(recent) == window else 0.0)
+            recent.append((length, score))
+            if len(recent) == window and total >= threshold * window:
+                crossing = ended_at
+                break
+    return crossing, round((steps + sum(length for length, _ in recent) / 2) / learners)
+
+
+def print_result(result: dict[str, Any], output: Path | None) -> None:
+    """Print a result as a line of JSON, and append that to `output`."""
+    print(line := json.dumps(result), flush=True)
+    if output:
+        with output.open("a") as stream:
+            print(line, file=stream)
+
+
+def _read_lines(file: Path) -> list[str]:
+    """Return the complete lines of a file that others append to."""
+    return file.read_text().split("\n")[:-1] if file.exists() else []
