@@ -19,8 +19,8 @@ from stable_baselines3.common.env_util import make_vec_env
 
 SIMULATORS: Final = 16
 ROLLOUT: Final = 128
-EPOCHS: Final = 4
-MINIBATCHES: Final = 4
+EPOCHS: Final = 10
+MINIBATCH_STEPS: Final = 64
 
 
 def main() -> None:
@@ -30,8 +30,7 @@ def main() -> None:
     recorder = Recorder(parser.parse_args().records)
     torch.set_num_threads(1)
     simulators = make_vec_env("CartPole-v1", n_envs=SIMULATORS, seed=1)
-    batch = SIMULATORS * ROLLOUT // MINIBATCHES
-    model = PPO("MlpPolicy", simulators, n_steps=ROLLOUT, n_epochs=EPOCHS, batch_size=batch, device="cpu")
+    model = PPO("MlpPolicy", simulators, n_steps=ROLLOUT, n_epochs=EPOCHS, batch_size=MINIBATCH_STEPS, device="cpu")
 
     def record(*_: Any) -> bool:
         recorder.record(model.num_timesteps)

@@ -13,8 +13,9 @@ network's arithmetic took time: 1 / (emulator time + network time). Both times c
 process per learner. "In turn" is a bare loop that alternates between the two. With `--storage`, GALA-A2C in float32
 also runs with a new folder below that URI as its `spec.storage`; the folder stays there.
 
-cartpole: 32 simulators, and PPO with two networks of 64 x 64 units and 4 epochs of 4 minibatches over rollouts of 128
-steps. Stable-Baselines3 runs as one independent process in place of each learner, so that it too uses all cores.
+cartpole: 32 simulators, and GALA-PPO's defaults: two networks of 64 x 64 units, and 10 epochs in minibatches of 64
+over rollouts of 128 steps. Stable-Baselines3 runs as one independent process in place of each learner, so that it too
+uses all cores.
 
 batched: one scene of examples/drones.py in each learner, with the sizes of `BATCHED_SETTINGS`, which are usual for a
 legged robot. rsl_rl's PPO runs as one independent process in place of each learner.
@@ -71,8 +72,7 @@ spec:
   environment: {{id: CartPole-v1, simulators: 16}}
   learners: {learners}
   totalSteps: 1000000000
-  hyperparameters: {{rolloutLength: 128, epochs: 4, minibatches: 4, momentumWeight: 0}}
-  policy: {{normalizeObservations: false}}
+  hyperparameters: {{rollingWindow: {window}}}
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}
 """
@@ -95,7 +95,7 @@ spec:
   totalSteps: 1000000000
   hyperparameters:
     {{rolloutLength: {rollout}, epochs: {epochs}, minibatches: {minibatches}, learningRate: 1.0e-3, clipRange: 0.2,
-     learningRateSchedule: constant, recomputeAdvantages: false, rollingWindow: false}}
+     learningRateSchedule: constant, recomputeAdvantages: false, rollingWindow: {window}}}
   policy: {{hiddenSizes: {hidden}, activation: relu}}
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}
@@ -138,14 +138,24 @@ PONG: Final[dict[str, Prepare]] = {
     "Stable-Baselines3 A2C, in one process": prepare_stable_baselines3("dummy"),
     "Stable-Baselines3 A2C, subprocesses": prepare_stable_baselines3("subprocess"),
 }
+UPDATES: Final = {"": "null", ", whole rollouts": "false"}
+"""The end of a contender's name, and its `rollingWindow`."""
 CARTPOLE: Final[dict[str, Prepare]] = {
-    "GALA-PPO": prepare_run(CARTPOLE_RUN.format(learners=LEARNERS), learners=LEARNERS),
+    **{
+        f"GALA-PPO{suffix}": prepare_run(CARTPOLE_RUN.format(learners=LEARNERS, window=window), learners=LEARNERS)
+        for suffix, window in UPDATES.items()
+    },
     "Stable-Baselines3 PPO": prepare_script("stable_baselines3_ppo.py", copies=LEARNERS),
 }
 BATCHED: Final[dict[str, Prepare]] = {
-    "GALA-PPO, batched": prepare_run(
-        BATCHED_RUN.format(learners=LEARNERS, **BATCHED_SETTINGS), learners=LEARNERS, example="drones.py"
-    ),
+    **{
+        f"GALA-PPO, batched{suffix}": prepare_run(
+            BATCHED_RUN.format(learners=LEARNERS, window=window, **BATCHED_SETTINGS),
+            learners=LEARNERS,
+            example="drones.py",
+        )
+        for suffix, window in UPDATES.items()
+    },
     "rsl_rl PPO": prepare_script("rsl_rl_ppo.py", copies=LEARNERS),
 }
 WORKLOADS: Final = {"pong": PONG, "cartpole": CARTPOLE, "batched": BATCHED}
@@ -228,8 +238,8 @@ def print_results(turns: dict[str, Turns]) -> None:
         for peer in PEERS
     }
     print()
-    _print_ratios("GALA-PPO", rates, peers)
-    _print_ratios("GALA-PPO, batched", rates, peers)
+    for name in ("GALA-PPO", "GALA-PPO, batched"):
+        _print_ratios(name, rates, peers | {"itself with whole rollouts": rates.get(f"{name}, whole rollouts")})
     _print_ratios(STORED, rates, {"itself without storage": rates.get("GALA-A2C float32")})
     for precision in ("bfloat16", "float32"):
         emulator, network = rates.get("emulator"), rates.get(f"network {precision}")
