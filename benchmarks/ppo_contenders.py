@@ -33,8 +33,7 @@ class Task(NamedTuple):
     discount: float
     initial_log_std: float
     single_rate: float
-    ring_rate: float
-    """For both graphs and any number of learners. GALA-PPO multiplies it by up to 8."""
+    """That of one learner. GALA-PPO has it with any number of learners, and multiplies it by up to 8."""
     synchronous_rate: float
     """For eight learners or more."""
     stable_baselines3_rate: float = 3e-3
@@ -44,16 +43,15 @@ class Task(NamedTuple):
         if contender == SYNCHRONOUS:
             share = min(1.0, math.log(learners, LEARNERS))
             return float(f"{self.single_rate ** (1 - share) * self.synchronous_rate**share:.2g}")
-        rates = {STABLE_BASELINES3: self.stable_baselines3_rate, WHOLE_ROLLOUTS: self.single_rate}
-        return rates.get(contender, self.ring_rate)
+        return self.stable_baselines3_rate if contender == STABLE_BASELINES3 else self.single_rate
 
 
 TASKS: Final = {
-    "Pendulum-v1": Task(-300.0, 30_000, 0.95, 0.0, 3e-3, 3e-3, 1e-2),
-    "InvertedDoublePendulum-v5": Task(5000.0, 60_000, 0.99, -0.5, 1e-3, 1e-3, 3e-3),
+    "Pendulum-v1": Task(-300.0, 30_000, 0.95, 0.0, 3e-3, 1e-2),
+    "InvertedDoublePendulum-v5": Task(5000.0, 60_000, 0.99, -0.5, 1e-3, 3e-3),
     # These two had no part in the choice of the rolling window's rule.
-    "Acrobot-v1": Task(-100.0, 40_000, 0.99, 0.0, 1e-3, 1e-3, 3e-3),
-    "Reacher-v5": Task(-10.0, 80_000, 0.95, -0.5, 1e-3, 1e-3, 3e-3),
+    "Acrobot-v1": Task(-100.0, 40_000, 0.99, 0.0, 1e-3, 3e-3),
+    "Reacher-v5": Task(-10.0, 80_000, 0.95, -0.5, 1e-3, 3e-3),
 }
 
 
