@@ -123,12 +123,7 @@ def measure_rate(contender: Contender, seconds: float) -> float:
 
 def find_worker_pid(directory: Path, rank: int) -> int:
     """Return the process ID of the worker with this rank in the run that writes to `directory`."""
-    wanted = {f"GALA_RANK={rank}".encode(), f"GALA_OUTPUT_DIR={directory}".encode()}
-    for folder in Path("/proc").iterdir():
-        with contextlib.suppress(OSError):
-            if folder.name.isdigit() and wanted <= set((folder / "environ").read_bytes().split(b"\0")):
-                return int(folder.name)
-    raise SystemExit(f"no worker process found for rank {rank}")
+    return int(json.loads((directory / "run.json").read_text())["workerPids"][rank])
 
 
 class Straggler:

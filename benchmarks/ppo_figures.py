@@ -1,0 +1,145 @@
+"""Draw the results of `time_to_return` and `steps_to_return`, and print their tables as Markdown.
+
+    python benchmarks/ppo_figures.py [FOLDER]
+
+Reads `time-to-return.jsonl` and `steps-to-return.jsonl` in the folder, and writes an SVG file beside each. Runs of
+seed 0 chose the learning rates, and count in no figure. Requires `pip install -e '.[report]'`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import statistics
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+import matplotlib
+from contenders import BENCHMARKS
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from ppo_contenders import ONE_PEER, RING, STABLE_BASELINES3, SYNCHRONOUS, TASKS, WHOLE_ROLLOUTS
+
+Run = dict[str, Any]
+
+CHARTED_TASK: Final = "Pendulum-v1"
+LABELS: Final = {
+    RING: "GALA-PPO, ring",
+    ONE_PEER: "GALA-PPO, one-peer graph",
+    WHOLE_ROLLOUTS: "GALA-PPO, whole rollouts",
+    SYNCHRONOUS: "synchronous PPO",
+    STABLE_BASELINES3: "Stable-Baselines3",
+}
+COLOURS: Final = {RING: "#2f5fd0", ONE_PEER: "#7fa2ee", SYNCHRONOUS: "#d9822b", STABLE_BASELINES3: "#9aa0a8"}
+CONDITIONS: Final = {"even": "Even simulators", "uneven": "Uneven simulators", "losses": "A learner lost every minute"}
+INK, MUTED, GRID = "#1b1d21", "#5f646d", "#e3e5e9"
+STYLE: Final[dict[Any, Any]] = {
+    "svg.fonttype": "none",
+    "svg.hashsalt": "gala",
+    "font.size": 10,
+    "text.color": INK,
+    "axes.labelcolor": MUTED,
+    "axes.edgecolor": GRID,
+    "axes.spines.top": False,
+    "axes.spines.right": False,
+    "xtick.color": MUTED,
+    "ytick.color": MUTED,
+}
+
+
+def read_runs(file: Path) -> list[Run]:
+    """Return a file's runs without those of seed 0. A run that missed the goal has infinite seconds or steps."""
+    runs = [run for run in map(json.loads, file.read_text().splitlines()) if run["seed"]]
+    for run in runs:
+        run["seconds"] = run.get("seconds") or math.inf
+        run["thousands"] = run["steps_per_learner"] / 1000 if run.get("reached", True) else math.inf
+    return runs
+
+
+def select(runs: list[Run], field: str, **where: object) -> list[float]:
+    """Return a field of the runs that have the given values."""
+    return [run[field] for run in runs if where.items() <= run.items()]
+
+
+def print_table(runs: list[Run], field: str, column: str, show: Callable[[float], str]) -> None:
+    """Print a field's median, lowest and highest, with a row for each task and contender."""
+    columns = list(CONDITIONS) if column == "condition" else sorted({run[column] for run in runs})
+    print(f"\n| {field} | {' | '.join(map(str, columns))} |\n|{'---|' * (len(columns) + 1)}")
+    for task in TASKS:
+        for name, label in LABELS.items():
+            cells = []
+            for each in columns:
+                values = select(runs, field, task=task, contender=name, **{column: each})
+                spread = f" ({show(min(values))} to {show(max(values))})" if len(values) > 1 else ""
+                cells.append(show(statistics.median(values)) + spread if values else "")
+            if any(cells):
+                print(f"| {task}: {label} | {' | '.join(cells)} |")
+
+
+def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
+    """Draw a bar for each contender's median time, and a dot for each seed."""
+    longest = max(select(runs, "seconds", task=CHARTED_TASK, condition=condition))
+    for row, (name, colour) in enumerate(COLOURS.items()):
+        seconds = select(runs, "seconds", task=CHARTED_TASK, condition=condition, contender=name)
+        median = statistics.median(seconds)
+        axes.barh(row, median, 0.68, color=colour)
+        axes.plot(seconds, [row] * len(seconds), "o", color=INK, markersize=2.5, alpha=0.6)
+        axes.text(max(seconds) + 0.04 * longest, row, f"{median:.0f} s", va="center")
+    axes.set_title(CONDITIONS[condition], loc="left", fontsize=10, color=MUTED)
+    axes.set(xlim=(0, 1.32 * longest), ylim=(len(COLOURS) - 0.5, -0.5), xticks=[])
+    axes.set_yticks(range(len(COLOURS)), [LABELS[name] for name in COLOURS], color=INK)
+    axes.tick_params(length=0)
+    axes.spines["bottom"].set_visible(False)
+
+
+def draw_times(runs: list[Run]) -> Figure:
+    """Draw the time to the goal in each condition."""
+    figure = Figure(figsize=(9, 2.5), layout="constrained")
+    for axes, condition in zip(figure.subplots(1, len(CONDITIONS), sharey=True), CONDITIONS, strict=True):
+        draw_condition(axes, runs, condition)
+    title = "Time to solve Pendulum with 64 slow simulators; shorter is better"
+    figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
+    note = "Bars: medians. Dots: seeds. Each panel has its own scale."
+    figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)
+    return figure
+
+
+def draw_steps(runs: list[Run]) -> Figure:
+    """Draw the steps per learner to the goal against the number of learners."""
+    figure = Figure(figsize=(6, 3.4), layout="constrained")
+    axes = figure.subplots()
+    counts = sorted(set(select(runs, "learners", task=CHARTED_TASK)))
+    for name in (RING, ONE_PEER, SYNCHRONOUS):
+        found = {n: select(runs, "thousands", task=CHARTED_TASK, contender=name, learners=n) for n in counts}
+        medians = {count: statistics.median(values) for count, values in found.items() if values}
+        axes.plot(list(medians), list(medians.values()), "o-", color=COLOURS[name], markersize=4, label=LABELS[name])
+        for count, values in found.items():
+            axes.plot([count] * len(values), values, "o", color=COLOURS[name], markersize=2.5, alpha=0.5)
+    axes.set_xscale("log", base=2)
+    axes.set_xticks(counts, [f"{count:.0f}" for count in counts])
+    axes.set(xlabel="learners", ylabel="thousands of steps per learner", ylim=(0, None))
+    axes.grid(axis="y", color=GRID)
+    axes.legend(frameon=False)
+    figure.suptitle("Steps to solve Pendulum; lower is better", x=0.01, ha="left", fontweight="bold")
+    return figure
+
+
+def main() -> None:
+    """Write both figures and print the tables."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("folder", nargs="?", type=Path, default=BENCHMARKS.parent / "docs" / "results" / "ppo")
+    folder = parser.parse_args().folder
+    times, steps = read_runs(folder / "time-to-return.jsonl"), read_runs(folder / "steps-to-return.jsonl")
+    print_table(times, "seconds", "condition", "{:.0f}".format)
+    print_table(times, "thousands", "condition", "{:.1f}".format)
+    print_table(steps, "thousands", "learners", "{:.1f}".format)
+    print_table(steps, "cpu_seconds_per_learner", "learners", "{:.1f}".format)
+    with matplotlib.rc_context(STYLE):
+        draw_times(times).savefig(folder / "time-to-return.svg", metadata={"Date": None, "Creator": None})
+        draw_steps(steps).savefig(folder / "steps-to-return.svg", metadata={"Date": None, "Creator": None})
+
+
+if __name__ == "__main__":
+    main()
