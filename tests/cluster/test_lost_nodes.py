@@ -116,6 +116,28 @@ def check_result(bucket, run, status, processes):
         assert steps == sorted(steps), f"{run}-{rank} was set back"
 
 
+def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, slow_pole):
+    broken = workers[2].name
+    there = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [broken]}]}
+    to_nodes = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": there}]}
+    run = slow_pole(
+        "sick", learners=1, env={"BREAKS": "0", "BREAKS_ON": broken}, worker={"affinity": {"nodeAffinity": to_nodes}}
+    )
+    run["spec"]["worker"]["env"].append({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}})
+    namespace.apply(run)
+
+    def find_learner(run):
+        learners = run.get("status", {}).get("learnerStatuses", ())
+        return next(
+            (each for each in learners if each["ready"] and each["failures"] and each.get("steps", 0) > 20), None
+        )
+
+    learner = namespace.wait("galaruns", "sick", find_learner, SECONDS, "its successor trains")
+    assert (learner["failures"], learner["failedNodes"]) == (1, [broken])
+    assert "the pole broke" in learner["lastFailure"]["message"]
+    assert learner["node"] == namespace.get("pods", "sick-0")["spec"]["nodeName"] != broken
+
+
 def test_runs_succeed_although_a_node_dies_for_good(site, workers, namespace, bucket, stored, slow_pole, tmp_path):
     doomed, second, third = workers
     results = stored("results", learners=1, totalSteps=20, runPolicy=SOON)

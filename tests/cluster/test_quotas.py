@@ -1,4 +1,4 @@
-"""A run that fills its ResourceQuota while it trains still finishes, with every learner's model in the average."""
+"""Runs under a ResourceQuota: one that fills it finishes with every learner's model, and several take turns."""
 
 import hashlib
 import json
@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from live_cluster import wait_for
+from live_cluster import restricted_pod, wait_for
 
 pytestmark = pytest.mark.timeout(600, func_only=True)
 
@@ -61,4 +61,32 @@ def test_one_learner_fills_a_quota_of_one_pod_and_one_volume(namespace, operator
     assert_fetches(namespace, model, tmp_path / "at-once")
     wait_handed_over(namespace, 1)
     assert_fetches(namespace, model, tmp_path / "later")
+    assert "Traceback" not in operator.log.read_text()
+
+
+@pytest.mark.timeout(900, func_only=True)
+def test_three_synchronous_runs_under_a_quota_for_one_all_succeed(namespace, operator, slow_pole):
+    def make(name):
+        small = {"rolloutLength": 16, "epochs": 1, "minibatches": 1}
+        policy = {"cleanPodPolicy": "All"}  # a results pod that went on serving would keep half of the quota
+        return slow_pole(name, algorithm="PPO", totalSteps=128, hyperparameters=small, runPolicy=policy)
+
+    # Two runs get one pod each, because the names of their second pods are taken until the quota is full.
+    for run in ("first", "second"):
+        placeholder = restricted_pod(f"{run}-1", namespace.cluster.operator_image, "true")
+        placeholder["spec"]["schedulerName"] = "none"
+        namespace.apply(placeholder, make(run))
+        namespace.wait("pods", f"{run}-0", lambda pod: pod)
+    set_quota(namespace, {"pods": "2"})
+    namespace.apply(make("third"))
+    for run in ("first", "second"):
+        namespace.delete("pod", f"{run}-1")
+
+    for run in ("first", "second", "third"):
+        status = namespace.wait_state(run, "Succeeded", "Failed", seconds=500)
+        assert (status["state"], "gang" in status) == ("Succeeded", False), status["message"]
+        assert status["finalModel"]["globalSteps"] >= 128
+        assert [learner["failures"] for learner in status["learnerStatuses"]] == [0, 0]
+    released = [event for event in namespace.items("events") if event["reason"] == "PodsReleased"]
+    assert any("exceeded quota" in event["message"] for event in released)
     assert "Traceback" not in operator.log.read_text()

@@ -1,7 +1,7 @@
 """A slow CartPole, for tests that need running learners rather than learning.
 
 It mostly sleeps, so it uses little CPU. BREAKS=<rank> makes it raise; /tmp/take-memory makes it allocate 2 GiB.
-HANGS=yes makes it hang.
+HANGS=yes makes it hang. With BREAKS_ON=<node>, it raises only if NODE is that node.
 """
 
 import os
@@ -14,6 +14,7 @@ from gymnasium.envs.classic_control import CartPoleEnv
 
 STEP_SECONDS = float(os.environ.get("STEP_SECONDS", "0.03"))
 BREAKS = os.environ.get("BREAKS", "nobody") == os.environ.get("GALA_RANK")
+IS_ON_BROKEN_NODE = os.environ.get("BREAKS_ON") == os.environ.get("NODE")
 HANGS = os.environ.get("HANGS") == "yes"
 
 
@@ -28,7 +29,8 @@ class SlowPole(CartPoleEnv):
             time.sleep(3600)
         time.sleep(STEP_SECONDS)
         self.num_steps += 1
-        if BREAKS and self.num_steps > 3:  # a failure in the first step would count as a mistake in the spec
+        # A failure in the first step would count as a mistake in the spec.
+        if BREAKS and IS_ON_BROKEN_NODE and self.num_steps > 3:
             raise RuntimeError("the pole broke")
         if Path("/tmp/take-memory").exists():
             self.hoard = b"x" * 2**31
