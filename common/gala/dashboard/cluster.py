@@ -111,8 +111,11 @@ class ClusterSource:
 
     def read_log(self, run_id: str, rank: int) -> list[str]:
         """Begin with the end of the learner's last failed process, whose pod may be gone."""
+        run, mirror = self._open(run_id)
+        if rank in mirror.final_logs:
+            return mirror.final_logs[rank]
         lines: list[str] = []
-        if crashes := [crash for crash in read_crashes(self._open(run_id)[0]) if crash.rank == rank]:
+        if crashes := [crash for crash in read_crashes(run) if crash.rank == rank]:
             show_crashes(crashes, run_id, rank=str(rank), tail=None, write=lines.append, note=lines.append)
             lines += ["", "its present log:"]
         try:
@@ -120,7 +123,9 @@ class ClusterSource:
         except GalaError as error:
             if not crashes:
                 raise
-            lines.append(str(error))
+            return [*lines, str(error)]
+        if run.ended:
+            mirror.final_logs[rank] = lines
         return lines
 
     def find_folder(self, run_id: str) -> Path:

@@ -71,6 +71,8 @@ class FolderSource:
                     row = _build_row(run_id, read_latest(folder))
                     if row.state in ("Succeeded", "Failed", "Stopped"):
                         self._ended[folder] = (written, row)
+                    elif row.state == "Running":  # only the learners know whether one hangs
+                        row = self.read_run(run_id).row
                 rows.append(row)
         return rows
 
@@ -110,7 +112,7 @@ class FolderSource:
         command = command if run.card and not run.has_trainer else ""
         history = build_history(run)
         crashes = [
-            Event(crash.time.timestamp(), "bad", f"Learner {crash.rank} failed: {crash.cause}")
+            Event(crash.time.timestamp(), "bad", f"Learner {crash.rank} {crash.cause}")
             for crash in read_crashes(folder)
             if crash.time is not None
         ]
@@ -151,8 +153,12 @@ def _find_state(run: Run) -> str:
         return _STATES.get(recorded, "Unknown")
     if not RunDirectory(run.directory).is_live():
         return "Fetched" if (run.directory / CHECKSUMS_FILE).exists() else "Interrupted"
-    if run.state.get("isEnding") or any(_has_finished(run, rank) for rank in run.ranks):
+    # An earlier end does not count if the total steps have been raised since.
+    ends = (count(_find_end(run, rank), worker_status.GLOBAL_STEPS) or 0 for rank in run.ranks)
+    if run.state.get("isEnding") or max(ends, default=0) >= run.total_steps:
         return "Finishing"
+    if run.state.get("isStopping"):
+        return "Stopping"
     if not any(_has_written(run, rank) for rank in run.ranks):
         return "Starting"
     return "Running" if _has_all_processes(run) else "Degraded"
@@ -201,23 +207,20 @@ def _report(run: Run, rank: int, run_state: str, answer: Mapping[str, Any] | Non
     last = next((learner.last for learner in run.learners if learner.rank == rank), {})
     if answer is not None:
         return Report(state=text(answer, worker_status.STATE), status=answer)
-    if _has_finished(run, rank):
-        state = "finished"
-    elif run_state in ("Starting", "Running", "Degraded"):
+    if run_state in ("Starting", "Running", "Degraded"):
         is_new = run_state == "Starting" or (_has_all_processes(run) and not _has_written(run, rank))
         state = "starting" if is_new else "silent"
+    elif end := text(_find_end(run, rank), "event"):
+        state = end
     else:
         state = "lost" if run_state in ("Finishing", "Succeeded") else "stopped"
     return Report(state=state, status=last)
 
 
-def _has_finished(run: Run, rank: int) -> bool:
-    """Return whether the learner's last process has reached the steps that the plan now asks for."""
+def _find_end(run: Run, rank: int) -> Mapping[str, Any]:
+    """Return the event `finished` or `stopped` after the learner's last train record; empty if there is none."""
     events = (event for learner in run.learners if learner.rank == rank for event in learner.events)
-    return any(
-        text(event, "event") == "finished" and (count(event, worker_status.GLOBAL_STEPS) or 0) >= run.total_steps
-        for event in events
-    )
+    return next((event for event in events if text(event, "event") in ("finished", "stopped")), {})
 
 
 def _has_all_processes(run: Run) -> bool:

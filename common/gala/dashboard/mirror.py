@@ -53,6 +53,8 @@ class RunMirror:
 
     def __init__(self, cluster: RemoteCluster, folder: Path) -> None:
         self.answers: dict[int, Answer] = {}
+        self.final_logs: dict[int, list[str]] = {}
+        """The logs of an ended run by rank. They may come from the storage, as whole files."""
         self.refusal = ""
         """The reason why the user may not ask the learners."""
         self.problem = ""

@@ -88,7 +88,7 @@ def _judge_active(rank: int, report: Report, speeds: Mapping[int, float], *, is_
         return "catching up"
     if report.state == "waiting":
         return "waiting"
-    if number(report.status, "stalledSeconds") or report.status.get("stall"):
+    if number(report.status, worker_status.STALLED_SECONDS) or report.status.get("stall"):
         return "stalled"
     others = [speed for other, speed in speeds.items() if other != rank]
     # A speed of 0 has not been measured yet.

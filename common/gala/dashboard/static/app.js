@@ -17,7 +17,7 @@ function readRoute() {
   return {
     source,
     run,
-    rank: /^\d{1,3}$|^10[01]\d$|^102[0-3]$/.test(rank) ? Number(rank) : null,
+    rank: /^\d{1,4}$/.test(rank) ? Number(rank) : null,
     axis: axis === "time" ? axis : "steps",
   };
 }
@@ -45,24 +45,31 @@ function listUrls({ source, run, rank }) {
 }
 
 async function load(url) {
+  const [before, wasOffline] = [answers.get(url), isOffline];
   pending.add(url);
-  const isFirst = !answers.has(url);
   try {
     const response = await fetch(url);
-    answers.set(url, response.ok ? await response.json() : { error: { message: (await response.text()).trim() } });
+    const body = await response.text();
+    if (body !== before?.body) {
+      answers.set(url, { body, ...(response.ok ? JSON.parse(body) : { error: { message: body.trim() } }) });
+    }
     isOffline = false;
   } catch {
     isOffline = true;
   }
   pending.delete(url);
-  if (isFirst && url === "/api/sources" && !isOffline) refresh();
-  else scheduleDraw();
+  if (url === "/api/sources" && answers.get(url) !== before) refresh();
+  else if (answers.get(url) !== before || isOffline !== wasOffline) scheduleDraw();
 }
 
-function refresh() {
+function poll() {
   const urls = Object.values(listUrls(readRoute()));
   for (const url of answers.keys()) if (!urls.includes(url)) answers.delete(url);
   for (const url of urls) if (!pending.has(url)) load(url);
+}
+
+function refresh() {
+  poll();
   scheduleDraw();
 }
 
@@ -153,6 +160,6 @@ addEventListener("hashchange", () => {
   refresh();
 });
 document.addEventListener("visibilitychange", refresh);
-setInterval(() => document.hidden || refresh(), POLL_MILLISECONDS);
+setInterval(() => document.hidden || poll(), POLL_MILLISECONDS);
 applyTheme();
 refresh();

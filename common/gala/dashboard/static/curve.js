@@ -38,6 +38,7 @@ export class Curve {
     const data = JSON.stringify([history.curve, history.evaluations, history.losses]);
     if (data === this.#data) return;
     this.#data = data;
+    element.classList.toggle("unevaluated", !history.evaluations.length);
     this.#losses = history.losses.map((loss) => [loss[column], loss[2]]);
     const columns = (points, ...indices) => [column, ...indices].map((index) => points.map((each) => each[index]));
     const evaluations = history.evaluations.toSorted((a, b) => a[column] - b[column]);

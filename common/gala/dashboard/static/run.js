@@ -194,6 +194,8 @@ function showResults(history, route) {
   const missing =
     history.video_command && empty("No video yet", "It appears here after ", html("code", null, history.video_command));
   return [
+    (videos.length > 0 || missing) &&
+      card("video", "Video", null, videos.length ? html("div", { class: "videos" }, videos) : missing),
     hasReport &&
       card(
         "report",
@@ -201,8 +203,6 @@ function showResults(history, route) {
         html("a", { href: url("report.html"), target: "_blank" }, "Open in a new tab"),
         html("iframe", { src: url("report.html"), sandbox: "", title: "The run's report", loading: "lazy" }),
       ),
-    (videos.length > 0 || missing) &&
-      card("video", "Video", null, videos.length ? html("div", { class: "videos" }, videos) : missing),
   ];
 }
 
