@@ -80,7 +80,7 @@ def record(page: Page, run: Path, launcher: subprocess.Popen[bytes]) -> tuple[li
                 time.sleep(0.2)
 
     page.locator("#plot canvas").wait_for()
-    page.get_by_text("8 of 8").wait_for()
+    page.wait_for_function("() => document.querySelector('progress').position > 0.1", polling=200)
     shoot_until(lambda: share() >= FREEZE_AT)
     victim = json.loads((run / "run.json").read_text())["workerPids"][VICTIM]
     os.kill(victim, signal.SIGSTOP)

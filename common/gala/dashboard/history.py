@@ -148,7 +148,13 @@ def _merge_events(run: Run) -> Sequence[_Occurrence]:
 
 
 def _select_events(learner: LearnerRecords) -> Iterator[Record]:
-    """Leave out the reconnecting with which every run begins and ends."""
+    """Leave out the reconnecting with which every run begins and ends, and out-peers that last only a moment."""
+    changes = [record for record in learner.events if "outPeers" in record]
+    passing = {
+        id(record)
+        for record, following in itertools.pairwise(changes)
+        if get_number(following, "time") - get_number(record, "time") < 1.0
+    }
     ends = {get_integer(record, "incarnation"): get_number(record, "time") for record in learner.train}
     has_lost_peer = False
     for record in learner.events:
@@ -158,7 +164,9 @@ def _select_events(learner: LearnerRecords) -> Iterator[Record]:
             has_lost_peer = reason != "finished" and (reason != "stopped" or has_gone_on)
         elif name == "started":
             has_lost_peer = False
-        if math.isfinite(moment) and (has_lost_peer or not (name == "peer-gone" or "outPeers" in record)):
+        if id(record) in passing or math.isnan(moment):
+            continue
+        if has_lost_peer or not (name == "peer-gone" or "outPeers" in record):
             yield record
 
 

@@ -61,7 +61,8 @@ def test_equal_events_are_merged_and_an_orderly_end_is_no_loss(tmp_path: Path) -
 
 def test_new_out_peers_are_shown_only_after_a_peer_has_left_a_run_that_goes_on(tmp_path: Path) -> None:
     records = [event(0, "ring", outPeers=[1]), event(1, "peer-gone", peer=1, reason="stopped")]
-    records += [event(2, "ring", outPeers=[2]), event(50, "peer-gone", peer=2, reason="stopped")]
+    records += [event(1.9, "ring", outPeers=[5]), event(2, "ring", outPeers=[2])]
+    records += [event(50, "peer-gone", peer=2, reason="stopped")]
     found = build(tmp_path, [*records, event(50, "ring", outPeers=[3]), train(51, 1)])
     assert [each.text for each in found.events] == ["Learner 0 now sends to learner 2", "Learner 0 saw learner 1 stop"]
     assert found.losses == []

@@ -39,6 +39,17 @@ def test_runs_are_found_in_subfolders_and_only_those_can_be_opened(tmp_path: Pat
             source.read_run(outside)
 
 
+@pytest.mark.slow
+def test_the_runs_of_every_release_open() -> None:
+    source = FolderSource(sorted((Path(__file__).parents[2] / "compatibility").glob("runs-*")))
+    rows = source.list_runs()
+    assert {row.state for row in rows} >= {"Succeeded", "Stopped"}
+    for row in rows:
+        conditions = {learner.condition for learner in source.read_run(row.id).ring.learners}
+        assert conditions == {"finished" if row.state == "Succeeded" else "stopped"}, row.id
+        assert source.read_history(row.id).events, row.id
+
+
 def test_a_run_that_is_resumed_leaves_the_ended_ones(tmp_path: Path) -> None:
     run, source = SyntheticRun(tmp_path, seconds=20), FolderSource([tmp_path])
     assert source.list_runs()[0].state == "Succeeded"
