@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+import stat
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal, NamedTuple, Protocol
 
@@ -127,8 +128,8 @@ class History:
     losses: Sequence[Mark] = ()
     events: Sequence[Event] = ()
     """Newest first."""
-    results: Sequence[str] = ()
-    """The names of the report and the videos."""
+    results: Mapping[str, str] = field(default_factory=dict)
+    """See `list_results`."""
     video_command: str = ""
     """A command that records a video which the page then shows."""
     problem: str = ""
@@ -155,8 +156,11 @@ class Source(Protocol):
         """Return the folder that has the run's `History.results`."""
 
 
-def list_results(folder: Path) -> list[str]:
-    """Return the names of the report and the videos in a run's folder, newest first. Links could lead out of it."""
-    files = [*folder.glob(names.REPORT_FILE), *folder.glob("*.gif"), *folder.glob("*.mp4")]
-    files = [file for file in files if file.is_file() and not file.is_symlink() and not file.name.startswith(".")]
-    return [file.name for file in sorted(files, key=lambda file: -file.stat().st_mtime)]
+def list_results(folder: Path) -> dict[str, str]:
+    """Return the version of the report and of each video in a run's folder, by name. Links could lead out of it.
+
+    The page loads a file again when its version changes, since it may have seen a video that was still being written.
+    """
+    files = sorted([*folder.glob(names.REPORT_FILE), *folder.glob("*.gif"), *folder.glob("*.mp4")])
+    found = {file.name: file.lstat() for file in files if not file.name.startswith(".")}
+    return {name: f"{it.st_mtime_ns}-{it.st_size}" for name, it in found.items() if stat.S_ISREG(it.st_mode)}

@@ -87,6 +87,8 @@ def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(
         page.locator("#report").scroll_into_view_if_needed()
         expect(page.frame_locator("#report iframe").locator("h1")).to_contain_text("pole")
         suggested = page.locator("#video code").inner_text().split()
+        (tmp_path / suggested[-1]).touch()  # as the page may find it while it is being recorded
+        page.wait_for_function("() => document.querySelector('#video img')?.complete")
         subprocess.run([*gala, *suggested[1:], "--episodes", "1"], check=True, **options)
         page.wait_for_function("() => document.querySelector('#video img')?.naturalWidth > 0")
 

@@ -147,7 +147,7 @@ def test_an_ended_run_gets_its_curve_and_a_report_from_the_results_pod(
     cluster.archive = archive.getvalue()
     for _ in range(2):
         history = source.read_history("pole")
-        assert (history.problem, history.results, bool(history.curve)) == ("", ["report.html"], True)
+        assert (history.problem, list(history.results), bool(history.curve)) == ("", ["report.html"], True)
     assert sum(request[1].endswith("portforward") for request in cluster.requests) == 1
 
 

@@ -181,9 +181,10 @@ function showLog(reading, rank) {
 }
 
 function showResults(history, route) {
-  const url = (name) => `/result?${new URLSearchParams({ source: route.source, run: route.run, name })}`;
-  const hasReport = history.results.includes("report.html");
-  const videos = history.results
+  const url = (name) =>
+    `/result?${new URLSearchParams({ source: route.source, run: route.run, name, version: history.results[name] })}`;
+  const hasReport = "report.html" in history.results;
+  const videos = Object.keys(history.results)
     .filter((name) => name !== "report.html")
     .map((name) => {
       const player = name.endsWith(".mp4")
