@@ -24,10 +24,10 @@ from gala.remote.client import Pod, RemoteCluster
 from gala.remote.crash_logs import read_crashes
 from gala.remote.logs import show_logs
 from gala.remote.summary import summarise_run
-from gala.remote.view import RunView, last_failures
+from gala.remote.view import RunView
 from gala.report.clock import load_run
 from gala.run_folder.logs import show_crashes
-from gala.support.safe_json import count, iso_time, number, text
+from gala.support.safe_json import count, iso_time, mapping, number, text
 
 FRESH_SECONDS: Final = 10.0
 """After this, the operator's figures replace those of a learner's own answer."""
@@ -72,12 +72,10 @@ class ClusterSource:
                     if pod is not None and text(entries.get(rank), worker_status.STATE) not in _LOST:
                         running[rank] = pod
                 mirror.ask_learners(run, run_plan, running)
-            failures = last_failures(run)
-            reports = {}
-            for rank in run_plan.ranks:
-                report = _report(run, entries.get(rank, {}), running.get(rank), mirror.answers.get(rank))
-                cause = failures.get(rank, ("", ""))[1] if report.state == "lost" else ""
-                reports[rank] = replace(report, detail=cause or report.detail)
+            reports = {
+                rank: _report(run, entries.get(rank, {}), running.get(rank), mirror.answers.get(rank))
+                for rank in run_plan.ranks
+            }
             ring = build_ring(run_plan, reports)
         if mirror.refusal and not run.ended:
             warnings.append(f"the learners cannot be asked, so the edges are those of the plan: {mirror.refusal}")
@@ -178,8 +176,15 @@ def _report(run: RunView, entry: Mapping[str, Any], pod: Pod | None, answer: Ans
     elif state not in (*ACTIVE, "silent", "stopping", "finished"):
         # Until its next pod runs, a learner that has trained is missing from the ring.
         state = "lost" if pod is None and has_trained and run.state == "Degraded" else "starting"
-    disruption = text(entry, "lastDisruption", "reason") if state == "lost" else ""
-    return Report(state=state, status=status, node=text(entry, "node"), detail=disruption)
+    detail = _describe_last_end(entry) if state == "lost" else ""
+    return Report(state=state, status=status, node=text(entry, "node"), detail=detail)
+
+
+def _describe_last_end(entry: Mapping[str, Any]) -> str:
+    """Describe the later of a learner's last failure and its last disruption; empty if it has neither."""
+    ends = {"last failure": mapping(entry, "lastFailure"), "last disruption": mapping(entry, "lastDisruption")}
+    label, end = max(ends.items(), key=lambda each: (text(each[1], "time"), bool(each[1])))
+    return ": ".join(filter(None, (label, text(end, "reason"), text(end, "message")))) if end else ""
 
 
 def _convert_event(event: Mapping[str, Any]) -> Event | None:

@@ -133,7 +133,7 @@ def test_with_only_the_cluster_extra_every_view_works_by_keyboard_and_text_stays
                 page.get_by_role("link", name="Runs").press("Enter")
                 page.get_by_role("link", name=name, exact=True).press("Enter")
                 expect(find_learner(page, 1)).to_have_attribute("aria-label", "Learner 1: lost, on node-0")
-                for place in (".title p", "#events li", "#learners td small"):
+                for place in (".message", "#events li", "#learners td small"):
                     expect(page.locator(place)).to_contain_text(MARKUP)
                 assert page.locator("main img").count() == 0
                 assert page.locator(".node").count() == (size + 7) // 8

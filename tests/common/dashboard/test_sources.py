@@ -111,11 +111,13 @@ def test_without_the_right_to_forward_ports_the_ring_comes_from_the_status(
 
     monkeypatch.setattr(RemoteCluster, "forward_port", refuse)
     entries = [{"rank": rank, "state": "training", "node": "a"} for rank in (0, 1)]
-    entries.append({"rank": 2, "state": "backing off", "lastFailure": {"reason": "OOMKilled"}})
+    ends = {"lastFailure": {"reason": "OOMKilled", "time": "2026-01-01T00:00:00Z"}}
+    ends["lastDisruption"] = {"reason": "Evicted", "time": "2026-01-01T01:00:00Z"}
+    entries.append({"rank": 2, "state": "pending", **ends})
     learners.set_status("Degraded", learnerStatuses=entries)
     run = source.read_run("pole")
     shown = [(each.condition, each.node, each.detail) for each in run.ring.learners]
-    assert shown == [("training", "a", ""), ("training", "a", ""), ("lost", "", "OOMKilled")]
+    assert shown == [("training", "a", ""), ("training", "a", ""), ("lost", "", "last disruption: Evicted")]
     assert run.ring.edges == [(0, 1, "planned")]
     assert ["pods/portforward" in warning for warning in run.warnings] == [True]
 
