@@ -113,7 +113,7 @@ def test_without_the_right_to_forward_ports_the_ring_comes_from_the_status(
     entries = [{"rank": rank, "state": "training", "node": "a"} for rank in (0, 1)]
     ends = {"lastFailure": {"reason": "OOMKilled", "time": "2026-01-01T00:00:00Z"}}
     ends["lastDisruption"] = {"reason": "Evicted", "time": "2026-01-01T01:00:00Z"}
-    entries.append({"rank": 2, "state": "pending", **ends})
+    entries.append({"rank": 2, "state": "backing off", **ends})
     learners.set_status("Degraded", learnerStatuses=entries)
     run = source.read_run("pole")
     shown = [(each.condition, each.node, each.detail) for each in run.ring.learners]
