@@ -50,7 +50,7 @@ class Paced(gymnasium.Wrapper):
     def step(self, action):
         self.steps += 1
         if self.steps % 8 == 0:
-            time.sleep(0.025)
+            time.sleep(0.04)
         return super().step(action)
 """
 

@@ -24,6 +24,7 @@ CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "google-chrome", "ch
 FLAGS = (
     *("--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"),
     *("--disable-sync", "--no-first-run", "--no-proxy-server", "--disable-lcd-text"),
+    "--disable-site-isolation-trials",  # the report's frame stays in the page's process, so Playwright need not attach
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",  # it reaches no other host
 )
 
