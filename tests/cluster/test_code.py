@@ -132,6 +132,12 @@ def test_printed_manifests_reach_a_pod_and_pips_failure_the_status(namespace, bu
     write_document(project, **MAZE_SPEC | {"code": code}, worker=worker, storage=bucket.storage)
 
     manifests = gala(project, "submit", "galarun.yaml", "--dry-run", "--upload-code").stdout
+    *config_maps, run = manifests.split("\n---\n")
+    assert bool(config_maps) == (size == 400_000)
+    if config_maps:  # the kubelet says only in an Event that they are missing
+        namespace.kubectl("apply", "-f", "-", stdin=run)
+        missing = namespace.wait_condition("maze", "PodsReady", "ContainerCreating", says='configmap "maze-code-')
+        assert all(part in missing["message"] for part in ("maze-", "FailedMount", "submit"))
     namespace.kubectl("apply", "-f", "-", stdin=manifests)
 
     status = namespace.wait_state("maze", "Failed")

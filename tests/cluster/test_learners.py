@@ -164,9 +164,12 @@ def test_a_learner_that_fails_too_often_is_left_out_and_the_run_fails_with_too_f
     assert re.search(rf"{RUN}-1\b.*\b2 failures.*\b2\b", looping["message"]), "the pod, its failures and the limit"
     assert "RuntimeError: the pole broke" in looping["message"]
     failed_at = datetime.fromisoformat(namespace.status(RUN)["learnerStatuses"][1]["lastFailure"]["time"])
-    last = namespace.wait(
-        "pods", f"{RUN}-1", lambda pod: pod if pod["metadata"]["annotations"]["gala.dev/attempt"] == "2" else None
-    )
+
+    def is_last(pod: dict[str, Any]) -> bool:
+        """The attempt's first pod avoids the only node, and is replaced."""
+        return pod["metadata"]["annotations"]["gala.dev/attempt"] == "2" and "nodeName" in pod["spec"]
+
+    last = namespace.wait("pods", f"{RUN}-1", lambda pod: is_last(pod) and pod)
     created_at = datetime.fromisoformat(last["metadata"]["creationTimestamp"])
     assert (created_at - failed_at).total_seconds() >= 4, "no back-off"
 
@@ -179,6 +182,9 @@ def test_a_learner_that_fails_too_often_is_left_out_and_the_run_fails_with_too_f
         ("training", 0),
         ("failed", 3),
     ]
+    [crash] = status["crashLogs"]
+    assert (crash["rank"], crash["exitCode"]) == (1, 1)
+    assert re.search(r'File ".*slow_pole.py", line \d+.*the pole broke', crash["log"], re.DOTALL)
     assert "the pole broke" in namespace.kubectl("logs", f"{RUN}-1"), "its pod is kept for its log"
     assert namespace.get("pods", f"{RUN}-1")["metadata"]["uid"] == last["metadata"]["uid"]
 

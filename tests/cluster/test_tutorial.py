@@ -51,6 +51,9 @@ def test_the_tutorial_leads_from_an_empty_cluster_to_a_model_of_eight_learners(c
         if "gala submit" in block:
             pods = cluster.kubectl("get", "pods", "-n", "tutorial", "-l", "gala.dev/rank", "-o", "name")
             assert len(pods.split()) == 2, output
+            logs = cluster.kubectl("logs", "-n", "tutorial", "-l", "gala.dev/rank", "--tail=-1")
+            assert "[learner 7]" in logs
+            assert "without a certificate" not in logs
     print(output)  # noqa: T201 -- shown with a failure
 
     run = folder / "runs/chase-8"

@@ -4,7 +4,9 @@ import pytest
 
 from gala_operator.observed import Silence
 
-NO_CODE = 'FailedMount: MountVolume.SetUp failed for volume "gala-code" : configmap "pong-code-1" not found'
+NO_CODE = (
+    'FailedMount: MountVolume.SetUp failed for volume "gala-code" : [configmap "a" not found, configmap "b" not found]'
+)
 PREPARING = {"phase": "Pending", "ready": False, "waiting_reason": "ContainerCreating"}
 
 

@@ -86,7 +86,7 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
             is_repetition=pod.waiting_reason == "ImagePullBackOff",
         )
     if pod.waiting_reason is not None and pod.is_preparing and pod.warning is not None:
-        lacks_code = f'volume "{CODE_VOLUME}"' in pod.warning and pod.warning.endswith("not found")
+        lacks_code = f'volume "{CODE_VOLUME}"' in pod.warning and "not found" in pod.warning
         remedy = "; submit the run again from its folder, which restores its code" if lacks_code else ""
         return PodProblem(reason=pod.waiting_reason, message=f"{pod.name}: {pod.warning}{remedy}")
     if pod.waiting_reason is not None and (told_at := _slow_start_time(pod)) is not None and now >= told_at:
