@@ -1,6 +1,6 @@
 """Record docs/images/dashboard.gif and dashboard.png: a real run loses a learner and goes on.
 
-Run it from the repository's root, with the extra [dev] and Chromium; it takes about two minutes:
+Run it on an idle machine, with the extra [dev] and Chromium; it takes about two minutes:
 
     python docs/_site/record_dashboard.py
 
@@ -50,7 +50,7 @@ class Paced(gymnasium.Wrapper):
     def step(self, action):
         self.steps += 1
         if self.steps % 8 == 0:
-            time.sleep(0.04)
+            time.sleep(0.025)
         return super().step(action)
 """
 

@@ -147,7 +147,6 @@ def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(
             expect(page.locator("#plot canvas")).to_be_visible()
             find_learner(page, 2).click()
             expect(page.locator("#log-2")).to_contain_text(namespace.kubectl("logs", f"{RUN}-2", "--tail=1").strip())
-            page.screenshot(path=tmp_path / "dashboard.png", full_page=True)
         finally:
             namespace.cluster.kubectl("uncordon", node)
         before.assert_replaced(0)
