@@ -39,8 +39,12 @@ class ChaosMonkey:
     deleted: list[int] = field(default_factory=lambda: [0] * LEARNERS)
     killed: list[int] = field(default_factory=lambda: [0] * LEARNERS)
 
+    def list_pods(self) -> dict[str, Any]:
+        """Return the pods that have a node. One that avoids the only node is replaced without ever having started."""
+        return {name: pod for name, pod in self.namespace.pods(RUN).items() if pod["spec"].get("nodeName")}
+
     def poll(self) -> None:
-        for pod in self.namespace.pods(RUN).values():
+        for pod in self.list_pods().values():
             rank, uid = pod["metadata"]["labels"].get("gala.dev/rank"), pod["metadata"]["uid"]
             if rank is None or uid in self.ended:
                 continue  # requests go by name, so a dead pod's successor might answer
@@ -56,7 +60,7 @@ class ChaosMonkey:
     def kill(self, rank: int, by_signal: bool) -> bool:
         """Kill the learner's process on the node, or force-delete its pod. Return False if it has no live pod."""
         name = f"{RUN}-{rank}"
-        pod = self.namespace.get("pods", name)
+        pod = self.list_pods().get(name)
         if pod is None or pod["metadata"]["uid"] in self.ended or pod["status"]["phase"] not in ("Pending", "Running"):
             return False
         self.ended.add(pod["metadata"]["uid"])
@@ -113,7 +117,7 @@ def test_a_run_survives_the_killing_of_random_learners_and_of_the_operator(names
             namespace.kubectl("delete", "pod", operator_pod(namespace), "--force", "--grace-period=0", "--wait=false")
 
     def replaced() -> bool:
-        uids = {pod["metadata"]["uid"] for pod in namespace.pods(RUN).values()}
+        uids = {pod["metadata"]["uid"] for pod in monkey.list_pods().values()}
         return len(uids) == LEARNERS and not uids & monkey.ended
 
     # Wait for the last victim's replacement too, so that its failure is in the status.

@@ -31,7 +31,7 @@ def dashboard(
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
-    """Show the runs of this machine and of a cluster in the browser.
+    """Show local and cluster runs on a live page in the browser.
 
     The live page has each run's ring, curves, events, logs and results. It only reads, and listens only on localhost.
     """
