@@ -34,11 +34,17 @@ LABELS: Final = {
 }
 COLOURS: Final = {RING: "#2f5fd0", ONE_PEER: "#7fa2ee", SYNCHRONOUS: "#d9822b", STABLE_BASELINES3: "#9aa0a8"}
 CONDITIONS: Final = {"even": "Even simulators", "uneven": "Uneven simulators", "losses": "A learner lost every minute"}
-INK, MUTED, GRID = "#1b1d21", "#5f646d", "#e3e5e9"
+PAGE, INK, MUTED, GRID = "#f6f6f3", "#1b1d21", "#5f646d", "#dcdee2"
+DARK: Final = {PAGE: "#1c1e22", INK: "#eceded", MUTED: "#9da3ad", GRID: "#3a3e46", COLOURS[RING]: "#5580e8"}
+"""The colours that change in a dark theme."""
 STYLE: Final[dict[Any, Any]] = {
     "svg.fonttype": "none",
     "svg.hashsalt": "gala",
     "font.size": 10,
+    "figure.facecolor": PAGE,
+    "figure.constrained_layout.h_pad": 0.1,
+    "figure.constrained_layout.w_pad": 0.12,
+    "axes.facecolor": PAGE,
     "text.color": INK,
     "axes.labelcolor": MUTED,
     "axes.edgecolor": GRID,
@@ -80,13 +86,14 @@ def print_table(runs: list[Run], field: str, column: str, show: Callable[[float]
 
 def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
     """Draw a bar for each contender's median time, and a dot for each seed."""
-    longest = max(select(runs, "seconds", task=CHARTED_TASK, condition=condition))
+    longest = max(filter(math.isfinite, select(runs, "seconds", task=CHARTED_TASK, condition=condition)))
     for row, (name, colour) in enumerate(COLOURS.items()):
         seconds = select(runs, "seconds", task=CHARTED_TASK, condition=condition, contender=name)
-        median = statistics.median(seconds)
+        median, reached = statistics.median(seconds), list(filter(math.isfinite, seconds))
         axes.barh(row, median, 0.68, color=colour)
-        axes.plot(seconds, [row] * len(seconds), "o", color=INK, markersize=2.5, alpha=0.6)
-        axes.text(max(seconds) + 0.04 * longest, row, f"{median:.0f} s", va="center")
+        axes.plot(reached, [row] * len(reached), "o", color=INK, markersize=2.5, alpha=0.6)
+        label = f"{median:.0f} s{'' if reached == seconds else '*'}"
+        axes.text(max(reached) + 0.04 * longest, row, label, va="center")
     axes.set_title(CONDITIONS[condition], loc="left", fontsize=10, color=MUTED)
     axes.set(xlim=(0, 1.32 * longest), ylim=(len(COLOURS) - 0.5, -0.5), xticks=[])
     axes.set_yticks(range(len(COLOURS)), [LABELS[name] for name in COLOURS], color=INK)
@@ -96,12 +103,12 @@ def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
 
 def draw_times(runs: list[Run]) -> Figure:
     """Draw the time to the goal in each condition."""
-    figure = Figure(figsize=(9, 2.5), layout="constrained")
+    figure = Figure(figsize=(9, 2.8), layout="constrained")
     for axes, condition in zip(figure.subplots(1, len(CONDITIONS), sharey=True), CONDITIONS, strict=True):
         draw_condition(axes, runs, condition)
     title = "Time to solve Pendulum with 64 slow simulators; shorter is better"
     figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
-    note = "Bars: medians. Dots: seeds. Each panel has its own scale."
+    note = "Bars: medians. Dots: seeds. Each panel has its own scale. * A seed did not get there."
     figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)
     return figure
 
@@ -126,6 +133,16 @@ def draw_steps(runs: list[Run]) -> Figure:
     return figure
 
 
+def save(figure: Figure, file: Path) -> None:
+    """Write a figure as SVG that follows the reader's theme."""
+    figure.savefig(file, metadata={"Date": None, "Creator": None})
+    svg = file.read_text()
+    for colour in DARK:
+        svg = svg.replace(colour, f"var(--{colour[1:]}, {colour})")
+    dark = "".join(f"--{light[1:]}: {colour};" for light, colour in DARK.items())
+    file.write_text(svg.replace("</style>", f"@media (prefers-color-scheme: dark) {{:root {{{dark}}}}}</style>", 1))
+
+
 def main() -> None:
     """Write both figures and print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
@@ -137,8 +154,8 @@ def main() -> None:
     print_table(steps, "thousands", "learners", "{:.1f}".format)
     print_table(steps, "cpu_seconds_per_learner", "learners", "{:.1f}".format)
     with matplotlib.rc_context(STYLE):
-        draw_times(times).savefig(folder / "time-to-return.svg", metadata={"Date": None, "Creator": None})
-        draw_steps(steps).savefig(folder / "steps-to-return.svg", metadata={"Date": None, "Creator": None})
+        save(draw_times(times), folder / "time-to-return.svg")
+        save(draw_steps(steps), folder / "steps-to-return.svg")
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from typing import Final
 RESULTS: Final = Path(__file__).parents[1] / "docs/results"
 SUITES: Final = {
     "atari": ("Atari, 10 million steps", "GALA-A2C, one seed", "published A2C"),
-    "mujoco": ("MuJoCo, 1 million steps", "GALA-PPO, three seeds", "published PPO"),
+    "mujoco": ("MuJoCo, 1 million steps", "GALA-PPO, one seed", "published PPO"),
 }
 """Each chart's title, and the labels of GALA's bars and of the baseline's."""
 
