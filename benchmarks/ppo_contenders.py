@@ -25,7 +25,7 @@ STABLE_BASELINES3: Final = "Stable-Baselines3"
 
 
 class Task(NamedTuple):
-    """A task's goal and settings. Each learning rate is the best of `steps_to_return --rates` with seed 0."""
+    """A task's goal and settings. Our two learning rates are the best of `steps_to_return --rates` with seed 0."""
 
     threshold: float
     max_steps: int
