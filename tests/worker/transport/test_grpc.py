@@ -257,14 +257,21 @@ def test_a_node_without_ipv6_is_listened_on_all_the_same(monkeypatch):
     assert address.listening_address("run-0.run.default.svc:7070") == "0.0.0.0:7070"
 
 
-@pytest.mark.slow
-def test_a_network_that_is_cut_is_waited_for_as_long_as_the_plan_says(ring):
-    made = ring(2)
-    made.connect()
-    limits = set()
+def read_user_timeouts():
+    """Return the TCP_USER_TIMEOUT of this process's TCP sockets, by inode."""
+    limits = {}
     for entry in Path("/proc/self/fd").iterdir():
         with contextlib.suppress(OSError):  # closed meanwhile, or not TCP
             if entry.is_socket():  # for any other file, `fromfd` raises and leaks its duplicate of the descriptor
                 with socket.fromfd(int(entry.name), socket.AF_INET, socket.SOCK_STREAM) as connection:
-                    limits.add(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT))
+                    limits[entry.stat().st_ino] = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+    return limits
+
+
+@pytest.mark.slow
+def test_a_network_that_is_cut_is_waited_for_as_long_as_the_plan_says(ring):
+    earlier = read_user_timeouts()  # clients of other tests may have left connections open
+    made = ring(2)
+    made.connect()
+    limits = {limit for inode, limit in read_user_timeouts().items() if inode not in earlier}
     assert limits == {0}, "gRPC set TCP_USER_TIMEOUT, so the kernel would close the connection earlier"
