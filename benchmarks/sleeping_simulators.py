@@ -32,7 +32,7 @@ SLOW_FACTOR: Final = 2.0
 """The factor on the last learner's step and reset times, if times are uneven."""
 
 Times = Literal["even", "uneven", "none"]
-"""How long steps take. With `none` the simulators do not sleep."""
+"""The distribution of step times. With `none` the simulators do not sleep."""
 
 
 class TimedSimulator(gym.Wrapper):

@@ -50,7 +50,7 @@ class Paced(gymnasium.Wrapper):
     def step(self, action):
         self.steps += 1
         if self.steps % 8 == 0:
-            time.sleep(0.025)
+            time.sleep(0.025)  # keeps the speed independent of free cores
         return super().step(action)
 """
 
@@ -77,7 +77,7 @@ def record(page: Page, run: Path, launcher: subprocess.Popen[bytes]) -> tuple[li
             frames.append(Image.open(io.BytesIO(page.screenshot(clip=SHOWN))).convert("RGB"))
             due = share() + FRAME_EVERY
             while share() < due and not is_done():
-                time.sleep(0.2)
+                time.sleep(0.2)  # the run advances in other processes
 
     page.locator("#plot canvas").wait_for()
     page.wait_for_function("() => document.querySelector('progress').position > 0.1", polling=200)

@@ -16,7 +16,7 @@ from gala.support.safe_json import count, number, text
 SLOW_SHARE: Final = 0.5
 """A learner is slow below this share of the median speed of the others."""
 MAX_EDGES: Final = 2048
-"""Of more edges, only each learner's nearest are drawn. A complete graph of 256 learners has 65,280."""
+"""The edge count above which only each learner's nearest are drawn. A complete graph of 256 has 65,280."""
 ACTIVE: Final = ("training", "waiting")
 _CONDITIONS: Final[Mapping[str, Condition]] = {
     "starting": "starting",
@@ -29,7 +29,7 @@ _CONDITIONS: Final[Mapping[str, Condition]] = {
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Report:
-    """What a source knows about one learner."""
+    """One learner's state, as read from a run folder or a cluster."""
 
     state: str
     """The state in its /status; or `stopped`, `lost`, or `silent` if it does not answer and the cause is unknown."""

@@ -102,7 +102,7 @@ def show_logs(folder: Path, *, rank: str | None, tail: int | None, follow: bool,
         if is_last:
             break
         tail = None
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)  # other processes append to the logs
     if not offsets:
         remedy = f"it has those of {', '.join(map(str, files))}" if files else "name a run's folder, such as runs/pong"
         raise UsageError(f"{folder} has no log of {'a learner' if rank is None else _describe(rank)}; {remedy}")

@@ -1,4 +1,4 @@
-"""What an init container gets from the learner's container, and what it does not."""
+"""The settings that init containers inherit from the learner's container, and those that they do not."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ MAX_DELAY: Final = timedelta(minutes=5)
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class GangDecision:
-    """What a run does about the pods that it holds."""
+    """The decision to keep a run's pods, release them, or create them again."""
 
     status: GangStatus | None = None
     """The next `status.gang`."""
