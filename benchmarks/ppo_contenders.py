@@ -19,7 +19,6 @@ from sleeping_simulators import LEARNERS, SIMULATORS, STEP_SECONDS, Times
 
 RING: Final = "GALA-PPO, Ring"
 ONE_PEER: Final = "GALA-PPO, OnePeerExponential"
-WHOLE_ROLLOUTS: Final = "GALA-PPO, whole rollouts"
 SYNCHRONOUS: Final = "PPO"
 STABLE_BASELINES3: Final = "Stable-Baselines3"
 
@@ -86,7 +85,6 @@ def write_run(folder: Path, entry: Entry, times: Times) -> Path:
             "rolloutLength": 32,
             "minibatches": 4,
             "recomputeAdvantages": name != STABLE_BASELINES3,
-            **({"rollingWindow": False} if name == WHOLE_ROLLOUTS else {}),
         },
         "policy": {"initialLogStd": task.initial_log_std},
         "topology": {"type": "OnePeerExponential" if name == ONE_PEER else "Ring"},

@@ -20,7 +20,7 @@ import matplotlib
 from contenders import BENCHMARKS
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from ppo_contenders import ONE_PEER, RING, STABLE_BASELINES3, SYNCHRONOUS, TASKS, WHOLE_ROLLOUTS
+from ppo_contenders import ONE_PEER, RING, STABLE_BASELINES3, SYNCHRONOUS, TASKS
 
 Run = dict[str, Any]
 
@@ -28,7 +28,6 @@ CHARTED_TASK: Final = "Pendulum-v1"
 LABELS: Final = {
     RING: "GALA-PPO, ring",
     ONE_PEER: "GALA-PPO, one-peer graph",
-    WHOLE_ROLLOUTS: "GALA-PPO, whole rollouts",
     SYNCHRONOUS: "synchronous PPO",
     STABLE_BASELINES3: "Stable-Baselines3",
 }

@@ -23,7 +23,6 @@ from ppo_contenders import (
     RING,
     SYNCHRONOUS,
     TASKS,
-    WHOLE_ROLLOUTS,
     Entry,
     find_crossing,
     print_result,
@@ -31,8 +30,8 @@ from ppo_contenders import (
     start_together,
 )
 
-CONTENDERS: Final = (SYNCHRONOUS, RING, ONE_PEER, WHOLE_ROLLOUTS)
-MIN_LEARNERS: Final = {SYNCHRONOUS: 1, RING: 2, WHOLE_ROLLOUTS: 2, ONE_PEER: 8}
+CONTENDERS: Final = (SYNCHRONOUS, RING, ONE_PEER)
+MIN_LEARNERS: Final = {SYNCHRONOUS: 1, RING: 2, ONE_PEER: 8}
 """For fewer than eight learners, `OnePeerExponential` differs little from a ring."""
 
 
