@@ -183,7 +183,7 @@ def test_conditions_are_a_list_keyed_by_type() -> None:
 
 
 def test_the_definition_fits_into_the_annotation_of_a_client_side_apply() -> None:
-    assert len(json.dumps(DEFINITION, separators=(",", ":"))) < 100_000  # kubectl stores it as compact JSON
+    assert len(json.dumps(DEFINITION, separators=(",", ":"))) < 200_000  # kubectl stores it as JSON, within 256 KiB
 
 
 def test_the_reference_has_a_row_for_every_field() -> None:
