@@ -13,9 +13,8 @@ from typing import Any, Final, Literal
 
 from gala import names
 from gala.crd.status_schema import RunStatus
-from gala.formats.notices import Notice
 from gala.formats.pod_status import LearnerState
-from gala.formats.worker_status import FinishRequest, RecentReturns, Score, Start, StorageStatus, TimeShares
+from gala.formats.worker_status import StorageStatus, WorkerStatus
 from gala.spec import GalaRun, parse
 
 PodPhase = Literal["Pending", "Running", "Succeeded", "Failed", "Unknown"]
@@ -194,55 +193,13 @@ class SupervisorReport:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class LearnerProgress:
-    """A learner's response to GET /status."""
+class LearnerProgress(WorkerStatus):
+    """A learner's response to GET /status, and the pod that it came from."""
 
-    rank: int
     pod_uid: str
     """Empty once the process that responded is known to have ended in a shared pod."""
-    state: str
-    """starting, training, waiting, stopping or finished."""
-    epoch: int
-    steps: int
-    """Environment steps of this learner."""
-    global_steps: int
-    """Environment steps of all learners, as far as this one knows."""
-    steps_per_second: float
-    mean_return: float | None = None
-    staleness: int | None = None
-    disagreement: float | None = None
-    """||x - m|| / ||x||, for its parameters x and the mixed ones m."""
-    in_peers: tuple[int, ...] = ()
-    """Ranks from which it receives messages."""
-    best: Score | None = None
-    """Its best greedy evaluation so far."""
-    device: str | None = None
-    """None for a worker image that does not report it."""
-    gpu_problem: str | None = None
-    """Reason why the requested GPU is unused."""
     results: ResultsProgress | None = None
     """Set once the learner has finished, if it can make the final model itself; the state is idle until asked."""
-    recent_returns: RecentReturns = ()
-    success_rate: float | None = None
-    network: str = ""
-    """Its network and number of parameters; empty if it reports none."""
-    notices: tuple[Notice, ...] = ()
-    storage: StorageStatus | None = None
-    """None for a run without storage."""
-    time_shares: TimeShares | None = None
-    gpu_utilization: float | None = None
-    """From 0 to 1."""
-    is_isolated: bool = False
-    """It has received from nobody for longer than `gossip.peerTimeoutSeconds`."""
-    evaluations: tuple[Score, ...] = ()
-    """Its latest greedy evaluations."""
-    finish_request: FinishRequest | None = None
-    stalled_seconds: float = 0.0
-    """See `worker_status.STALLED_SECONDS`."""
-    complaints: tuple[Notice, ...] = ()
-    incarnation: int | None = None
-    start: Start | None = None
-    """None while it is starting, and for a worker image that does not report it."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

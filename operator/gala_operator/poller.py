@@ -22,10 +22,8 @@ from typing import Any, Final, TypeVar
 import aiohttp
 
 from gala import names
-from gala.crd.status_schema import MAX_CAUSE, MAX_DEVICE, MAX_URI
+from gala.crd.status_schema import MAX_URI
 from gala.formats import access, pod_status, worker_status
-from gala.formats.complaints import read_complaints
-from gala.formats.notices import read_notices
 from gala.support import http_client
 from gala.support.safe_json import count, json_object, mapping, number, text
 from gala_operator.actions import WorkerRequest
@@ -280,7 +278,7 @@ class Poller:
                 self._cache.put_results(key, results)
             return results is not None
         progress = parse_learner_progress(answer, rank=rank, pod_uid=pod.uid)
-        if progress is None or answer.get(worker_status.RUN) != run.name:
+        if progress is None or progress.run != run.name:
             return False
         self._cache.put_progress(key, progress)
         return True
@@ -312,46 +310,9 @@ class Poller:
 
 def parse_learner_progress(answer: Mapping[str, Any], *, rank: int, pod_uid: str) -> LearnerProgress | None:
     """Parse a learner's /status; return None if it is not from that rank. A starting learner reports no figures."""
-    state = answer.get(worker_status.STATE)
-    if answer.get(worker_status.RANK) != rank or not isinstance(state, str):
-        return None
-    peers = answer.get(worker_status.IN_PEERS)
-    signals = worker_status.end_signals(answer)
-    return LearnerProgress(
-        rank=rank,
-        pod_uid=pod_uid,
-        state=state[:32],
-        epoch=count(answer, worker_status.EPOCH) or 0,
-        steps=count(answer, worker_status.STEPS) or 0,
-        global_steps=count(answer, worker_status.GLOBAL_STEPS) or 0,
-        steps_per_second=number(answer, worker_status.STEPS_PER_SECOND) or 0.0,
-        mean_return=number(answer, worker_status.MEAN_RETURN),
-        recent_returns=worker_status.recent_returns(answer),
-        success_rate=number(answer, worker_status.SUCCESS_RATE),
-        network=worker_status.network(answer)[:MAX_CAUSE],
-        notices=read_notices(answer),
-        complaints=read_complaints(answer),
-        incarnation=count(answer, worker_status.INCARNATION),
-        start=worker_status.start(answer),
-        staleness=count(answer, worker_status.STALENESS_UPDATES),
-        disagreement=number(answer, worker_status.RELATIVE_DISAGREEMENT),
-        in_peers=tuple(
-            peer
-            for peer in (peers if isinstance(peers, list) else [])[: names.MAX_LEARNERS]
-            if isinstance(peer, int) and not isinstance(peer, bool)
-        ),
-        best=signals.best,
-        evaluations=signals.recent,
-        finish_request=signals.request,
-        device=text(answer, worker_status.DEVICE)[:MAX_DEVICE] or None,
-        gpu_problem=text(answer, worker_status.GPU_PROBLEM)[:MAX_CAUSE] or None,
-        results=parse_results_progress(mapping(answer, worker_status.RESULTS), pod_uid=pod_uid),
-        storage=worker_status.storage(answer),
-        time_shares=worker_status.time_shares(answer),
-        gpu_utilization=worker_status.gpu_utilization(answer),
-        stalled_seconds=max(0.0, number(answer, worker_status.STALLED_SECONDS) or 0.0),
-        is_isolated=(number(answer, worker_status.ISOLATED_SECONDS) or 0.0) > 0,
-    )
+    results = parse_results_progress(mapping(answer, worker_status.RESULTS), pod_uid=pod_uid)
+    progress = LearnerProgress.read(answer, pod_uid=pod_uid, results=results)
+    return progress if progress.rank == rank and progress.state else None
 
 
 def parse_results_progress(answer: Mapping[str, Any], *, pod_uid: str) -> ResultsProgress | None:

@@ -3,15 +3,15 @@
 import pytest
 
 from gala.display.bottleneck import find_bottleneck
-from gala.formats.worker_status import TimeShares
+from gala.formats.worker_status import TimeShares, WorkerStatus
 
 
 def learner(*shares, gpu=None):
-    return {"timeShares": TimeShares(*shares).to_json(), "gpuUtilization": gpu}
+    return WorkerStatus.read({"timeShares": TimeShares(*shares).to_json(), "gpuUtilization": gpu})
 
 
 def test_the_bottleneck_is_the_largest_mean_share():
-    found = find_bottleneck([learner(0.8, 0.1, 0.1, 0, gpu=0.1), learner(0.2, 0.1, 0.6, 0.1, gpu=0.3), {}])
+    found = find_bottleneck([learner(0.8, 0.1, 0.1, 0, gpu=0.1), learner(0.2, 0.1, 0.6, 0.1, gpu=0.3), WorkerStatus()])
     assert str(found).startswith("simulators (50% of the time): give the learners more CPU")
     assert found.describe_shares() == "simulators 50%, acting 10%, learning 35%, gossip 5%; GPU utilisation 20%"
 
@@ -33,7 +33,7 @@ def test_the_advice_depends_on_the_bottleneck_and_the_gpu(document, name, advice
 
 @pytest.mark.parametrize(
     "document",
-    [{}, {"timeShares": None}, {"timeShares": {"acting": 1}}, learner(2, 0, 0, 0), learner(0, 0, 0, 0)],
+    [WorkerStatus(), WorkerStatus.read({"timeShares": {"acting": 1}}), learner(2, 0, 0, 0), learner(0, 0, 0, 0)],
 )
 def test_missing_or_malformed_shares_name_no_bottleneck(document):
     assert find_bottleneck([document]) is None

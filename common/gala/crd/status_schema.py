@@ -44,10 +44,8 @@ LEARNER_STATES = (
     *("pending", "starting", "training", "waiting", "stopping"),
     *("finished", "backing off", "failed", "lost"),
 )
-MAX_DEVICE: Final = 64
-"""Maximum length of a learner's `device`."""
-MAX_CAUSE: Final = 300
-"""Maximum length of a learner's `gpuProblem`: a status with 1,024 learners must fit into one object."""
+MAX_DEVICE: Final = worker_status.MAX_DEVICE
+MAX_CAUSE: Final = worker_status.MAX_CAUSE
 MAX_URI: Final = 1024
 MAX_CRASH_LOGS: Final = 16
 MAX_FAILED_NODES: Final = 3
@@ -174,6 +172,7 @@ class LearnerStatus(Record):
     gpu_problem: str | None = field("Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE)
     steps: Count64 | None = field("Environment steps of this learner.")
     steps_per_second: Number | None = field("Environment steps per second of this learner.")
+    sent_bytes_per_second: Number | None = field("Payload that it sends to other ranks, in bytes per second.")
     mean_return: Number | None = field("Mean return of its recent episodes.")
     staleness: Count64 | None = field(
         "Updates between receiving and mixing the last parameters; A3C, IMPALA: mean age, in updates."
@@ -313,7 +312,8 @@ class RunStatus(Record):
     epoch: Count64 | None = field("Epoch of the current plan; it increases when the plan changes.")
     steps: Count64 | None = field("Environment steps so far, over all learners.")
     steps_per_second: Number | None = field("Environment steps per second, over all learners.")
-    mean_return: Number | None = field("Mean return of the run's last 100 episodes.")
+    sent_bytes_per_second: Number | None = field("Payload that all learners send to each other, in bytes per second.")
+    mean_return: Number | None = field("Mean return of the run's recent training episodes.")
     success_rate: Number | None = field("Share of recent episodes that ended with is_success, over all learners.")
     disagreement: Number | None = field("Largest relative distance between a learner's parameters and a neighbour's.")
     conventions: Count32 | None = field(

@@ -168,7 +168,7 @@ def _report(run: RunView, entry: Mapping[str, Any], pod: Pod | None, answer: Ans
         if time.monotonic() - answer.time <= FRESH_SECONDS:
             state, status = text(answer.status, worker_status.STATE), answer.status
         else:
-            status = {**entry, worker_status.OUT_PEERS: answer.status.get(worker_status.OUT_PEERS)}
+            status = {**entry, "outPeers": answer.status.get("outPeers")}
     if state in _LOST:
         state = "lost"
     elif run.state == "Suspended" or (run.ended and state != "finished"):

@@ -80,7 +80,7 @@ class RunMirror:
 
         def priority(rank: int) -> tuple[bool, float]:
             planned, answer = plan.learners[rank].out_peers, self.answers.get(rank)
-            is_regular = answer is None or answer.status.get(worker_status.OUT_PEERS) == list(planned)
+            is_regular = answer is None or answer.status.get("outPeers") == list(planned)
             return is_regular and all(peer in running for peer in planned), self._asked.get(rank, -math.inf)
 
         if time.monotonic() < self._next_request:

@@ -82,7 +82,7 @@ def build_ring(plan: RunPlan, reports: Mapping[int, Report]) -> Ring:
 
 
 def _judge_active(rank: int, report: Report, speeds: Mapping[int, float], *, is_bypassed: bool) -> Condition:
-    if number(report.status, worker_status.ISOLATED_SECONDS) or report.status.get("isolated") is True:
+    if number(report.status, "isolatedSeconds") or report.status.get("isolated") is True:
         return "isolated"
     if is_bypassed:  # it is back, and its in-peers have not found it yet
         return "catching up"
@@ -102,7 +102,7 @@ def _find_edges(plan: RunPlan, reports: Mapping[int, Report]) -> list[Edge]:
     present = {rank for rank in plan.ranks if reports[rank].state not in ("lost", "starting")}
     for learner in plan.learners:
         report, planned = reports[learner.rank], set(learner.out_peers)
-        reported = report.status.get(worker_status.OUT_PEERS)
+        reported = report.status.get("outPeers")
         if report.state in ACTIVE and isinstance(reported, list):
             peers = sorted(present.intersection(map(count, reported)))
             edges += (Edge(learner.rank, peer, "used" if peer in planned else "bypass") for peer in peers)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Any, Final
+from typing import Final, Protocol
 
-from gala.formats import worker_status
 from gala.formats.worker_status import TimeShares
 
 BUSY_GPU: Final = 0.8
@@ -52,17 +51,22 @@ class Bottleneck:
         return f"{self.name} ({self.share:.0%} of the time): {self.advice}"
 
 
-def find_bottleneck(learners: Iterable[Mapping[str, Any]]) -> Bottleneck | None:
-    """Return the bottleneck of a run, or None if no learner has measured its time.
+class Usage(Protocol):
+    """A learner's use of its time and its GPU, as in `WorkerStatus`."""
 
-    `learners` holds one untrusted document per learner: a /status response, a `train` record or an entry of
-    `status.learnerStatuses`.
-    """
-    documents = list(learners)
-    measured = [shares for shares in map(worker_status.time_shares, documents) if shares is not None and any(shares)]
+    @property
+    def time_shares(self) -> TimeShares | None: ...
+
+    @property
+    def gpu_utilization(self) -> float | None: ...
+
+
+def find_bottleneck(learners: Collection[Usage]) -> Bottleneck | None:
+    """Return the bottleneck of a run, or None if no learner has measured its time."""
+    measured = [each.time_shares for each in learners if each.time_shares is not None and any(each.time_shares)]
     if not measured:
         return None
     mean = TimeShares(*map(fmean, zip(*measured, strict=True)))
-    gpus = [share for share in map(worker_status.gpu_utilization, documents) if share is not None]
+    gpus = [each.gpu_utilization for each in learners if each.gpu_utilization is not None]
     name = TimeShares._fields[mean.index(max(mean))]
     return Bottleneck(name=name, shares=mean, gpu_utilization=fmean(gpus) if gpus else None)

@@ -1,10 +1,11 @@
-"""Rendering of a run's progress as a table or a plain line. No I/O."""
+"""A run at one moment, and its rendering as a table or a plain line. No I/O."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
 from rich.console import Group, RenderableType
 from rich.progress_bar import ProgressBar
@@ -13,6 +14,7 @@ from rich.text import Text
 
 from gala import scores
 from gala.algorithms import ALGORITHMS, UNKNOWN
+from gala.formats.worker_status import TimeShares, WorkerStatus
 from gala.support import durations
 
 STATE_STYLES = {
@@ -31,11 +33,13 @@ STATE_STYLES = {
 }
 ACTIVE_STATES = ("training", "waiting")
 EXCLUDED_STATES = ("given up", "failed")
+LOST_STATES = ("backing off", "lost", *EXCLUDED_STATES)
+FAULTY_STATES = (*LOST_STATES, "silent", "stalled")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LearnerRow:
-    """One learner's row. None means unknown."""
+    """One learner, as the terminal, `gala status` and the dashboard show it. None means unknown."""
 
     rank: int
     state: str
@@ -44,17 +48,50 @@ class LearnerRow:
     """The steps of this learner alone."""
     steps_per_second: float | None = None
     mean_return: float | None = None
-    """The mean raw return of its last 100 episodes."""
+    """The mean raw return of its recent episodes."""
     staleness: int | None = None
     """Local updates between the last message's arrival and its mixing. For A3C and IMPALA, the mean age in updates."""
     disagreement: float | None = None
     """||x - m|| / ||x|| at the last mixing."""
     restarts: int = 0
+    sent_bytes_per_second: float | None = None
+    time_shares: TimeShares | None = None
+    gpu_utilization: float | None = None
+    out_peers: Sequence[int] | None = None
+    is_isolated: bool = False
+    node: str = ""
+    detail: str = ""
+    """The cause of its state, or its latest complaint; may be empty."""
+
+    @classmethod
+    def from_status(cls, status: WorkerStatus, **known: Any) -> LearnerRow:
+        """Return the row for a learner's response. `known` are the fields that the caller knows better."""
+        has_figures = status.state != "starting"
+        fields: dict[str, Any] = {
+            "rank": status.rank,
+            "state": "stalled" if status.stalled_seconds else status.state or "training",
+            "steps": status.steps if has_figures else None,
+            "steps_per_second": status.steps_per_second if has_figures else None,
+            "detail": status.complaints[-1].message if status.complaints else "",
+            **{name: getattr(status, name) for name in _REPORTED},
+        }
+        row = cls(**fields | known)
+        return row if row.state in ACTIVE_STATES else row.without_rates()
+
+    def without_rates(self) -> LearnerRow:
+        """Return the row without the figures that hold only while the learner works."""
+        return replace(self, steps_per_second=None, sent_bytes_per_second=None)
+
+
+_REPORTED: Final = (
+    *("mean_return", "staleness", "disagreement", "sent_bytes_per_second"),
+    *("time_shares", "gpu_utilization", "out_peers", "is_isolated"),
+)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RunSnapshot:
-    """The run at one moment."""
+    """The run at one moment. Every view of a run shows this, so that no two can disagree."""
 
     name: str
     environment: str
@@ -66,7 +103,6 @@ class RunSnapshot:
     wall_seconds: float
     unit: str = "steps"
     """Unused; it is a released name."""
-    """The label for step counts."""
     note: str = ""
     """The launcher's current activity, if it is not training."""
     hint: str = "Ctrl-C stops the run and prints how to resume it"
@@ -74,14 +110,25 @@ class RunSnapshot:
     evaluation: str = ""
     """The final evaluation's progress, once it has run for a few seconds."""
     run_return: float | None = None
-    """The mean raw return of the run's last 100 episodes, whichever learners played them."""
+    """The mean raw return of the run's recent episodes, whichever learners played them."""
     success_rate: float | None = None
     """The fraction of recent episodes that ended with `is_success`; None if the environment does not report it."""
+    algorithm: str = ""
+    state: str = ""
+    """One of a GalaRun's states; or locally Finishing, Stopping, Stopped, Interrupted, Fetched or Unknown."""
+    warnings: Sequence[str] = ()
+    notices: Sequence[str] = ()
+
+    @property
+    def blockers(self) -> list[int]:
+        """The essential ranks that are faulty. While there is one, nobody trains."""
+        essential = set(ALGORITHMS.get(self.algorithm, UNKNOWN).essential_ranks(len(self.learners)))
+        return [row.rank for row in self.learners if row.rank in essential and row.state in FAULTY_STATES]
 
     @property
     def steps_per_second(self) -> float:
         """The throughput of all learners together."""
-        return math.fsum(row.steps_per_second or 0.0 for row in self.learners)
+        return 0.0 if self.blockers else math.fsum(row.steps_per_second or 0.0 for row in self.learners)
 
     @property
     def mean_return(self) -> float | None:
@@ -171,11 +218,14 @@ def build_progress_bar(share: float, *labels: Text) -> Table:
 
 def format_progress_line(snapshot: RunSnapshot) -> str:
     """Return the run's progress as one line, for logs and pipes."""
+    finished = sum(row.state == "finished" for row in snapshot.learners)
+    learners = f"{snapshot.num_active or finished} of {len(snapshot.learners)} learners"
+    learners += " finished" if finished and not snapshot.num_active else ""
     return snapshot.evaluation or (
         f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} steps "
         f"({snapshot.share:.1%}), {format_count(snapshot.steps_per_second)}/s, "
         f"{format_return(snapshot)}, "
-        f"{snapshot.num_active} of {len(snapshot.learners)} learners, ETA {format_duration(snapshot.eta_seconds)}"
+        f"{learners}, ETA {format_duration(snapshot.eta_seconds)}"
     )
 
 
@@ -202,6 +252,14 @@ def format_duration(seconds: float | None) -> str:
 def format_count(value: float | None) -> str:
     """Format a value as an integer with thousands separators; `-` for None."""
     return "-" if value is None else f"{value:,.0f}"
+
+
+def format_traffic(bytes_per_second: float | None) -> str:
+    """Format a data rate as `950 B/s`, `36.6 kB/s` or `1.2 GB/s`; `-` for None."""
+    if bytes_per_second is None:
+        return "-"
+    size, prefix = next((it for it in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if bytes_per_second >= it[0]), (1, ""))
+    return f"{round(bytes_per_second / size, 1):g} {prefix}B/s"
 
 
 def format_score(value: float | None) -> str:

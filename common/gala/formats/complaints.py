@@ -9,10 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from gala.formats import worker_status
 from gala.formats.notices import GENERAL, Notice, parse_notice
 from gala.support.safe_json import at, items
 
+COMPLAINTS: Final = "complaints"
+"""The key in /status of the list of complaints."""
+COMPLAINT: Final = "complaint"
+"""The key of the last one's message, which is empty if there is none."""
 CHECKPOINT_FAILED: Final = "CheckpointFailed"
 EVALUATION_FAILED: Final = "EvaluationFailed"
 BEST_MODEL_NOT_SAVED: Final = "BestModelNotSaved"
@@ -28,14 +31,14 @@ CONTINUES: Final = "; training continues"
 def write_complaints(messages: Mapping[str, str]) -> dict[str, Any]:
     """Return the keys of a /status response for these messages by kind, oldest first."""
     return {
-        worker_status.COMPLAINT: ["", *messages.values()][-1],
-        worker_status.COMPLAINTS: [{"kind": kind, "message": message} for kind, message in messages.items()],
+        COMPLAINT: ["", *messages.values()][-1],
+        COMPLAINTS: [{"kind": kind, "message": message} for kind, message in messages.items()],
     }
 
 
 def read_complaints(answer: Mapping[str, Any]) -> tuple[Notice, ...]:
     """Return the complaints in a /status response. A worker before 0.3.0 reports only its latest, without a kind."""
-    found = items(answer, worker_status.COMPLAINTS)[:MAX_COMPLAINTS]
+    found = items(answer, COMPLAINTS)[:MAX_COMPLAINTS]
     pairs = [(each.get("kind"), each.get("message")) for each in found]
-    parsed = (parse_notice(*pair) for pair in pairs or [(GENERAL, at(answer, worker_status.COMPLAINT))])
+    parsed = (parse_notice(*pair) for pair in pairs or [(GENERAL, at(answer, COMPLAINT))])
     return tuple(filter(None, parsed))

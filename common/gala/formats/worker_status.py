@@ -1,100 +1,53 @@
-"""Keys of a worker's GET /status response that GALA's programs read.
+"""A worker's GET /status response: its keys, and `WorkerStatus`, the one reader of a learner's.
 
 Learners build the response in `gala_worker.observability.telemetry`, the results pod in `gala_worker.results.server`.
-The operator's poller and the local launcher treat it as untrusted input. Any other keys are only for people to read.
+It is untrusted input to the operator, the launcher and the dashboard. docs/metrics.md describes every key.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, Literal, NamedTuple, get_args
+from dataclasses import dataclass
+from typing import Any, Final, Literal, NamedTuple, Self, get_args
 
+from gala import names
+from gala.formats.complaints import COMPLAINT as COMPLAINT
+from gala.formats.complaints import read_complaints
+from gala.formats.notices import Notice, read_notices
 from gala.support.safe_json import at, count, mapping, number, text
 
-# Every worker.
-
+# The keys of a learner that code outside its telemetry names. `WorkerStatus` says what they mean.
 RUN: Final = "run"
-"""The run's name."""
 UID: Final = "uid"
-"""The run's uid, so that a client notices when an address belongs to another run."""
 STATE: Final = "state"
-"""A learner: starting, training, waiting, stopping or finished. The results pod: collecting, evaluating, storing,
-ready or failed."""
-
-# Learners. The numbers are present once training has begun.
-
 RANK: Final = "rank"
 EPOCH: Final = "epoch"
-"""Epoch of the plan that the learner follows."""
 STEPS: Final = "steps"
-"""Steps of this learner."""
 GLOBAL_STEPS: Final = "globalSteps"
-"""Steps of all learners, as far as this one knows."""
 TOTAL_STEPS: Final = "totalSteps"
-"""Steps after which the run ends, according to the learner's plan."""
 STEPS_PER_SECOND: Final = "stepsPerSecond"
-"""Steps per second of this learner."""
 MEAN_RETURN: Final = "meanReturn"
-"""Mean return of its latest episodes; null until the first has ended."""
-RECENT_RETURNS: Final = "recentReturns"
-"""Its last `RECENT_EPISODES` episodes, oldest first, each as [global steps at its end, return]."""
-RECENT_EPISODES: Final = 100
 SUCCESS_RATE: Final = "successRate"
-"""The share of its latest episodes that ended with a true `is_success`; absent if the environment reports none."""
 INFO: Final = "info"
-"""An object with the mean of each of `spec.environment.infoKeys` over its latest episodes; absent without any."""
 NETWORK: Final = "network"
-"""An object with the network's `name`, a one-line `description` and its number of `parameters`; null for a
-custom trainer. The model card has it too."""
-MAX_TEXT_LENGTH: Final = 600
 STALENESS_UPDATES: Final = "stalenessUpdates"
-"""Updates between the arrival of the last mixed message and its mixing. A3C and IMPALA: mean age, in updates."""
 RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
-"""||x - m|| / ||x||."""
 IN_PEERS: Final = "inPeers"
-"""List of the ranks that it receives from."""
-OUT_PEERS: Final = "outPeers"
-"""List of the ranks that it sends to, with the substitutes for those that are gone."""
-ISOLATED_SECONDS: Final = "isolatedSeconds"
-"""Seconds for which a gossip learner has received from nobody although the plan has other learners; 0 until that has
-lasted longer than `gossip.peerTimeoutSeconds`."""
 STALLED_SECONDS: Final = "stalledSeconds"
-"""Seconds since a training learner's last step or update; 0 until that is unusually long, and 30 s at least."""
 BEST: Final = "bestEvaluation"
-"""The greedy evaluation with the highest mean return so far: an object with `MEAN_RETURN` and the `GLOBAL_STEPS` of the
-evaluated parameters. Null before the first."""
-RECENT_EVALUATIONS: Final = "recentEvaluations"
-"""The last `MAX_EVALUATIONS` greedy evaluations of this process, oldest first, each as [global steps, mean return]."""
-MAX_EVALUATIONS: Final = 100
-FINISH_REQUEST: Final = "finishRequest"
-"""An object with the id of the `callback` that has asked to end the run, and the `GLOBAL_STEPS` then; else null."""
-COMPLAINT: Final = "complaint"
-"""The message of the last of `COMPLAINTS`; empty if there is none."""
-COMPLAINTS: Final = "complaints"
-"""A list of the operations that fail at present; see `gala.formats.complaints`."""
-INCARNATION: Final = "incarnation"
-"""A number that tells this process from the rank's earlier ones."""
-START: Final = "start"
-"""The state that this process began with, as `Start.to_json` writes it; null until it has one."""
 DEVICE: Final = "device"
-"""The torch device that the learner computes on, such as "cpu" or "cuda:0"."""
 GPU_PROBLEM: Final = "gpuProblem"
-"""The reason why a requested GPU is unused, as a sentence; empty if it is used or none was requested."""
 TIME_SHARES: Final = "timeShares"
-"""An object with the fields of `TimeShares`; null until they have been measured."""
 GPU_UTILIZATION: Final = "gpuUtilization"
-"""The share of recent time, 0 to 1, in which its GPU ran a kernel of any process. Null without a GPU or NVML."""
 STORAGE: Final = "storage"
-"""The state of its uploads, as `StorageStatus.to_json` writes it; absent without `spec.storage`."""
 RESULTS: Final = "results"
 """Present once the learner has finished: an object with the results pod's keys (below), for the final model that the
 learner makes on POST /finalize. Null if it cannot make one."""
 IDLE: Final = "idle"
 """The `STATE` in `RESULTS` before POST /finalize."""
 
-# The results pod.
-
+# The results pod. Its `STATE` is collecting, evaluating, storing, ready or failed.
 MESSAGE: Final = "message"
 """Its progress, or the reason why there is no result, as a sentence."""
 CARD: Final = "card"
@@ -105,11 +58,20 @@ URI: Final = "uri"
 """The final model's file in the run's storage, once the state is ready; null or absent without `spec.storage`."""
 STORING: Final = "storing"
 """Its `STATE` from the end of the evaluation until the results are in the run's storage."""
-
-# The model card.
-
 EVALUATION_ERROR: Final = "evaluationError"
-"""The reason why the final model has no greedy score; absent if it has one."""
+"""In the model card: the reason why the final model has no greedy score; absent if it has one."""
+
+RECENT_EPISODES: Final = 100
+MAX_EVALUATIONS: Final = 100
+MAX_TEXT_LENGTH: Final = 600
+MAX_DEVICE: Final = 64
+MAX_CAUSE: Final = 300
+"""Maximum length of a learner's `gpuProblem`: a status with 1,024 learners must fit into one object."""
+
+Origin = Literal["checkpoint", "storage", "peer", "none"]
+"""The source of a starting learner's state. With `none` it begins with seeded or pretrained parameters."""
+RecentReturns = tuple[tuple[int, float], ...]
+"""One learner's latest episodes, oldest first: the global steps at the episode's end, and its return."""
 
 
 class Score(NamedTuple):
@@ -121,17 +83,6 @@ class Score(NamedTuple):
     """Steps of all learners at the time of the evaluated parameters."""
 
 
-def best_score(answer: Mapping[str, Any]) -> Score | None:
-    """Return the `BEST` evaluation in a learner's /status response, or None if it is missing or malformed."""
-    best = mapping(answer, BEST)
-    mean_return, steps = number(best, MEAN_RETURN), count(best, GLOBAL_STEPS)
-    return None if mean_return is None or steps is None else Score(mean_return, steps)
-
-
-Origin = Literal["checkpoint", "storage", "peer", "none"]
-"""The source of a starting learner's state. With `none` it begins with seeded or pretrained parameters."""
-
-
 class Start(NamedTuple):
     """The state that a learner's process began with."""
 
@@ -139,14 +90,8 @@ class Start(NamedTuple):
     global_steps: int
 
     def to_json(self) -> dict[str, Any]:
-        """Return the value of `START`."""
+        """Return the value of `start`."""
         return {"origin": self.origin, GLOBAL_STEPS: self.global_steps}
-
-
-def start(answer: Mapping[str, Any]) -> Start | None:
-    """Return the `START` of a /status response, or None if it is missing or malformed."""
-    origin, steps = at(answer, START, "origin"), count(answer, START, GLOBAL_STEPS)
-    return Start(origin, steps) if origin in get_args(Origin) and steps is not None else None
 
 
 class FinishRequest(NamedTuple):
@@ -156,7 +101,7 @@ class FinishRequest(NamedTuple):
     global_steps: int
 
     def to_json(self) -> dict[str, Any]:
-        """Return the value of `FINISH_REQUEST`."""
+        """Return the value of `finishRequest`."""
         return {"callback": self.callback, GLOBAL_STEPS: self.global_steps}
 
 
@@ -166,15 +111,6 @@ class EndSignals(NamedTuple):
     best: Score | None = None
     recent: tuple[Score, ...] = ()
     request: FinishRequest | None = None
-
-
-def end_signals(answer: Mapping[str, Any]) -> EndSignals:
-    """Return the `BEST`, `RECENT_EVALUATIONS` and `FINISH_REQUEST` of a response, without what is malformed."""
-    found = at(answer, RECENT_EVALUATIONS)
-    pairs = _parse_pairs(found[-MAX_EVALUATIONS:] if isinstance(found, list) else [])
-    callback, steps = text(answer, FINISH_REQUEST, "callback"), count(answer, FINISH_REQUEST, GLOBAL_STEPS)
-    request = FinishRequest(callback[:MAX_TEXT_LENGTH], steps) if callback and steps else None
-    return EndSignals(best_score(answer), tuple(Score(value, steps) for steps, value in pairs), request)
 
 
 class TimeShares(NamedTuple):
@@ -190,24 +126,11 @@ class TimeShares(NamedTuple):
         """Return the value of `TIME_SHARES`."""
         return {name: round(share, 3) for name, share in self._asdict().items()}
 
-
-def time_shares(answer: Mapping[str, Any]) -> TimeShares | None:
-    """Return the `TIME_SHARES` of a /status response, a `train` record or an entry of `status.learnerStatuses`.
-
-    Returns None if they are missing or malformed.
-    """
-    shares = [share for name in TimeShares._fields if (share := _fraction(answer, TIME_SHARES, name)) is not None]
-    return TimeShares(*shares) if len(shares) == len(TimeShares._fields) else None
-
-
-def gpu_utilization(answer: Mapping[str, Any]) -> float | None:
-    """Return the `GPU_UTILIZATION` of the same documents, or None if it is missing or malformed."""
-    return _fraction(answer, GPU_UTILIZATION)
-
-
-def _fraction(answer: Mapping[str, Any], *path: str) -> float | None:
-    found = number(answer, *path)
-    return found if found is not None and 0 <= found <= 1 else None
+    @classmethod
+    def read(cls, value: object) -> TimeShares | None:
+        """Parse the value of `TIME_SHARES`; None if it is missing or malformed."""
+        shares = [share for name in cls._fields if (share := read_fraction(value, name)) is not None]
+        return cls(*shares) if len(shares) == len(cls._fields) else None
 
 
 class StorageStatus(NamedTuple):
@@ -224,8 +147,127 @@ class StorageStatus(NamedTuple):
         return {"healthy": self.healthy, "message": self.message, "pendingBytes": self.pending_bytes}
 
 
+@dataclass(frozen=True, kw_only=True, slots=True)
+class WorkerStatus:
+    """A learner's response. A missing or malformed value reads as the default. A starting learner has no figures."""
+
+    run: str = ""
+    uid: str = ""
+    """The run's, so that a client notices when an address belongs to another run."""
+    rank: int = -1
+    incarnation: int | None = None
+    """A number that tells this process from the rank's earlier ones."""
+    state: str = ""
+    """starting, training, waiting, stopping or finished."""
+    start: Start | None = None
+    """None while it is starting, and before 0.3.0."""
+    epoch: int = 0
+    """Of the plan that the learner follows."""
+    steps: int = 0
+    global_steps: int = 0
+    """Steps of all learners, as far as this one knows."""
+    total_steps: int = 0
+    """Steps after which the run ends, according to its plan."""
+    steps_per_second: float = 0.0
+    sent_bytes_per_second: float | None = None
+    """The payload of its messages to other ranks, through the network or shared memory."""
+    mean_return: float | None = None
+    """Of its latest episodes; None until the first has ended."""
+    recent_returns: RecentReturns = ()
+    success_rate: float | None = None
+    """The share of its latest episodes that ended with a true `is_success`."""
+    staleness: int | None = None
+    """Updates between the arrival of the last mixed message and its mixing. A3C and IMPALA: mean age, in updates."""
+    disagreement: float | None = None
+    """||x - m|| / ||x||, for its parameters x and the mixed ones m."""
+    in_peers: tuple[int, ...] = ()
+    out_peers: tuple[int, ...] | None = None
+    """The ranks that it sends to, with the substitutes for those that are gone."""
+    is_isolated: bool = False
+    """It has received from nobody for longer than `gossip.peerTimeoutSeconds`."""
+    stalled_seconds: float = 0.0
+    """Since its last step or update; 0 until that is unusually long, and 30 s at least."""
+    best: Score | None = None
+    evaluations: tuple[Score, ...] = ()
+    """The last `MAX_EVALUATIONS` greedy evaluations of this process, oldest first."""
+    finish_request: FinishRequest | None = None
+    device: str | None = None
+    gpu_problem: str | None = None
+    """The reason why a requested GPU is unused."""
+    time_shares: TimeShares | None = None
+    gpu_utilization: float | None = None
+    """The share of recent time, 0 to 1, in which its GPU ran a kernel of any process."""
+    network: str = ""
+    """See the function `network`."""
+    notices: tuple[Notice, ...] = ()
+    complaints: tuple[Notice, ...] = ()
+    storage: StorageStatus | None = None
+    """None without `spec.storage`."""
+
+    @classmethod
+    def read(cls, answer: Mapping[str, Any], **more: Any) -> Self:
+        """Parse a response without raising. `more` are the fields that a subclass adds."""
+        get = answer.get
+        origin, began = at(answer, "start", "origin"), count(get("start"), GLOBAL_STEPS)
+        callback, asked = text(get("finishRequest"), "callback"), count(get("finishRequest"), GLOBAL_STEPS)
+        evaluations = _read_pairs(get("recentEvaluations"), MAX_EVALUATIONS)
+        return cls(
+            run=text(get(RUN)),
+            uid=text(get(UID)),
+            rank=next(iter(_read_ranks([get(RANK)]) or ()), -1),
+            incarnation=count(get("incarnation")),
+            state=text(get(STATE))[:32],
+            start=Start(origin, began) if origin in get_args(Origin) and began is not None else None,
+            epoch=count(get(EPOCH)) or 0,
+            steps=count(get(STEPS)) or 0,
+            global_steps=count(get(GLOBAL_STEPS)) or 0,
+            total_steps=count(get(TOTAL_STEPS)) or 0,
+            steps_per_second=number(get(STEPS_PER_SECOND)) or 0.0,
+            sent_bytes_per_second=count(get("sentBytesPerSecond")),
+            mean_return=number(get(MEAN_RETURN)),
+            recent_returns=recent_returns(answer),
+            success_rate=number(get(SUCCESS_RATE)),
+            staleness=count(get(STALENESS_UPDATES)),
+            disagreement=number(get(RELATIVE_DISAGREEMENT)),
+            in_peers=_read_ranks(get(IN_PEERS)) or (),
+            out_peers=_read_ranks(get("outPeers")),
+            is_isolated=(number(get("isolatedSeconds")) or 0.0) > 0,
+            stalled_seconds=max(0.0, number(get(STALLED_SECONDS)) or 0.0),
+            best=best_score(answer),
+            evaluations=tuple(Score(value, steps) for steps, value in evaluations),
+            finish_request=FinishRequest(callback[:MAX_TEXT_LENGTH], asked) if callback and asked else None,
+            device=text(get(DEVICE))[:MAX_DEVICE] or None,
+            gpu_problem=text(get(GPU_PROBLEM))[:MAX_CAUSE] or None,
+            time_shares=TimeShares.read(get(TIME_SHARES)),
+            gpu_utilization=read_fraction(get(GPU_UTILIZATION)),
+            network=network(answer),
+            notices=read_notices(answer),
+            complaints=read_complaints(answer),
+            storage=storage(answer),
+            **more,
+        )
+
+    @property
+    def end_signals(self) -> EndSignals:
+        """The fields that can end the run early."""
+        return EndSignals(self.best, self.evaluations, self.finish_request)
+
+
+def best_score(answer: Mapping[str, Any]) -> Score | None:
+    """Return the `BEST` evaluation in a learner's /status response, or None if it is missing or malformed."""
+    best = mapping(answer, BEST)
+    mean_return, steps = number(best, MEAN_RETURN), count(best, GLOBAL_STEPS)
+    return None if mean_return is None or steps is None else Score(mean_return, steps)
+
+
+def read_fraction(value: object, *path: str) -> float | None:
+    """Return the number at `path` if it is between 0 and 1, or else None."""
+    found = number(value, *path)
+    return found if found is not None and 0 <= found <= 1 else None
+
+
 def storage(answer: Mapping[str, Any]) -> StorageStatus | None:
-    """Return the `STORAGE` of a /status response, or None if it is missing or malformed."""
+    """Return the `STORAGE` of a learner's or the results pod's response, or None if it is missing or malformed."""
     healthy = at(answer, STORAGE, "healthy")
     if not isinstance(healthy, bool):
         return None
@@ -242,25 +284,23 @@ def network(answer: Mapping[str, Any]) -> str:
     return description[:MAX_TEXT_LENGTH] + ("" if size in description else f", {size}")
 
 
-RecentReturns = tuple[tuple[int, float], ...]
-"""One learner's latest episodes, oldest first: the global steps at the episode's end, and its return."""
-
-
 def recent_returns(answer: Mapping[str, Any]) -> RecentReturns:
-    """Return the `RECENT_RETURNS` in a learner's /status response, without malformed entries.
-
-    An older worker lacks the key. Its `MEAN_RETURN` then counts as one episode.
-    """
-    found = at(answer, RECENT_RETURNS)
+    """Return the last `RECENT_EPISODES` episodes in a response. An older worker's `MEAN_RETURN` counts as one."""
+    found = answer.get("recentReturns")
     if not isinstance(found, list):
         found = [[count(answer, GLOBAL_STEPS) or 0, at(answer, MEAN_RETURN)]]
-    return _parse_pairs(found[-RECENT_EPISODES:])
+    return _read_pairs(found, RECENT_EPISODES)
 
 
-def _parse_pairs(found: list[Any]) -> tuple[tuple[int, float], ...]:
-    """Return the entries that are [steps, number]."""
-    pairs = ((count(pair[0]), number(pair[1])) for pair in found if isinstance(pair, list) and len(pair) == 2)
+def _read_pairs(found: object, limit: int) -> tuple[tuple[int, float], ...]:
+    """Return those of a list's last entries that are [steps, number]."""
+    last = found[-limit:] if isinstance(found, list) else []
+    pairs = ((count(pair[0]), number(pair[1])) for pair in last if isinstance(pair, list) and len(pair) == 2)
     return tuple((steps, value) for steps, value in pairs if steps is not None and value is not None)
+
+
+def _read_ranks(found: object) -> tuple[int, ...] | None:
+    return tuple(it for it in found[: names.MAX_LEARNERS] if type(it) is int) if isinstance(found, list) else None
 
 
 def run_mean_return(learners: Iterable[RecentReturns]) -> float | None:

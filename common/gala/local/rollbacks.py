@@ -6,10 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from gala.formats import complaints, worker_status
+from gala.formats import complaints
 from gala.local.status import DOWN_STATES, PolledStatus, build_row
 from gala.local.supervisor import Supervisor
-from gala.support.safe_json import count
 
 
 class Rollback(NamedTuple):
@@ -42,10 +41,10 @@ class RollbackWatch:
                 self._holders[rank], self.current = statuses[rank], None
         if self._holders or not before or not all(rank in supervisor.unsaved_exits for rank in before):
             return None
-        steps, rank = max((count(each.status, worker_status.GLOBAL_STEPS) or 0, rank) for rank, each in before.items())
+        steps, rank = max((each.parsed.global_steps, rank) for rank, each in before.items())
         if (saved := saved_steps()) < steps:
             # On a full disk the log has no last line, but the learner has complained.
-            said = dict(complaints.read_complaints(before[rank].status))
+            said = dict(before[rank].parsed.complaints)
             cause = f"learner {rank} {supervisor.unsaved_exits[rank]}"
             if complaint := next(filter(None, map(said.get, complaints.UNSAVED)), None):
                 cause = f"learner {rank} ended unsaved: {complaint.removesuffix(complaints.CONTINUES)}"

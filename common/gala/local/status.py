@@ -8,16 +8,16 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Final
 
-from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, LearnerRow, RunSnapshot, describe_topology
-from gala.formats import worker_status
-from gala.formats.complaints import read_complaints
+from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, FAULTY_STATES, LearnerRow, RunSnapshot, describe_topology
+from gala.formats.worker_status import WorkerStatus, run_mean_return
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
 from gala.support import http_client
-from gala.support.safe_json import count, json_object, number
+from gala.support.safe_json import json_object
 
 TIMEOUT_SECONDS: Final = 2.0
 MAX_STATUS_BYTES: Final = 1_000_000
@@ -28,13 +28,17 @@ DOWN_STATES: Final = ("starting", "backing off", "given up", "stopped")
 """The states of a learner that holds no progress in memory."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class PolledStatus:
     """A learner's latest status and its arrival time."""
 
     status: dict[str, Any]
     time: float
     """A `time.monotonic` value."""
+
+    @cached_property
+    def parsed(self) -> WorkerStatus:
+        return WorkerStatus.read(self.status)
 
 
 class StatusPoller:
@@ -101,18 +105,18 @@ def build_snapshot(
         build_row(learner, statuses.get(learner.plan.rank), now)
         for learner in sorted(learners, key=lambda it: it.plan.rank)
     ]
-    known = [
-        number(statuses[row.rank].status, worker_status.GLOBAL_STEPS) or 0 for row in rows if row.state in ACTIVE_STATES
-    ]
+    known = [statuses[row.rank].parsed.global_steps for row in rows if row.state in (*ACTIVE_STATES, "stalled")]
     spec = run.spec
     # The count drops if all learners restart from a checkpoint. An actor reports 0 until the server first replies.
     if all(row.state in DOWN_STATES for row in rows):
         global_steps = saved_steps() or global_steps
-    global_steps = int(max(known, default=0) or global_steps)
-    answers = [statuses[row.rank].status for row in rows if row.rank in statuses and row.state not in EXCLUDED_STATES]
-    rates = [rate for answer in answers if (rate := number(answer, worker_status.SUCCESS_RATE)) is not None]
+    global_steps = max(known, default=0) or global_steps
+    answers = [statuses[row.rank].parsed for row in rows if row.rank in statuses and row.state not in EXCLUDED_STATES]
+    rates = [answer.success_rate for answer in answers if answer.success_rate is not None]
     return RunSnapshot(
         name=run.metadata.name,
+        state=_find_state(rows),
+        algorithm=spec.algorithm,
         environment=spec.environment.id,
         topology=describe_topology(spec.algorithm, spec.topology.type, spec.learners),
         learners=rows,
@@ -120,18 +124,24 @@ def build_snapshot(
         total_steps=spec.total_steps if ends_at is None else max(ends_at, global_steps),
         wall_seconds=wall_seconds,
         note=note,
-        run_return=worker_status.run_mean_return(map(worker_status.recent_returns, answers)),
+        run_return=run_mean_return(answer.recent_returns for answer in answers),
         success_rate=sum(rates) / len(rates) if rates else None,
     )
 
 
+def _find_state(rows: Sequence[LearnerRow]) -> str:
+    """Return the state of a run whose learners are meant to train. A learner that starts or leaves is no fault."""
+    states = {row.state for row in rows}
+    if "finished" in states:
+        return "Finishing"
+    if any(row.state in FAULTY_STATES or row.is_isolated or (row.state == "starting" and row.restarts) for row in rows):
+        return "Degraded"
+    return "Starting" if states.isdisjoint(ACTIVE_STATES) else "Running"
+
+
 def collect_warnings(statuses: Mapping[int, PolledStatus]) -> set[str]:
     """Return the workers' warnings about failed writes. They must be displayed, since a full disk also stops logs."""
-    return {
-        f"learner {rank}: {each.message}"
-        for rank, polled in statuses.items()
-        for each in read_complaints(polled.status)
-    }
+    return {f"learner {rank}: {each.message}" for rank, polled in statuses.items() for each in polled.parsed.complaints}
 
 
 def has_joined(learner: SupervisedLearner, statuses: Mapping[int, PolledStatus]) -> bool:
@@ -142,31 +152,20 @@ def has_joined(learner: SupervisedLearner, statuses: Mapping[int, PolledStatus])
 def reported_total_steps(learner: SupervisedLearner, statuses: Mapping[int, PolledStatus]) -> int:
     """Return the total steps in a worker's latest status, or 0 if there is none."""
     polled = statuses.get(learner.plan.rank)
-    return 0 if polled is None else count(polled.status, worker_status.TOTAL_STEPS) or 0
+    return 0 if polled is None else polled.parsed.total_steps
 
 
 def build_row(learner: SupervisedLearner, polled: PolledStatus | None, now: float) -> LearnerRow:
     """Return a learner's table row, combining its phase in the supervisor with the worker's status."""
-    status = polled.status if polled is not None else {}
-    state: str = learner.phase
-    is_fresh = False
-    if learner.phase == "running":
-        if polled is None or polled.time < learner.started:
-            state = "starting"
-        elif now - polled.time > SILENT_SECONDS:
-            state = "silent"
-        elif number(status, worker_status.STALLED_SECONDS):
-            state = "stalled"
-        else:
-            state = str(status.get(worker_status.STATE, "training"))
-            is_fresh = True
-    return LearnerRow(
-        rank=learner.plan.rank,
-        state=state,
-        steps=count(status, worker_status.STEPS),
-        steps_per_second=number(status, worker_status.STEPS_PER_SECOND) if is_fresh else None,
-        mean_return=number(status, worker_status.MEAN_RETURN),
-        staleness=count(status, worker_status.STALENESS_UPDATES),
-        disagreement=number(status, worker_status.RELATIVE_DISAGREEMENT),
-        restarts=learner.total_restarts,
-    )
+    known: dict[str, Any] = {"rank": learner.plan.rank, "restarts": learner.total_restarts}
+    if polled is None:
+        return LearnerRow(state="starting" if learner.phase == "running" else learner.phase, **known)
+    if learner.phase != "running":
+        known["state"] = learner.phase
+    elif polled.time < learner.started:
+        known["state"] = "starting"
+    elif now - polled.time > SILENT_SECONDS and polled.parsed.state in ("", *ACTIVE_STATES):
+        known["state"] = "silent"  # a process that loads its state or exits may take longer
+    if known.get("state", "silent") != "silent":
+        known |= {"is_isolated": False, "out_peers": None}
+    return LearnerRow.from_status(polled.parsed, **known)

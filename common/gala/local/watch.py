@@ -6,7 +6,6 @@ import contextlib
 import time
 
 from gala import early_end, names
-from gala.formats.worker_status import end_signals
 from gala.local.reload import LiveDocument
 from gala.local.session_state import Session
 from gala.local.supervisor import Outcome
@@ -125,9 +124,7 @@ class WatchLoop:
         spec = session.run.spec
         if session.suspended or session.ends_at not in (None, spec.run_policy.finish_at_steps):
             return
-        end = early_end.find_signalled_end(
-            spec, [end_signals(each.status) for each in session.poller.statuses.values()]
-        )
+        end = early_end.find_signalled_end(spec, [each.parsed.end_signals for each in session.poller.statuses.values()])
         if end is None or (session.ends_at is not None and session.ends_at <= end.steps):
             return
         try:

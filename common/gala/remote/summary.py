@@ -11,6 +11,7 @@ from typing import Final
 
 from pydantic.alias_generators import to_camel
 
+from gala.crd.status_schema import Condition, FinalModel
 from gala.display.table import format_duration, format_score
 from gala.remote.view import RunView, build_snapshot
 from gala.support.safe_json import count, number, text
@@ -41,7 +42,7 @@ class RunSummary:
     total_steps: int
     wall_seconds: float
     training_return: float | None
-    """The mean return of the last 100 training episodes."""
+    """The mean return of recent training episodes."""
     score: float | None
     """The final model's mean return with greedy actions, or a custom trainer's score."""
     sampled_score: float | None
@@ -97,8 +98,8 @@ class RunSummary:
 
 def summarise_run(run: RunView, now: datetime) -> RunSummary:
     """Return the summary of a run as the API server has it."""
-    shown, model = build_snapshot(run, now), run.final_model
-    failed = run.condition("Failed") if run.state == "Failed" else {}
+    shown, model = build_snapshot(run, now), FinalModel.read(run.recorded.final_model)
+    failed = run.recorded.condition("Failed") if run.state == "Failed" else Condition.empty()
     no_score = [f"the final model has no score: {run.missing_score}"] if run.missing_score else []
     return RunSummary(
         name=run.name,
@@ -106,23 +107,23 @@ def summarise_run(run: RunView, now: datetime) -> RunSummary:
         uid=run.uid,
         state=run.state,
         ended=run.ended,
-        reason=text(failed, "reason") or None,
-        message=text(failed, "message") or run.refusal or run.message or None,
+        reason=failed.reason or None,
+        message=failed.message or run.refusal or run.message or None,
         algorithm=run.algorithm,
         environment=run.task_id,
         learners=count(run.spec, "learners") or 0,
-        ready_learners=count(run.status, "readyLearners") or 0,
-        steps=max(shown.global_steps, count(model, "globalSteps") or 0),
+        ready_learners=run.recorded.ready_learners or 0,
+        steps=max(shown.global_steps, model.global_steps or 0),
         total_steps=shown.total_steps,
         wall_seconds=round(shown.wall_seconds, 3),
-        training_return=number(run.status, "meanReturn"),
-        score=number(model, "meanReturn"),
-        sampled_score=number(model, "sampledMeanReturn"),
-        success_rate=number(model, "successRate"),
+        training_return=run.recorded.mean_return,
+        score=model.mean_return,
+        sampled_score=model.sampled_mean_return,
+        success_rate=model.success_rate,
         min_return=number(run.spec, "evaluation", "minReturn"),
         storage_uri=run.storage_uri or None,
-        model_uri=text(model, "uri") or None,
-        model_sha256=text(model, "sha256") or None,
+        model_uri=model.uri or None,
+        model_sha256=model.sha256 or None,
         code_sha256=text(run.spec, "code", "bundle", "sha256") or None,
         warnings=(*no_score, *run.warnings.values()),
     )

@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import cached_property
 from typing import Any, Final
 
 from gala import names
 from gala.algorithms import GALA_A2C
-from gala.crd.status_schema import ENDED, GPU_UNUSED, Complaint
+from gala.crd.status_schema import ENDED, GPU_UNUSED, ConditionType, LastFailure, LearnerStatus, RunStatus
 from gala.display.bottleneck import find_bottleneck
 from gala.display.remarks import NETWORK_PREFIX, list_remarks
 from gala.display.table import (
+    LOST_STATES,
     LearnerRow,
     RunSnapshot,
     describe_topology,
@@ -21,9 +23,11 @@ from gala.display.table import (
     format_duration,
     format_return,
     format_score,
+    format_traffic,
 )
 from gala.errors import SpecError
-from gala.formats import worker_status
+from gala.formats.notices import read_notices
+from gala.formats.worker_status import TimeShares, read_fraction
 from gala.spec import GalaRun, parse
 from gala.support.safe_json import count as integer
 from gala.support.safe_json import iso_time, items, mapping, number, text
@@ -37,7 +41,7 @@ DEFAULT_REFRESH_SECONDS: Final = 20
 """Their interval with the operator's defaults, and the least that is assumed."""
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
+@dataclass(frozen=True, kw_only=True)
 class RunView:
     """A tolerant view of a GalaRun and its status: missing or malformed fields read as empty."""
 
@@ -66,6 +70,11 @@ class RunView:
             status=mapping(document, "status"),
         )
 
+    @cached_property
+    def recorded(self) -> RunStatus:
+        """The status, parsed."""
+        return RunStatus.read(self.status)
+
     @property
     def algorithm(self) -> str:
         """The algorithm's name."""
@@ -89,12 +98,12 @@ class RunView:
     @property
     def state(self) -> str:
         """The state that the operator reports; `Pending` until it has reported one."""
-        return _text(self.status, "state") or "Pending"
+        return self.recorded.state or "Pending"
 
     @property
     def message(self) -> str:
         """The operator's one-sentence explanation of the state; may be empty."""
-        return _text(self.status, "message")
+        return _one_line(self.recorded.message)
 
     @property
     def summary(self) -> str:
@@ -109,64 +118,52 @@ class RunView:
     @property
     def observed(self) -> bool:
         """Whether the operator has reconciled the current generation of the spec."""
-        return (number(self.status, "observedGeneration") or 0) >= max(1, self.generation)
+        return (self.recorded.observed_generation or 0) >= max(1, self.generation)
 
     @property
     def refusal(self) -> str | None:
         """The operator's reason for rejecting the current spec, or None if it has not rejected it."""
-        accepted = self.condition("Accepted")
-        if not self.observed or _text(accepted, "status") != "False":
-            return None
-        return _text(accepted, "message") or _text(accepted, "reason") or "the operator rejected the spec"
+        reason = self._explain_false("Accepted", "the operator rejected the spec")
+        return reason if reason and self.observed else None
 
     @property
     def failure(self) -> str:
         """The reason and message of a failed run, such as `ScoreTooLow: ...`."""
-        failed = self.condition("Failed")
-        reason, message = _text(failed, "reason"), _text(failed, "message") or self.message
-        return ": ".join(part for part in (reason, message) if part) or "no reason is given"
+        failed = self.recorded.condition("Failed")
+        return _join(failed.reason, failed.message or self.message) or "no reason is given"
 
     @property
     def not_ready_reason(self) -> str:
         """The reason of the PodsReady condition while it is false; otherwise empty."""
-        ready = self.condition("PodsReady")
-        return _text(ready, "reason") if _text(ready, "status") == "False" else ""
-
-    @property
-    def isolation_warning(self) -> str:
-        """The operator's warning about learners that receive from nobody; empty if there are none."""
-        is_isolated = any(learner.get("isolated") is True for learner in self.learner_statuses)
-        ring = self.condition("RingFormed")
-        return _text(ring, "message") if is_isolated and _text(ring, "status") == "False" else ""
+        ready = self.recorded.condition("PodsReady")
+        return ready.reason if ready.is_false else ""
 
     @property
     def gpu_warning(self) -> str:
         """The operator's explanation of why a requested GPU is unused; empty if none is."""
-        condition = self.condition("GPUsInUse")
-        if _text(condition, "status") != "False":
-            return ""
-        return f"a requested GPU is unused: {_text(condition, 'message') or GPU_UNUSED}"
-
-    @property
-    def starvation_warning(self) -> str:
-        """The operator's warning that the pods have too little CPU for their GPUs; empty if there is none."""
-        condition = self.condition("CPUSufficient")
-        if _text(condition, "status") != "False":
-            return ""
-        return _text(condition, "message") or _text(condition, "reason")
+        cause = self._explain_false("GPUsInUse", GPU_UNUSED)
+        return cause and f"a requested GPU is unused: {cause}"
 
     @property
     def warnings(self) -> dict[str, str]:
         """The current warnings, by the type of their condition or another key that tells a new one."""
-        outage = self.storage_outage and f"the storage is unavailable: {self.storage_outage}"
-        found = {"GPUsInUse": self.gpu_warning, "CPUSufficient": self.starvation_warning, "StorageAvailable": outage}
-        found["RingFormed"] = self.isolation_warning
-        for complaint in map(Complaint.read, items(self.status, "complaints")):
-            found[complaint.kind] = " ".join(complaint.describe().split())
-        if count := integer(self.status, "rollbacks"):
+        status, is_isolated = self.recorded, any(each.isolated for each in self.recorded.learner_statuses)
+        found = {
+            "GPUsInUse": self.gpu_warning,
+            "CPUSufficient": self._explain_false("CPUSufficient"),
+            "StorageAvailable": self.storage_outage and f"the storage is unavailable: {self.storage_outage}",
+            "RingFormed": self._explain_false("RingFormed") if is_isolated else "",
+            **{complaint.kind: _one_line(complaint.describe()) for complaint in status.complaints or ()},
+        }
+        if count := status.rollbacks:
             when = f"at {_text(self.status, 'lastRollback', 'time')}" + (f", rollback {count}" if count > 1 else "")
             found[f"rollback {count}"] = f"{_text(self.status, 'lastRollback', 'message')} ({when})"
         return {kind: warning for kind, warning in found.items() if warning}
+
+    def _explain_false(self, kind: ConditionType, default: str = "") -> str:
+        """Return the message or the reason of a condition that is false; empty for any other."""
+        condition = self.recorded.condition(kind)
+        return _one_line(condition.message or condition.reason or default) if condition.is_false else ""
 
     @property
     def storage_uri(self) -> str:
@@ -177,10 +174,7 @@ class RunView:
     @property
     def storage_outage(self) -> str:
         """The reason why the learners cannot write to the storage; empty if they can."""
-        condition = self.condition("StorageAvailable")
-        if _text(condition, "status") != "False":
-            return ""
-        return _text(condition, "message") or _text(condition, "reason") or "no reason is given"
+        return self._explain_false("StorageAvailable", "no reason is given")
 
     @property
     def pod_capacity(self) -> int:
@@ -242,10 +236,10 @@ class RunView:
         The operator writes no heartbeat, but the figures of such a run change with every poll. `now` must be the
         cluster's time.
         """
-        taken = iso_time(self.status, "progressTime")
-        if taken is None or self.state not in ("Running", "Degraded") or not number(self.status, "stepsPerSecond"):
+        taken = self.recorded.progress_time
+        if taken is None or self.state not in ("Running", "Degraded") or not self.recorded.steps_per_second:
             return ""
-        age, interval = (now - taken).total_seconds(), integer(self.status, "progressSeconds") or 0
+        age, interval = (now - taken).total_seconds(), self.recorded.progress_seconds or 0
         if age <= MISSED_REFRESHES * max(interval, DEFAULT_REFRESH_SECONDS):
             return ""
         return (
@@ -260,32 +254,31 @@ class RunView:
 
     def wall_seconds(self, now: datetime) -> float:
         """Return the time from the run's activation to its end, or to `now` if it has not ended."""
-        start, end = iso_time(self.status, "startTime"), iso_time(self.status, "completionTime")
+        start, end = self.recorded.start_time, self.recorded.completion_time
         return max(0.0, ((end or now) - start).total_seconds()) if start else 0.0
 
 
 def build_snapshot(run: RunView, now: datetime) -> RunSnapshot:
-    """Convert a run into the data of the live table that `gala run` also shows."""
-    learners = run.learner_statuses
-    steps, ends_at = integer(run.status, "steps") or 0, integer(run.status, "endsAtSteps")
-    requested = integer(run.spec, "learners") or 0
-    rows = [_learner_row(learner) for learner in learners] or [
-        LearnerRow(rank=rank, state="pending") for rank in range(requested)
-    ]
-    topology = _text(run.spec, "topology", "type") or "Ring"
-    is_healthy = run.state == "Running" and not any(mapping(learner, "stall") for learner in learners)
+    """Convert a run into the account that `gala run` also gives of a local one."""
+    status, requested = run.recorded, integer(run.spec, "learners") or 0
+    steps, ends_at = status.steps or 0, status.ends_at_steps
+    is_healthy = run.state == "Running" and not any(each.stall for each in status.learner_statuses)
     return RunSnapshot(
         name=run.name,
+        state=run.state,
+        algorithm=run.algorithm,
         environment=run.task_id,
-        topology=describe_topology(run.algorithm, topology, requested),
-        learners=rows,
+        topology=describe_topology(run.algorithm, _text(run.spec, "topology", "type") or "Ring", requested),
+        learners=_build_rows(run) or [LearnerRow(rank=rank, state="pending") for rank in range(requested)],
         global_steps=steps,
         total_steps=max(ends_at, steps) if ends_at else integer(run.spec, "totalSteps") or 0,
         wall_seconds=run.wall_seconds(now),
         note=run.describe_old_figures(now) or ("" if is_healthy else run.summary),
         hint=HINT,
-        run_return=number(run.status, "meanReturn"),
-        success_rate=number(run.status, "successRate"),
+        run_return=status.mean_return,
+        success_rate=status.success_rate,
+        warnings=[] if run.ended else list(run.list_warnings(now).values()),
+        notices=[notice.message for notice in read_notices(run.status)],
     )
 
 
@@ -294,13 +287,11 @@ def last_failures(run: RunView) -> dict[int, tuple[str, str]]:
 
     The identity is the pod's uid, followed by the process's number if the learner was restarted inside a shared pod.
     """
-    found = {}
-    for learner in run.learner_statuses:
-        last = mapping(learner, "lastFailure")
-        process = integer(last, "process")
-        why = ": ".join(part for part in (_text(last, "reason"), _text(last, "message")) if part)
-        found[integer(learner, "rank") or 0] = (_text(last, "podUID") + (f"/{process}" if process else ""), why)
-    return found
+    return {
+        entry.rank or 0: (last.pod_uid + (f"/{last.process}" if last.process else ""), _join(last.reason, last.message))
+        for entry in _list_entries(run)
+        for last in [LastFailure.read(entry.last_failure)]
+    }
 
 
 def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = False) -> str:
@@ -312,9 +303,9 @@ def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = Fa
             run.name,
             f"{run.state} (old)" if run.describe_old_figures(now) else run.state,
             _format_ready(run),
-            format_count(number(run.status, "steps")),
-            format_count(number(run.status, "stepsPerSecond")),
-            format_score(number(run.status, "meanReturn")),
+            format_count(run.recorded.steps),
+            format_count(run.recorded.steps_per_second),
+            format_score(run.recorded.mean_return),
             run.task_id,
             format_duration(max(0.0, (now - run.created).total_seconds())) if run.created else "-",
         )
@@ -337,16 +328,18 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         f"{run.name}: {run.state}" + (f", {run.message}" if run.message else ""),
         f"  environment  {shown.environment}, {setup}",
         f"  learners     {_format_ready(run)} ready",
-        f"  progress     {total} ({shown.share:.1%}), {format_count(number(run.status, 'stepsPerSecond'))}/s, "
+        f"  progress     {total} ({shown.share:.1%}), {format_count(run.recorded.steps_per_second)}/s, "
         f"{format_return(shown)}",
         f"  active for   {format_duration(shown.wall_seconds)}",
     ]
+    if traffic := run.recorded.sent_bytes_per_second:
+        busiest = max((row.sent_bytes_per_second or 0 for row in shown.learners), default=0)
+        lines.append(f"  traffic      {format_traffic(traffic)} sent, at most {format_traffic(busiest)} by one learner")
     if run.storage_uri:
-        health = {"True": ", available", "False": ", unavailable"}.get(
-            _text(run.condition("StorageAvailable"), "status"), ""
-        )
+        is_available = run.recorded.condition("StorageAvailable").status
+        health = {"True": ", available", "False": ", unavailable"}.get(is_available, "")
         lines.append(f"  storage      {run.storage_uri}{'' if run.ended else health}")
-    if bottleneck := find_bottleneck(run.learner_statuses):
+    if bottleneck := find_bottleneck(shown.learners):
         lines += [f"  time shares  {bottleneck.describe_shares()}", f"  bottleneck   {bottleneck}"]
     lines += [f"  {label:<12} {words}" for label, _, words in (remark.partition(": ") for remark in run.remarks)]
     if not run.observed:
@@ -354,20 +347,15 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
     if run.final_model:
         advice = availability or f"gala fetch {run.name}{cli_flags}"
         lines.append(f"  final model  {_format_scores(run)}; {advice}")
-    if items(run.status, "crashLogs"):
+    if run.recorded.crash_logs:
         lines.append(f"  crash logs   gala logs {run.name} --previous{cli_flags}")
     lines += [f"  warning      {warning}" for warning in run.list_warnings(now).values()]
-    if run.conditions:
-        table = [("CONDITION", "STATUS", "REASON", "MESSAGE")]
-        table += [
-            tuple(_text(condition, key) for key in ("type", "status", "reason", "message"))  # type: ignore[misc]
-            for condition in run.conditions
-        ]
-        lines += ["", *format_columns(table)]
-    if run.learner_statuses:
-        lines += ["", *format_columns(_learner_table(run)), *_format_gpu_problems(run)]
+    if conditions := [(it.type, it.status, it.reason, _one_line(it.message)) for it in run.recorded.conditions]:
+        lines += ["", *format_columns([("CONDITION", "STATUS", "REASON", "MESSAGE"), *conditions])]
+    if run.recorded.learner_statuses:
+        lines += ["", *format_columns(_learner_table(run, shown.learners)), *_format_gpu_problems(run)]
     if bottleneck:
-        lines += ["", *format_columns(_time_table(run))]
+        lines += ["", *format_columns(_time_table(shown.learners))]
     return "\n".join(lines) + "\n"
 
 
@@ -382,68 +370,95 @@ def _format_scores(run: RunView) -> str:
     return f"mean return {format_score(greedy)} greedy{success}, {format_score(sampled)} sampled"
 
 
-def _learner_table(run: RunView) -> list[tuple[str, ...]]:
-    rows: list[tuple[str, ...]] = [
-        ("LEARNER", "STATE", "DEVICE", "STEPS", "STEPS/S", "RETURN", "STALENESS", "FAILURES", "LAST FAILURE")
-    ]
-    last = last_failures(run)
-    for learner in run.learner_statuses:
-        row = _learner_row(learner)
-        rows.append(
-            (
-                str(row.rank),
-                row.state,
-                _text(learner, "device") or "-",
-                format_count(row.steps),
-                format_count(row.steps_per_second),
-                format_score(row.mean_return),
-                format_count(row.staleness),
-                str(row.restarts),
-                last[row.rank][1],
-            )
-        )
-    for key in ("node", "pod"):
-        places = [_text(learner, key) for learner in run.learner_statuses]
-        if any(places):
-            rows = [(row[0], place or "-", *row[1:]) for row, place in zip(rows, [key.upper(), *places], strict=True)]
-    return rows
+def _learner_table(run: RunView, learners: Sequence[LearnerRow]) -> list[tuple[str, ...]]:
+    entries, last = _list_entries(run), last_failures(run)
+    columns = {
+        "LEARNER": [str(row.rank) for row in learners],
+        "POD": [entry.pod or "-" for entry in entries],
+        "NODE": [row.node or "-" for row in learners],
+        "STATE": [row.state for row in learners],
+        "DEVICE": [_one_line(entry.device or "-") for entry in entries],
+        "STEPS": [format_count(row.steps) for row in learners],
+        "STEPS/S": [format_count(row.steps_per_second) for row in learners],
+        "RETURN": [format_score(row.mean_return) for row in learners],
+        "STALENESS": [format_count(row.staleness) for row in learners],
+        "SENT": [format_traffic(row.sent_bytes_per_second) for row in learners],
+        "FAILURES": [str(row.restarts) for row in learners],
+        "LAST FAILURE": [last[row.rank][1] for row in learners],
+    }
+    optional = ("POD", "NODE", "SENT")
+    shown = [(head, *cells) for head, cells in columns.items() if head not in optional or set(cells) != {"-"}]
+    return list(zip(*shown, strict=True))
 
 
-def _time_table(run: RunView) -> list[tuple[str, ...]]:
+def _time_table(learners: Sequence[LearnerRow]) -> list[tuple[str, ...]]:
     """Return each learner's shares of its time, and its GPU's utilisation."""
-    parts = worker_status.TimeShares._fields
+    parts = TimeShares._fields
     rows: list[tuple[str, ...]] = [("LEARNER", *map(str.upper, parts), "GPU UTILISATION")]
-    for learner in run.learner_statuses:
-        shares = (*(worker_status.time_shares(learner) or (None,) * len(parts)), worker_status.gpu_utilization(learner))
-        rows.append((str(integer(learner, "rank") or 0), *("-" if each is None else f"{each:.0%}" for each in shares)))
+    for row in learners:
+        shares = (*(row.time_shares or (None,) * len(parts)), row.gpu_utilization)
+        rows.append((str(row.rank), *("-" if each is None else f"{each:.0%}" for each in shares)))
     return rows
 
 
 def _format_gpu_problems(run: RunView) -> list[str]:
     """Return one line for each distinct cause of an unused GPU, with the ranks that report it."""
     ranks: dict[str, list[str]] = {}
-    for learner in run.learner_statuses:
-        if cause := _text(learner, "gpuProblem"):
-            ranks.setdefault(cause, []).append(str(integer(learner, "rank") or 0))
+    for entry in _list_entries(run):
+        if entry.gpu_problem:
+            ranks.setdefault(_one_line(entry.gpu_problem), []).append(str(entry.rank or 0))
     return [f"GPU unused by learner {', '.join(affected)}: {cause}" for cause, affected in ranks.items()]
 
 
-def _learner_row(learner: Mapping[str, Any]) -> LearnerRow:
-    return LearnerRow(
-        rank=integer(learner, "rank") or 0,
-        state="stalled" if mapping(learner, "stall") else _text(learner, "state") or "pending",
-        steps=integer(learner, "steps"),
-        steps_per_second=number(learner, "stepsPerSecond"),
-        mean_return=number(learner, "meanReturn"),
-        staleness=integer(learner, "staleness"),
-        disagreement=number(learner, "disagreement"),
-        restarts=integer(learner, "failures") or 0,
-    )
+def _list_entries(run: RunView) -> list[LearnerStatus]:
+    return sorted(run.recorded.learner_statuses, key=lambda entry: entry.rank or 0)
+
+
+def _build_rows(run: RunView) -> list[LearnerRow]:
+    lost = {pod.name: pod for pod in run.recorded.lost_pods or () if pod.pod_uid}
+    rows = []
+    for entry in _list_entries(run):
+        state, detail = entry.state or "pending", ""
+        if entry.stall:
+            state = "silent" if entry.stall.reason == "NoAnswer" else "stalled"
+        if state == "stopping" and (pod := lost.get(entry.pod or f"{run.name}-{entry.rank}")):
+            state, detail = "lost", f"its node {pod.node} is lost"  # its pod is being deleted, which nobody confirms
+        ends = {"last failure": entry.last_failure, "last disruption": entry.last_disruption}
+        known = [(end.time.timestamp() if end.time else 0.0, label, end) for label, end in ends.items() if end]
+        if known and not detail and state in (*LOST_STATES, "pending"):
+            _, label, end = max(known)
+            detail = _join(label, end.reason, end.message)
+        row = LearnerRow(
+            rank=entry.rank or 0,
+            state=state,
+            steps=entry.steps,
+            steps_per_second=entry.steps_per_second,
+            mean_return=entry.mean_return,
+            staleness=entry.staleness,
+            disagreement=entry.disagreement,
+            restarts=entry.failures,
+            sent_bytes_per_second=entry.sent_bytes_per_second,
+            time_shares=TimeShares.read(entry.time_shares),
+            gpu_utilization=read_fraction(entry.gpu_utilization),
+            is_isolated=bool(entry.isolated),
+            node=entry.node or "",
+            detail=detail,
+        )
+        rows.append(row)
+    return rows
 
 
 def _format_ready(run: RunView) -> str:
-    return _text(run.status, "ready") or f"0/{integer(run.spec, 'learners') or 0}"
+    return run.recorded.ready or f"0/{integer(run.spec, 'learners') or 0}"
 
 
 def _text(record: Mapping[str, Any], *path: str) -> str:
-    return " ".join(text(record, *path).split())
+    return _one_line(text(record, *path))
+
+
+def _one_line(words: str) -> str:
+    return " ".join(words.split())
+
+
+def _join(*parts: str) -> str:
+    return _one_line(": ".join(filter(None, parts)))

@@ -8,8 +8,11 @@ import math
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
+from statistics import fmean
+from typing import NamedTuple
 
 from gala.formats import notices, worker_status
+from gala.formats.worker_status import TimeShares, read_fraction
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
@@ -159,6 +162,23 @@ def get_training_mean(run: Run, *path: str) -> float:
     values = [get_number(learner.last, *path) for learner in run.learners if learner.rank in run.ranks]
     known = [value for value in values if not math.isnan(value)]
     return sum(known) / len(known) if known else math.nan
+
+
+class MeanUsage(NamedTuple):
+    """A learner's use of its time and its GPU over the whole run."""
+
+    time_shares: TimeShares
+    gpu_utilization: float | None
+
+
+def average_usage(learner: LearnerRecords) -> MeanUsage | None:
+    """Return the means of a learner's train records; None if none has time shares."""
+    shares = [it for record in learner.train if (it := TimeShares.read(record.get(worker_status.TIME_SHARES)))]
+    gpu = [read_fraction(record, worker_status.GPU_UTILIZATION) for record in learner.train]
+    known = [share for share in gpu if share is not None]
+    if not shares:
+        return None
+    return MeanUsage(TimeShares(*map(fmean, zip(*shares, strict=True))), fmean(known) if known else None)
 
 
 def get_info_keys(run: Run) -> list[str]:

@@ -38,7 +38,7 @@ def json_file(path: Path) -> dict[str, Any]:
 def at(value: Any, *path: str) -> Any:
     """Return the value at `path`, of any type, or None."""
     for name in path:
-        value = value.get(name) if isinstance(value, Mapping) else None
+        value = value.get(name) if type(value) is dict or isinstance(value, Mapping) else None
     return value
 
 
@@ -62,7 +62,10 @@ def items(value: Any, *path: str) -> list[Mapping[str, Any]]:
 
 def number(value: Any, *path: str) -> float | None:
     """Return the finite number at `path`, or None."""
-    value = at(value, *path)
+    if path:
+        value = at(value, *path)
+    if type(value) is float:  # the usual case, of which a long run has millions
+        return value if math.isfinite(value) else None
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
     try:

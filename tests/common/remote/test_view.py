@@ -61,6 +61,16 @@ def test_status_of_a_run_says_why_it_is_stuck(gala: Gala, cluster: Any) -> None:
     assert rows[1].split()[:2] == ["1", "pending"]
 
 
+def test_status_shows_the_traffic_and_the_learners_of_a_lost_node(gala: Gala, cluster: Any) -> None:
+    learners = [{"rank": 0, "state": "training", "sentBytesPerSecond": 36_600}, {"rank": 1, "state": "stopping"}]
+    lost = [{"name": "pole-1", "podUID": "u", "node": "gpu-7"}]
+    status = cluster.status("Degraded", learnerStatuses=learners, sentBytesPerSecond=1.2e6, lostPods=lost)
+    cluster.add_run("pole", SPEC, status)
+    out = gala("status", "pole")[1]
+    assert re.search(r"traffic +1.2 MB/s .* 36.6 kB/s", out)
+    assert re.search(r"\n0 +training .* 36.6 kB/s +0\n1 +lost ", out)
+
+
 def test_status_names_each_learners_node(gala: Gala, cluster: Any) -> None:
     learners = [{"rank": 0, "state": "training", "node": "gpu-7"}, {"rank": 1, "state": "pending"}]
     cluster.add_run("pole", SPEC, cluster.status("Degraded", learnerStatuses=learners))

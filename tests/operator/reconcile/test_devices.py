@@ -82,3 +82,14 @@ def test_time_shares_are_rounded_and_are_written_only_with_new_steps(scene):
     run.answer(0, steps=200, global_steps=400, time_shares=TimeShares(0.1, 0.1, 0.1, 0.7))
     run.step()
     assert run.entry(0)["timeShares"]["gossip"] == 0.7
+
+
+def test_the_traffic_is_that_of_the_learners_that_work(scene):
+    run = scene().start()
+    run.answer(0, sent_bytes_per_second=36_612)
+    run.answer(1, sent_bytes_per_second=1000)
+    run.answer(2, sent_bytes_per_second=5000, state="stopping")
+    run.step(after=100)
+    assert [run.entry(rank)["sentBytesPerSecond"] for rank in range(3)] == [36_600, 1000, 0]
+    assert run.status["sentBytesPerSecond"] == 37_600
+    check(dict(run.status), STATUS)

@@ -78,10 +78,10 @@ def test_record_keys_are_documented(learner):
 def test_time_shares_are_measured_and_give_a_record_format_3(learner):
     records, status = learner
     train = [record for record in records if record["kind"] == "train"][-1]
-    shares = worker_status.time_shares(train)
+    shares = worker_status.TimeShares.read(train["timeShares"])
     assert min(shares.simulators, shares.acting, shares.learning) > 0
     assert sum(shares) <= 1.002  # each is rounded
-    assert (worker_status.time_shares(status), status["gpuUtilization"]) == (shares, None)
+    assert (worker_status.WorkerStatus.read(status).time_shares, status["gpuUtilization"]) == (shares, None)
     assert [record["format"] for record in records if record["kind"] == "train"][-2:] == [3, 6]  # 6: `lastEpisodes`
 
 

@@ -9,7 +9,7 @@ from gala_worker.algorithms.updates.losses import A2CLoss
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.observability.telemetry import Telemetry
-from gala_worker.transport.stats import GossipStats
+from gala_worker.transport.stats import EdgeStats, GossipStats
 
 
 def make(num_acting: int = 1) -> Telemetry:
@@ -85,3 +85,22 @@ def test_disagreement_is_null_before_the_first_mixing() -> None:
         for mixes in (0, 1)
     ]
     assert recorded == [None, 0.0]
+
+
+def test_the_traffic_counts_the_out_edges_and_survives_the_removal_of_one() -> None:
+    clock = iter((0.0, 5.0, 10.0))
+    telemetry = Telemetry(
+        run="pong", uid="run-1", rank=2, incarnation=5, total_steps=100, num_acting=1, clock=lambda: next(clock)
+    )
+    rates = []
+    for sent in ({}, {1: 300, 3: 200}, {1: 800}):
+        edges = [EdgeStats(peer, "out", "open", 1, size, 0, 0) for peer, size in sent.items()]
+        telemetry.publish(Counters(), GossipStats(edges=(*edges, EdgeStats(0, "in", "live", 1, 9999, 0, 0))))
+        rates.append(telemetry.status()["sentBytesPerSecond"])
+    assert rates == [None, 100, 100]
+
+
+def test_a_record_is_due_after_a_fiftieth_of_the_run() -> None:
+    telemetry = make()
+    telemetry.record(Counters(global_steps=10), GossipStats(), torch.zeros(1))
+    assert [telemetry.has_advanced(Counters(global_steps=steps)) for steps in (11, 12)] == [False, True]

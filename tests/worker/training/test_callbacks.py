@@ -10,7 +10,7 @@ import pytest
 import torch
 
 from gala.errors import RunError, SimulatorError
-from gala.formats.worker_status import end_signals
+from gala.formats.worker_status import WorkerStatus
 from gala_worker.checkpointing import checkpoint
 from gala_worker.config import WorkerConfig
 from gala_worker.worker import Worker
@@ -178,7 +178,7 @@ def test_the_first_request_to_finish_is_published_and_false_is_only_a_notice(har
         return False
 
     status = train(harness, define(module, on_update=on_update, on_step=on_update))
-    assert end_signals(status).request == ("mine:Mine", 16)
+    assert WorkerStatus.read(status).finish_request == ("mine:Mine", 16)
     unused, false = (notice for notice in status["notices"] if notice.startswith("spec.callbacks[0] (mine:Mine)"))
     assert ("does not call on_step" in unused, "call learner.finish()" in false) == (True, True)
 

@@ -333,8 +333,11 @@ def test_a_learner_that_cannot_write_complains_by_kind_and_its_stop_is_an_error(
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert kinds == [set(), {complaints.CHECKPOINT_FAILED, complaints.METRICS_NOT_SAVED}]
-    assert worker_status.start(harness.worker.learner.monitor.status()) == ("none", 0)
+    assert worker_status.WorkerStatus.read(harness.worker.learner.monitor.status()).start == ("none", 0)
 
     assert harness.run(over_after(2))
-    assert worker_status.start(harness.worker.learner.monitor.status()) == ("checkpoint", STEPS_PER_UPDATE)
+    assert worker_status.WorkerStatus.read(harness.worker.learner.monitor.status()).start == (
+        "checkpoint",
+        STEPS_PER_UPDATE,
+    )
     assert list_kinds() == set()

@@ -72,6 +72,8 @@ class ReceiverSession(InboundSession[Frame]):
         super().__init__(link, now)
         self.edge: InEdge | None = None
         """None until a hello is accepted."""
+        self.is_confirmed = False
+        """Whether the sender has used the stream, which shows that it has read the welcome."""
         self._owner = owner
         self._peer_state = owner.peer_state
         self._heartbeat = owner.peer_state.membership.heartbeat
@@ -143,6 +145,7 @@ class ReceiverSession(InboundSession[Frame]):
         if edge is None:
             self._handshake(frame, now)
             return
+        self.is_confirmed = True
         match frame:
             case Chunk():
                 self._on_chunk(edge, frame, now)
@@ -209,6 +212,7 @@ class ReceiverSession(InboundSession[Frame]):
     def _on_handle(self, edge: InEdge, handle: SharedHandle, now: float, since: int, began_at: float) -> None:
         if self._mapper is None:
             raise MessageError("received a shared-memory handle, but the sender's memory is not mapped")
+        self.is_confirmed = True
         self._expect(handle.version)
         self._reassembler.skip(handle.version, handle.header.num_bytes)
         self._check(edge, handle.version, handle.header)
@@ -383,7 +387,8 @@ class InPeers(Acceptor[ReceiverSession]):
         self.sessions.discard(session)
         edge = session.edge
         if edge is not None and edge.session is session:
-            self._mark_gone(edge, why)
+            # A sender that has found a nearer peer during the handshake drops the stream without a leave message.
+            self._mark_gone(edge, why if session.is_confirmed or why == "silent" else Leaving.REKNIT.name.lower())
 
     def _mark_gone(self, edge: InEdge, why: str) -> None:
         state, now = self.peer_state, self.peer_state.now()

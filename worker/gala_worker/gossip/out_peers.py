@@ -384,7 +384,9 @@ class OutPeers:
             return
         with self.peer_state.lock:
             edge.session = None
-        if not session.is_leaving:
+        if session.is_leaving:
+            edge.was_open = False  # if it is dialled again in vain, no connection has ended
+        else:
             self._mark_gone(edge, why)
             edge.backoff.record_failure(now)
         self.reconfigure(now)

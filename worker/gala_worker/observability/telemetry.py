@@ -32,6 +32,22 @@ from gala_worker.system.gpu_utilization import GpuUtilization
 from gala_worker.transport.stats import GossipStats
 
 _RATE_HALF_LIFE_SECONDS: Final = 5.0
+RECORDS_PER_RUN: Final = 50
+"""The train records of a learner in a run that is too short to get as many by time."""
+
+
+class _Rate:
+    """The growth of a counter per second, smoothed so that a single late update does not show."""
+
+    def __init__(self) -> None:
+        self.value: float | None = None
+        self._last: tuple[float, int] | None = None
+
+    def update(self, total: int, now: float) -> None:
+        if self._last is not None and (elapsed := now - self._last[0]) > 0:
+            rate, weight = (total - self._last[1]) / elapsed, 1.0 - 0.5 ** (elapsed / _RATE_HALF_LIFE_SECONDS)
+            self.value = rate if self.value is None else self.value + weight * (rate - self.value)
+        self._last = (now, total)
 
 
 class Telemetry:
@@ -55,7 +71,7 @@ class Telemetry:
             worker_status.RUN: run,
             worker_status.UID: uid,
             worker_status.RANK: rank,
-            worker_status.INCARNATION: incarnation,
+            "incarnation": incarnation,
             worker_status.DEVICE: str(selection.device),
             worker_status.GPU_PROBLEM: selection.gpu_problem,
         }
@@ -69,8 +85,11 @@ class Telemetry:
         """The global steps at the end of the last of `Counters.returns`."""
         self.update: UpdateResult | None = None
         self._update_norm: float | None = None
-        self._last: tuple[float, int] | None = None
-        self._rate: float | None = None
+        self._speed, self._traffic = _Rate(), _Rate()
+        self._sent: dict[int, int] = {}
+        """The byte counter of each out-edge at the last `publish`, by peer."""
+        self._sent_total = 0
+        self._recorded_steps = 0
         self._recent_shares = time_shares.RecentShares()
         self._gpu = GpuUtilization(selection.device)
         self._usage: dict[str, Any] = {}
@@ -119,9 +138,18 @@ class Telemetry:
         self.best = score if self.best is None else max(self.best, score, key=lambda each: each.mean_return)
         self.scores = (*self.scores, score)[-worker_status.MAX_EVALUATIONS :]
 
+    def has_advanced(self, counters: Counters) -> bool:
+        """Return whether the run has made a `RECORDS_PER_RUN`-th of its steps since the last record."""
+        return (counters.global_steps - self._recorded_steps) * RECORDS_PER_RUN >= self.total_steps
+
     def publish(self, counters: Counters, stats: GossipStats) -> None:
         """Refresh the counters in /status. Call it about once a second."""
-        self._measure_rate(counters.steps - counters.adopted)
+        now = self._clock()
+        self._speed.update(counters.steps - counters.adopted, now)
+        # An edge that leaves the plan takes its counter with it, and begins at 0 if it returns.
+        before, self._sent = self._sent, {edge.peer: edge.bytes for edge in stats.edges if edge.direction == "out"}
+        self._sent_total += sum(max(0, sent - before.get(peer, 0)) for peer, sent in self._sent.items())
+        self._traffic.update(self._sent_total, now)
         shares = self._recent_shares.read()
         self._usage = {
             worker_status.TIME_SHARES: shares and TimeShares(**shares).to_json(),
@@ -138,9 +166,10 @@ class Telemetry:
             worker_status.STEPS: counters.steps,
             worker_status.GLOBAL_STEPS: counters.global_steps,
             worker_status.TOTAL_STEPS: self.total_steps,
-            worker_status.STEPS_PER_SECOND: self._rate or 0.0,
+            worker_status.STEPS_PER_SECOND: self._speed.value or 0.0,
+            "sentBytesPerSecond": round(self._traffic.value or 0) if self._sent_total else None,
             worker_status.MEAN_RETURN: _mean(counters.returns),
-            worker_status.RECENT_RETURNS: [[steps, number(value)] for steps, value in recent],
+            "recentReturns": [[steps, number(value)] for steps, value in recent],
             **summarise_info(self.window.episodes),
             "episodes": counters.episodes,
             worker_status.STALENESS_UPDATES: stats.staleness_updates,
@@ -148,8 +177,8 @@ class Telemetry:
             "disagreement": stats.disagreement,
             worker_status.RELATIVE_DISAGREEMENT: stats.relative_disagreement,
             worker_status.IN_PEERS: list(stats.in_peers),
-            worker_status.ISOLATED_SECONDS: stats.isolated_seconds,
-            worker_status.OUT_PEERS: list(stats.out_peers),
+            "isolatedSeconds": stats.isolated_seconds,
+            "outPeers": list(stats.out_peers),
             **self._usage,
         }
 
@@ -161,26 +190,26 @@ class Telemetry:
             **self._status,
             worker_status.STATE: self.state,
             **write_complaints(self.errors.copy()),
-            worker_status.START: self.start and self.start.to_json(),
+            "start": self.start and self.start.to_json(),
             worker_status.NETWORK: self.network,
             **write_notices(self.notices),
             "evaluation": self.evaluation,
             worker_status.BEST: best
             and {worker_status.MEAN_RETURN: best.mean_return, worker_status.GLOBAL_STEPS: best.global_steps},
-            worker_status.RECENT_EVALUATIONS: [[score.global_steps, score.mean_return] for score in self.scores],
-            worker_status.FINISH_REQUEST: self.finish_request and self.finish_request.to_json(),
+            "recentEvaluations": [[score.global_steps, score.mean_return] for score in self.scores],
+            "finishRequest": self.finish_request and self.finish_request.to_json(),
         }
 
     def record(self, counters: Counters, stats: GossipStats, parameters: Tensor) -> dict[str, Any]:
         """Return a `train` record for metrics.jsonl. `parameters` [P] is used only for its norm."""
-        mixed = stats.mixes > 0
+        mixed, self._recorded_steps = stats.mixes > 0, counters.global_steps
         record: dict[str, Any] = {
             "epoch": counters.epoch,
             "updates": counters.updates,
             "skippedUpdates": counters.skipped_updates,
             "steps": counters.steps,
             "globalSteps": counters.global_steps,
-            "stepsPerSecond": self._rate,
+            "stepsPerSecond": self._speed.value,
             "meanReturn": _mean(counters.returns),
             # This learner's share of the run's latest episodes, which is comparable between numbers of learners.
             "recentReturn": _mean(list(counters.returns)[-max(1, round(EPISODES_IN_MEAN / self.num_acting)) :]),
@@ -215,16 +244,6 @@ class Telemetry:
         if last is not None and last.mean_steps and not self.is_task_changed:
             record[agreement.RECORD_KEY] = last.to_json()
         return record
-
-    def _measure_rate(self, steps: int) -> None:
-        """Update the steps per second, smoothed so that a single late update does not show."""
-        now = self._clock()
-        if self._last is not None and now > self._last[0]:
-            elapsed = now - self._last[0]
-            rate = (steps - self._last[1]) / elapsed
-            weight = 1.0 if self._rate is None else 1.0 - 0.5 ** (elapsed / _RATE_HALF_LIFE_SECONDS)
-            self._rate = rate if self._rate is None else self._rate + weight * (rate - self._rate)
-        self._last = (now, steps)
 
 
 def describe_network(schema: Schema) -> dict[str, Any] | None:

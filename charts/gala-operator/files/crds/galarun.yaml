@@ -2480,8 +2480,11 @@ spec:
               stepsPerSecond:
                 description: Environment steps per second, over all learners.
                 type: number
+              sentBytesPerSecond:
+                description: Payload that all learners send to each other, in bytes per second.
+                type: number
               meanReturn:
-                description: Mean return of the run's last 100 episodes.
+                description: Mean return of the run's recent training episodes.
                 type: number
               successRate:
                 description: Share of recent episodes that ended with is_success, over all learners.
@@ -2681,6 +2684,9 @@ spec:
                       format: int64
                     stepsPerSecond:
                       description: Environment steps per second of this learner.
+                      type: number
+                    sentBytesPerSecond:
+                      description: Payload that it sends to other ranks, in bytes per second.
                       type: number
                     meanReturn:
                       description: Mean return of its recent episodes.

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-from statistics import fmean
-from typing import Any, Final
+from typing import Final
 
 from gala.display.bottleneck import find_bottleneck
-from gala.formats import worker_status
 from gala.formats.worker_status import TimeShares
-from gala.report.read import LearnerRecords, Run
+from gala.report.facts import average_usage
+from gala.report.read import Run
 from gala.report.render.formats import format_percent
 from gala.report.render.markup import escape, render_note, render_swatch
 
@@ -22,7 +21,7 @@ _GPU_NOTE: Final = " GPU utilisation: the share of time in which any process ran
 
 def render_time_shares(run: Run) -> str:
     """Render the bottleneck and each learner's time shares; "" if no record has any."""
-    usage = {learner.rank: mean for learner in run.learners if (mean := _average_usage(learner))}
+    usage = {learner.rank: mean for learner in run.learners if (mean := average_usage(learner))}
     bottleneck = find_bottleneck(usage.values())
     if bottleneck is None:
         return ""
@@ -33,26 +32,13 @@ def render_time_shares(run: Run) -> str:
     head += '<th scope="col">Other</th>' + ('<th scope="col">GPU utilisation</th>' if has_gpu else "")
     rows = [_render_row("All", bottleneck.shares, bottleneck.gpu_utilization, has_gpu)] if len(usage) > 1 else []
     for rank, mean in usage.items():
-        shares = TimeShares(**mean[worker_status.TIME_SHARES])
         label = f"{rank} ({run.role(rank)})" if run.centre else str(rank)
-        rows.append(_render_row(label, shares, worker_status.gpu_utilization(mean), has_gpu))
+        rows.append(_render_row(label, mean.time_shares, mean.gpu_utilization, has_gpu))
     return (
         f'<section><h3>Where the time goes</h3><p class="bottleneck"><b>Bottleneck:</b> {escape(str(bottleneck))}.</p>'
         f'<div class="table shares"><table><thead><tr>{head}</tr></thead><tbody>{"".join(rows)}</tbody></table></div>'
         f"{render_note(_NOTE + (_GPU_NOTE if has_gpu else ''))}</section>"
     )
-
-
-def _average_usage(learner: LearnerRecords) -> dict[str, Any]:
-    """Return the means of a learner's train records, under the records' keys; empty if none has time shares."""
-    shares = [each for each in map(worker_status.time_shares, learner.train) if each is not None]
-    gpu = [each for each in map(worker_status.gpu_utilization, learner.train) if each is not None]
-    if not shares:
-        return {}
-    return {
-        worker_status.TIME_SHARES: TimeShares(*map(fmean, zip(*shares, strict=True)))._asdict(),
-        worker_status.GPU_UTILIZATION: fmean(gpu) if gpu else None,
-    }
 
 
 def _render_row(label: str, shares: TimeShares, gpu: float | None, has_gpu: bool) -> str:

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from gala import early_end, names
 from gala.early_end import EarlyEnd
 from gala.formats import conventions
-from gala.formats.worker_status import EndSignals
 from gala.plan import RunPlan, plan
 from gala.spec import GalaRun
 from gala.spec.checks.former_defaults import with_former_defaults
@@ -82,7 +81,7 @@ def find_early_end(run: RunObject, document: GalaRun, observed: Observed) -> Ear
     end: EarlyEnd | None
     end = EarlyEnd(status.ends_at_steps or 0, status.ends_at_return, status.ends_at_patience, status.ends_at_callback)
     if not (end.steps and end.holds(spec)):
-        signals = [EndSignals(learner.best, learner.evaluations, learner.finish_request) for learner in answers]
+        signals = [learner.end_signals for learner in answers]
         end = early_end.find_signalled_end(spec, signals)
     made = max((learner.global_steps for learner in answers), default=0)
     is_ahead = end is not None and 0 < made < end.steps

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala.crd.status_schema import LearnerStatus, RunStatus
+from gala.crd.status_schema import MAX_CAUSE, LearnerStatus, RunStatus
 from gala.formats import notices, worker_status
 from gala_operator import times
 from gala_operator.observed import LearnerProgress
@@ -16,9 +16,10 @@ from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, WORKING, LearnerAssessment
 from gala_operator.reconcile.learners.stalls import find_stall
 
-RUN_FIELDS: Final = ("steps", "stepsPerSecond", "meanReturn", "successRate", "disagreement")
+TRAFFIC: Final = "sentBytesPerSecond"
+RUN_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "successRate", "disagreement")
 USAGE_FIELDS: Final = ("timeShares", "gpuUtilization")
-LEARNER_FIELDS: Final = ("steps", "stepsPerSecond", "meanReturn", "staleness", "disagreement", *USAGE_FIELDS)
+LEARNER_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "staleness", "disagreement", *USAGE_FIELDS)
 STARTING: Final = "starting"
 """State of a learner that has not loaded its checkpoint yet. It reports no steps, so the previous count is kept."""
 
@@ -70,13 +71,16 @@ def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -
     progress = ctx.observed.progress.get(learner.rank)
     entry = ctx.entry(learner.rank)
     is_stalled = find_stall(ctx, learner) is not None
+    idle = dict.fromkeys(("stepsPerSecond", *entry.pick([TRAFFIC])), 0.0)
     if progress is None:
-        return entry.pick(LEARNER_FIELDS) | ({"stepsPerSecond": 0.0} if is_stalled else {})
+        return entry.pick(LEARNER_FIELDS) | (idle if is_stalled else {})
     if progress.state == STARTING:
-        return {**entry.pick(LEARNER_FIELDS), "steps": entry.steps or 0, "stepsPerSecond": 0.0}
+        return {**entry.pick(LEARNER_FIELDS), "steps": entry.steps or 0, **idle}
     active = learner.progress is not None and learner.ready and learner.state in WORKING and not is_stalled
+    traffic = progress.sent_bytes_per_second
     return _drop_none(
         steps=max(0, progress.steps),
+        sentBytesPerSecond=_round_significant(traffic if active or traffic is None else 0.0),
         stepsPerSecond=_round(progress.steps_per_second, 1) if active else 0.0,
         meanReturn=_round(progress.mean_return, 2),
         staleness=None if progress.staleness is None else max(0, progress.staleness),
@@ -106,7 +110,9 @@ def _collect_run_fields(
     counted = [answer.global_steps for answer in answers if answer.state != STARTING]
     distances = _values_of_active_learners("disagreement", learners, by_rank)
     rates = [answer.success_rate for answer in answers if answer.success_rate is not None]
+    traffic = [fields[TRAFFIC] for fields in by_rank.values() if TRAFFIC in fields]
     return _drop_none(
+        sentBytesPerSecond=_round_significant(sum(traffic)) if traffic else None,
         steps=max(0, *counted) if counted else ctx.recorded.steps or 0,
         stepsPerSecond=_round(sum(fields.get("stepsPerSecond", 0.0) for fields in by_rank.values()), 1),
         meanReturn=_round(_compute_run_return(ctx, learners, by_rank), 2),
@@ -130,7 +136,7 @@ def _compute_run_return(
 def collect_remarks(ctx: ReconcileContext) -> RunStatus:
     """Return the status's `network` and `notices`. The status remembers them, since learners come and go."""
     answers = [answer for _, answer in sorted(ctx.observed.progress.items())]
-    network = ctx.recorded.network or next((answer.network for answer in answers if answer.network), None)
+    network = ctx.recorded.network or next((answer.network[:MAX_CAUSE] for answer in answers if answer.network), None)
     results = (ctx.observed.results, *(answer.results for answer in answers))
     found = notices.write_notices(
         (
