@@ -101,6 +101,10 @@ def test_the_traffic_counts_the_out_edges_and_survives_the_removal_of_one() -> N
 
 
 def test_a_record_is_due_after_a_fiftieth_of_the_run() -> None:
-    telemetry = make()
-    telemetry.record(Counters(global_steps=10), GossipStats(), torch.zeros(1))
-    assert [telemetry.has_advanced(Counters(global_steps=steps)) for steps in (11, 12)] == [False, True]
+    telemetry, counters = make(), Counters()
+    counters.progress[0] = 10
+    telemetry.record(counters, GossipStats(), torch.zeros(1))
+    counters.progress[0] = 11
+    assert not telemetry.has_advanced(counters)
+    counters.progress[0] = 12
+    assert telemetry.has_advanced(counters)
