@@ -40,6 +40,7 @@ MAX_SHOWN_VALUE: Final = 80
 """Maximum characters of a user's value that a message quotes."""
 _NON_USER_PACKAGES: Final = sys.stdlib_module_names | {"__main__", "gala", "gala_worker", "gala_operator"}
 """Top-level packages that contain no user code."""
+DEBUG_REMEDY: Final = "to stop there, use gala run --debug or gala.train(debug=True)"
 
 
 class _Missing(enum.Enum):
@@ -244,4 +245,14 @@ def describe_exception(error: BaseException) -> str:
     ]
     last = (in_user_code or [location for location, _ in locations])[-1:]
     location = f" ({last[0]})" if last else ""
-    return f"{type(error).__name__}: {' '.join(str(error).split())[:300]}{location}"
+    return f"{type(error).__name__}: {' '.join(_read_message(error).split())[:300]}{location}"
+
+
+def _read_message(error: BaseException) -> str:
+    """Return an exception's text. Those of argparse and of a debugger have none, and get one here."""
+    if type(error).__name__ == "BdbQuit":
+        return f"a debugger has no terminal in this process; {DEBUG_REMEDY}"
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        if (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("argparse", "error"):
+            return f"argparse: {frame.f_locals.get('message')}; parse_args() gets no arguments here, so give defaults"
+    return str(error)

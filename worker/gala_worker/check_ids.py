@@ -11,6 +11,8 @@ from collections.abc import Iterable
 
 from gala.errors import SimulatorError
 from gala_worker.environments.creation.registry import check_id
+from gala_worker.system import user_program
+from gala_worker.system.slow_imports import exit_now
 
 
 def find_errors(environment_ids: Iterable[str]) -> dict[str, str]:
@@ -25,4 +27,6 @@ def find_errors(environment_ids: Iterable[str]) -> dict[str, str]:
 
 
 if __name__ == "__main__":
+    user_program.host()
     sys.stdout.write(json.dumps(find_errors(sys.argv[1:])) + "\n")
+    exit_now(0)

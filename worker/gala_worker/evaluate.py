@@ -22,6 +22,7 @@ from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
 from gala.formats import worker_status
 from gala_worker.evaluation.progress import throttle
+from gala_worker.system import user_program
 from gala_worker.system.entrypoint import run_command
 from gala_worker.system.slow_imports import exit_now, exit_on_ctrl_c
 
@@ -187,4 +188,5 @@ def _print_video(recording: Video) -> None:
 
 
 if __name__ == "__main__":
+    user_program.host(has_terminal=True)
     exit_now(main())

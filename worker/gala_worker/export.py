@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from gala.errors import UsageError
 from gala.support import atomic
 from gala.support.installation import installed_version
+from gala_worker.system import user_program
 from gala_worker.system.entrypoint import run_command
 from gala_worker.system.slow_imports import exit_now, exit_on_ctrl_c
 
@@ -85,4 +86,5 @@ def _described(value: onnx_ir.Value) -> str:
 
 
 if __name__ == "__main__":
+    user_program.host(has_terminal=True)
     exit_now(main())

@@ -45,6 +45,7 @@ from gala_worker.gossip import history
 from gala_worker.observability.metrics import read_notices
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, find_endless_steps, open_plan
+from gala_worker.system import user_program
 from gala_worker.system.slow_imports import exit_now
 
 MAX_LAG_FRACTION: Final = 0.05
@@ -268,7 +269,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("run_dir", metavar="RUN_DIR", type=Path, help="the run's folder")
     options = parser.parse_args(arguments)
-    logging.basicConfig(level=logging.WARNING, format="%(message)s")
+    user_program.configure_logging(logging.WARNING, "%(message)s")
     try:
         finalize(options.run_dir, progress=_print)
     except GalaError as error:

@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import logging
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -78,20 +79,27 @@ class PlanFile:
     """The newest plan that one rank has read."""
 
     def __init__(
-        self, path: Path, rank: int, wait_seconds: float = WAIT_SECONDS, *, output_dir: Path | None = None
+        self,
+        path: Path,
+        rank: int,
+        wait_seconds: float = WAIT_SECONDS,
+        *,
+        output_dir: Path | None = None,
+        before_poll: Callable[[], object] = lambda: None,
     ) -> None:
         """Read the plan, waiting until it contains `rank`.
 
         Args:
             output_dir: the run directory, in which the conventions of a pretrained model are recorded. Default: the
                 plan's folder is searched for such records, and none is written.
+            before_poll: called at the start of every `poll`. A launcher on the same thread writes the plan there.
 
         Raises:
             UsageError: the file cannot be read.
             SpecError: it is not a plan.
             RunError: it still has no such rank after `wait_seconds`.
         """
-        self._path = path
+        self._path, self._before_poll = path, before_poll
         self._last_error = ""
         """The error of the last poll, so that a persistent error is logged once."""
         deadline = time.monotonic() + wait_seconds
@@ -137,6 +145,7 @@ class PlanFile:
 
     def poll(self) -> RunPlan | None:
         """Return the plan if the file has a newer epoch of this run, else None. Read errors are logged once."""
+        self._before_poll()
         try:
             text = _text(self._path)
             is_new, self._text = text != self._text, text

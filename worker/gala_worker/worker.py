@@ -8,7 +8,9 @@ the launcher does these jobs.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 
 import torch
@@ -17,17 +19,19 @@ from gala import names
 from gala.errors import RunError
 from gala.formats.complaints import CHECKPOINT_FAILED, CONTINUES
 from gala.placement import pods
+from gala.plan import RunPlan
 from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
+from gala_worker.environments.creation.registry import MODE_KEY
 from gala_worker.learner import Learner
 from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.storage.session import flush_storage, use_storage
-from gala_worker.system import files
+from gala_worker.system import debugging, files, stop_signals
 from gala_worker.system.device import choose_device, configure_torch
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
@@ -45,9 +49,11 @@ GRACE_FRACTION = 0.9
 class Worker:
     """One rank of a run, from start-up to shutdown."""
 
-    def __init__(self, config: WorkerConfig) -> None:
+    def __init__(self, config: WorkerConfig, *, on_tick: Callable[[], object] = debugging.report_breakpoint) -> None:
         """Read the plan, create the output folder and choose the device. Opens no connection.
 
+        Args:
+            on_tick: called on the learner thread before each poll of the plan.
         Raises:
             UsageError: the plan or a certificate is unusable, or the output folder is not writable.
             RunError: the plan has no such rank, or the disk is full or failing.
@@ -55,7 +61,7 @@ class Worker:
             GalaError: the plan is invalid.
         """
         self._config = config
-        self._plan_file = PlanFile(config.plan_file, config.rank, output_dir=config.output_dir)
+        self._plan_file = PlanFile(config.plan_file, config.rank, output_dir=config.output_dir, before_poll=on_tick)
         self._tls = MutualTls(config.tls_dir, config.tls_name) if config.tls_dir else None
         self._stop = StopFlag()
         self.learner: Learner | None = None
@@ -105,7 +111,9 @@ class Worker:
                 services.enter_context(learner.monitor.running(loop))
                 tracking = self._start_trackers(learner)
                 services.callback(tracking.close, trackers.STOP_SECONDS)
-                if not learner.run():
+                has_trained = learner.run()
+                stop_signals.call_user_handlers()  # after the checkpoint, and while the simulators are open
+                if not has_trained:
                     return False
             self._hand_over(learner, storage, tracking)
         is_done = learner.is_complete or learner.is_removed
@@ -126,6 +134,8 @@ class Worker:
         agent: Agent | CustomAgent
         if plan.spec.trainer is None:
             may_unwrap = self._plan_file.may_unwrap(config.output_dir)
+            if debugging.is_active():
+                plan = _without_subprocesses(plan)
             agent = Agent(plan, me, device=self._device, threads=config.threads, may_unwrap=may_unwrap)
             self._plan_file.adopt_conventions(agent.conventions, config.learner_dir)
         else:
@@ -165,3 +175,11 @@ class Worker:
             flush()
             hold.wait(stop, storage.check if storage else lambda: None)
         flush()
+
+
+def _without_subprocesses(plan: RunPlan) -> RunPlan:
+    """Return the plan with all simulators in the learner's process. The run's files keep the original."""
+    environment = plan.spec.environment
+    kwargs = environment.kwargs | ({MODE_KEY: "sync"} if environment.kwargs.get(MODE_KEY) == "async" else {})
+    environment = environment.model_copy(update={"kwargs": kwargs})
+    return replace(plan, spec=plan.spec.model_copy(update={"environment": environment}))

@@ -30,6 +30,7 @@ def train(
     overrides: Sequence[str] = (),
     progress: bool = True,
     callback: Callable[[TrainingRun], object] | None = None,
+    debug: bool = False,
     **fields: Any,
 ) -> TrainingRun:
     """Train on this machine, and return the finished run.
@@ -46,6 +47,8 @@ def train(
         progress: show the progress and the scores, in a terminal or a notebook.
         callback: called with the run about once a second. It may end the run with `run.finish()`. If it raises, the
             run is stopped after a checkpoint and the exception propagates.
+        debug: run one learner and its simulators in this process, for a debugger or a profiler. There are no restarts
+            or time limits, and an exception of your code propagates as it is.
         fields: fields of the spec, in snake_case or camelCase, merged into `source`. The environment, a wrapper, the
             network, the trainer and `callbacks` may be given as a class or a function.
 
@@ -84,6 +87,7 @@ def train(
         files=document.files,
         on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
         next_steps=False,
+        debug=debug,
         relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
     )
     if code == 0:

@@ -94,6 +94,9 @@ def run(
     name: Name = None,
     force: Annotated[bool, typer.Option("--force", help="Remove an earlier run of this name and start over.")] = False,
     output: Annotated[Path, typer.Option(help="Parent folder of run folders.", metavar="FOLDER")] = DEFAULT_OUTPUT,
+    debug: Annotated[
+        bool, typer.Option("--debug", help="Run one learner in this process, for a debugger or a profiler.")
+    ] = False,
     relative_to: Annotated[
         Path | None, typer.Option(help="The file that spec.code.path is relative to, for gala experiment.", hidden=True)
     ] = None,
@@ -129,6 +132,7 @@ def run(
         generated_name=generated_name,
         files=code_file.read_beside(data, file),
         relative_to=relative_to or file,
+        debug=debug,
     )
     raise typer.Exit(code)
 

@@ -10,7 +10,6 @@ from gala import names
 from gala.display import remarks
 from gala.display.console import print_line
 from gala.errors import RunError, UsageError
-from gala.local.forks import ForkServer
 from gala.local.process import WorkerProcess
 from gala.local.session_state import Session
 from gala.local.stored_run import StoredRun
@@ -74,7 +73,6 @@ def _finish(session: Session) -> int:
         session.interrupts,
         on_progress=partial(_on_evaluation_progress, session),
         resume_command=session.resume_command,
-        fork_server=session.fork_server,
     )
     if not completed:
         return _report_stop(session)
@@ -153,9 +151,11 @@ def finalize(
     interrupts: Interrupts,
     on_progress: Callable[[str], None],
     resume_command: str,
-    fork_server: ForkServer | None = None,
 ) -> bool:
     """Average and evaluate the final model in a subprocess. Return False if the user interrupted it.
+
+    It is a new interpreter, as a user's program will be. A fork of the learners' server would share their hash seed,
+    and so give a good score to a model that works only with their order of sets.
 
     `on_progress` is called several times a second with the latest progress text, which is empty at first. An exception
     from it ends the evaluation. `resume_command` is quoted in the error message.
@@ -164,7 +164,7 @@ def finalize(
     """
     log, card = directory.path / FINALIZE_LOG, directory.card_file
     earlier = card.stat().st_mtime_ns if card.exists() else None
-    process = WorkerProcess([*command, str(directory.path)], environment, log, fork_server=fork_server)
+    process = WorkerProcess([*command, str(directory.path)], environment, log)
     progress = ""
 
     def has_model() -> bool:

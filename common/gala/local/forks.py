@@ -97,7 +97,7 @@ class ForkServer(GuardedProcess):
         """Run `command` in a fork, as `GuardedProcess` would start it. Return None if it needs a new interpreter."""
         wanted, own = complete_environment(environment), self._environment
         changes = {name: wanted.get(name) for name in {*wanted, *own} if wanted.get(name) != own.get(name)}
-        if not (self._is_ready and tuple(command[:3]) == RUN_MODULE and all(map(_applies_late, changes.items()))):
+        if not (self._is_ready and tuple(command[:3]) == RUN_MODULE and all(map(_applies_late, changes))):
             return None
         request = {"launcher": os.getpid(), "arguments": command[3:], "variables": changes, "cwd": cwd and str(cwd)}
         try:
@@ -135,10 +135,9 @@ def start_fork_server(environment: Mapping[str, str], cwd: Path | str | None) ->
     return None
 
 
-def _applies_late(change: tuple[str, str | None]) -> bool:
-    """Return whether a variable's new value, or None for its removal, still has its effect after the imports."""
-    name, _ = change
-    return name.startswith("GALA_") or name == "CUDA_VISIBLE_DEVICES" or change == ("OMP_NUM_THREADS", None)
+def _applies_late(name: str) -> bool:
+    """Return whether a change of this variable still has its effect after the imports."""
+    return name.startswith("GALA_") or name == "CUDA_VISIBLE_DEVICES"
 
 
 @contextlib.contextmanager

@@ -22,6 +22,7 @@ from gala.display.table import RunSnapshot
 from gala.errors import RunError, UsageError, describe_io_error, require_training, translate_read_errors
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
+from gala.local.debug import shrink
 from gala.local.session_state import CallbackError, Commands, LauncherIntervals, Session
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
@@ -48,6 +49,7 @@ def start(
     next_steps: bool = True,
     files: Mapping[str, bytes] | None = None,
     relative_to: Path | None = None,
+    debug: bool = False,
 ) -> int:
     """Train a run to its end, or pass its changes to the launcher that is running it. Return the exit code.
 
@@ -62,6 +64,7 @@ def start(
         next_steps: end the summary with commands to try next.
         files: contents by file name, written to the run directory before any process starts.
         relative_to: the file that `spec.code.path` is relative to. Default: it is relative to the working directory.
+        debug: train with one learner in this process; see `gala.local.debug`.
 
     Raises:
         UsageError: the name is taken, this machine cannot train, the storage refuses the run, or a worker reported
@@ -81,6 +84,8 @@ def start(
         if directory.is_foreign():
             raise foreign_directory_error(directory)
     if not directory.acquire():
+        if debug:
+            raise UsageError(f"--debug: run {run.metadata.name} is running; stop it, or use another --name")
         print_line(console, amend(directory, with_defaults_of_plan(directory, run), force=force, asked=asked))
         return 0
     stored = None
@@ -96,6 +101,7 @@ def start(
                 stored = StoredRun(directory, run, force=force, report=Display(console, live=False).log)
         if not force and directory.has_results():
             run = with_defaults_of_plan(directory, run)
+        run = shrink(run) if debug else run
         uid = "" if stored is None else stored.uid
         launcher = Launcher(
             run=run,
@@ -113,6 +119,7 @@ def start(
             next_steps=next_steps,
             files={**(files or {}), **packed.files},
             stored=stored,
+            debug=debug,
         )
         return launcher.run_to_end()
     except CallbackError as error:

@@ -35,7 +35,8 @@ def prepare(session: Session) -> list[str] | None:
             previous[path] = path.read_bytes() if path.exists() else None
             atomic.make_folder(path.parent)
             atomic.replace(path, content)
-        if session.commands.worker == Commands().worker:  # it imports torch while the environment is checked
+        # The fork server imports torch while the environment is checked.
+        if session.commands.worker == Commands().worker and not session.debug:
             environment = session.build_environment(0)
             del environment[names.ENV_RANK], environment[names.ENV_INCARNATION]  # /proc would show them for all forks
             session.fork_server = start_fork_server(environment, choose_directory(environment, session.directory.path))
@@ -51,7 +52,7 @@ def prepare(session: Session) -> list[str] | None:
 
 
 def _check_environment(session: Session) -> list[str]:
-    if session.run.spec.trainer is not None or not session.commands.check:
+    if session.run.spec.trainer is not None or session.debug or not session.commands.check:
         return []
     return check_environment(
         session.run.spec,

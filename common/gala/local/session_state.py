@@ -17,6 +17,7 @@ from gala.display.table import RunSnapshot
 from gala.errors import RunError
 from gala.local import status
 from gala.local.admission import Admission
+from gala.local.debug import InProcessWorker, find_rank
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
 from gala.local.process import WorkerProcess
@@ -27,7 +28,7 @@ from gala.local.supervisor import Supervisor
 from gala.plan import LearnerPlan
 from gala.processes import trackers
 from gala.processes.gpus import assign_gpu
-from gala.processes.guarded import complete_environment
+from gala.processes.guarded import GuardedProcess, complete_environment
 from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
@@ -39,7 +40,7 @@ from gala.support.cores import available_cores, threads_per_learner
 
 
 class CallbackError(Exception):
-    """Carries an OSError of `on_progress`, its argument, past the handlers of the launcher's own I/O errors."""
+    """Carries an OSError of the user's code, its argument, past the handlers of the launcher's own I/O errors."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -88,6 +89,8 @@ class Session:
     next_steps: bool = True
     files: Mapping[str, bytes] = field(default_factory=dict)
     stored: StoredRun | None = None
+    debug: bool = False
+    """Whether one learner runs in this process."""
     ports: PortReservation = field(default_factory=PortReservation)
     poller: StatusPoller = field(default_factory=StatusPoller)
     rollbacks: RollbackWatch = field(default_factory=RollbackWatch)
@@ -116,7 +119,7 @@ class Session:
         self.ends_at: int | None = None
         self.global_steps = self.directory.saved_steps()
         self.cores = available_cores()
-        self.display = Display(self.console, line_seconds=self.intervals.line)
+        self.display = Display(self.console, line_seconds=self.intervals.line, live=not self.debug)
         self.supervisor = Supervisor(
             spawn=self._spawn,
             report=self.display.log,
@@ -200,12 +203,14 @@ class Session:
             self.note = "stopping: the deadline has passed"
             self.supervisor.stop(now)
 
-    def _spawn(self, learner: LearnerPlan) -> WorkerProcess:
+    def _spawn(self, learner: LearnerPlan) -> GuardedProcess:
         # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.
         self._incarnation = max(self._incarnation + 1, time.time_ns() // 1_000_000)
         environment = self.build_environment(learner.rank)
         environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.environment))
         log = self.directory.learner(learner.rank) / names.LOG_FILE
+        if self.debug and learner.rank == find_rank(self.run.spec):
+            return InProcessWorker(environment, log)
         return WorkerProcess(self.commands.worker, environment, log, fork_server=self.fork_server)
 
     def build_environment(self, rank: int) -> dict[str, str]:

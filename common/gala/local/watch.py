@@ -6,8 +6,9 @@ import contextlib
 import time
 
 from gala import early_end, names
+from gala.local.debug import InProcessWorker
 from gala.local.reload import LiveDocument
-from gala.local.session_state import Session
+from gala.local.session_state import CallbackError, Session
 from gala.local.supervisor import Outcome
 from gala.plan import RunPlan, plan
 
@@ -37,30 +38,47 @@ class WatchLoop:
         session.start_trackers()
         while True:
             session.interrupts.wait(session.intervals.tick)
-            now = time.monotonic()
-            session.check_directory()
-            session.count_wall_clock(now)
-            self._handle_signals(now)
-            if not session.is_stopping:
-                self._reload_document(now)
-                session.check_deadline(now)
-                self._check_early_end()
-                self._check_lease(now)
-            session.supervisor.poll(now)
-            outcome = session.supervisor.outcome
-            if outcome == "finished" and not session.record.is_ending:
-                session.record.is_ending = True  # refuse further changes, then loop once more to apply any pending one
-                session.write_record("running")
-                continue
-            session.refresh_display(now, always=outcome is not None)
-            if now >= self._next_energy or outcome is not None:
-                self._next_energy = now + session.intervals.record
-                session.energy.record(session.record.wall_seconds, counts=not session.suspended)
-            known = (session.supervisor.pids, session.is_stopping)
-            if now >= session.next_record or known != (session.record.worker_pids, session.record.is_stopping):
-                session.write_record(session.record.state)
-            if outcome is not None and not (session.suspended and self._wait_or_resume()):
+            self._run_debugged_learner()
+            if (outcome := self._tick()) is not None:
                 return outcome
+
+    def _run_debugged_learner(self) -> None:
+        session = self._session
+        for learner in list(session.supervisor.learners.values()):
+            if isinstance(learner.process, InProcessWorker):
+                try:
+                    learner.process.run(self._tick, session.interrupts)
+                except OSError as error:
+                    raise CallbackError(error) from error
+
+    def _tick(self) -> Outcome | None:
+        """Do what is due, and return the outcome if the session must end."""
+        session = self._session
+        now = time.monotonic()
+        session.check_directory()
+        session.count_wall_clock(now)
+        self._handle_signals(now)
+        if not session.is_stopping:
+            self._reload_document(now)
+            session.check_deadline(now)
+            self._check_early_end()
+            self._check_lease(now)
+        session.supervisor.poll(now)
+        outcome = session.supervisor.outcome
+        if outcome == "finished" and not session.record.is_ending:
+            session.record.is_ending = True  # refuse further changes, then loop once more to apply any pending one
+            session.write_record("running")
+            return None
+        session.refresh_display(now, always=outcome is not None)
+        if now >= self._next_energy or outcome is not None:
+            self._next_energy = now + session.intervals.record
+            session.energy.record(session.record.wall_seconds, counts=not session.suspended)
+        known = (session.supervisor.pids, session.is_stopping)
+        if now >= session.next_record or known != (session.record.worker_pids, session.record.is_stopping):
+            session.write_record(session.record.state)
+        if outcome is not None and not (session.suspended and self._wait_or_resume()):
+            return outcome
+        return None
 
     def _handle_signals(self, now: float) -> None:
         session = self._session

@@ -37,7 +37,7 @@ sys.exit(7)
 def serving(folder: Path, **variables: str):
     """Yield a function that runs `PROBE`, with `folder` first on the import path, and returns what it has found."""
     (folder / "probe.py").write_text(PROBE)
-    environment = {"PYTHONPATH": str(folder), names.ENV_FORK_SERVER: "1", names.ENV_THREADS: "3"}
+    environment = {"PYTHONPATH": str(folder), names.ENV_FORK_SERVER: "1"}
 
     def probe(**more: str) -> dict:
         process = WorkerProcess([*RUN_MODULE, "probe", "a b"], environment | more, folder / "log", fork_server=server)
@@ -62,7 +62,7 @@ def test_a_fork_has_its_own_variables_and_random_numbers(tmp_path, monkeypatch):
     with serving(tmp_path, OMP_NUM_THREADS="1") as probe:
         first, second = (probe(OMP_NUM_THREADS="1", GALA_RANK=each, CUDA_VISIBLE_DEVICES=each) for each in "01")
         assert all(one != other for one, other in zip(first["draws"], second["draws"], strict=True))
-        assert (first["threads"], probe()["threads"]) == (1, 3), "the final evaluation has all cores"
+        assert first["threads"] == 1
         assert not probe(OMP_NUM_THREADS="2")["is_forked"], "it is read at import"
 
 

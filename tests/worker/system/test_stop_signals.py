@@ -46,6 +46,30 @@ def test_handlers_from_an_import_or_from_native_code_are_replaced(received, tmp_
     assert received == [signal.SIGTERM, signal.SIGINT]
 
 
+@pytest.mark.parametrize("end", [lambda: os._exit(0), sys.exit, lambda: 1 / 0], ids=["_exit", "exit", "error"])
+def test_a_chain_of_handlers_is_called_once_when_it_is_safe_and_cannot_end_the_process(received, end):
+    def second(number, frame):
+        calls.append("second")
+        previous(number, frame)
+
+    def first(number, frame):
+        calls.append("first")
+        end()
+
+    calls = []
+    with stop_signals.reserve():
+        stop_signals.protect()
+        signal.signal(signal.SIGINT, lambda number, frame: calls.append("another signal"))
+        signal.signal(signal.SIGTERM, first)
+        previous = signal.getsignal(signal.SIGTERM)
+        assert signal.signal(signal.SIGTERM, second) is previous
+        signal.raise_signal(signal.SIGTERM)
+        assert (received, calls) == ([signal.SIGTERM], [])
+        stop_signals.call_user_handlers()
+        assert calls == ["second", "first"]
+    assert calls == ["second", "first"]
+
+
 def test_other_signals_and_programs_that_reserve_none_are_left_alone(received):
     with stop_signals.reserve():
         stop_signals.protect()

@@ -27,6 +27,7 @@ from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.registry import MODE_KEY, has_vector_entry, prepare_start_method
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
+from gala_worker.system import user_program
 from gala_worker.system.child_process import call_in_child
 from gala_worker.system.slow_imports import exit_now
 
@@ -167,6 +168,7 @@ def main() -> None:
     parser.add_argument("--conventions", type=int, help="the conventions of a run that is resumed")
     conventions = parser.parse_args().conventions
     spec = RunSpec.model_validate_json(sys.stdin.read())
+    user_program.host()
     collector = _WarningCollector()
     logging.getLogger("gala_worker").addHandler(collector)
     with os.fdopen(os.dup(1), "w") as results:

@@ -28,6 +28,7 @@ from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess
 from gala_worker.flat import Schema
+from gala_worker.system import debugging
 from gala_worker.system.seeding import disable_global_seeding
 
 log = logging.getLogger(__name__)
@@ -79,7 +80,8 @@ class BackgroundEvaluator:
         self._on_notice = on_notice
         self._has_succeeded = False
         self._process: EvaluationProcess | None = None
-        if spec.trainer is not None or not has_independent_instances(spec.evaluation_environment):
+        # On a thread, the breakpoints of a custom network would compete with the learner's for the terminal.
+        if spec.trainer or debugging.is_active() or not has_independent_instances(spec.evaluation_environment):
             self._process = EvaluationProcess(
                 spec,
                 threads=torch.get_num_threads(),

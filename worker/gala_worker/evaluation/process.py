@@ -49,7 +49,7 @@ from gala_worker.evaluation.outcomes import (
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.sequence import next_batch
 from gala_worker.flat import Schema
-from gala_worker.system import stop_signals
+from gala_worker.system import stop_signals, user_program
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -283,7 +283,7 @@ def _send(connection: Connection, message: object) -> None:
 
 def serve_descriptor(descriptor: int, parent: int) -> NoReturn:
     """Run the child in a new interpreter, on the connection that it has inherited."""
-    logging.basicConfig(level=logging.WARNING, format="%(asctime)s %(levelname)s evaluation: %(message)s")
+    user_program.configure_logging(logging.WARNING, "%(asctime)s %(levelname)s evaluation: %(message)s")
     os.set_inheritable(descriptor, False)
     _serve(Connection(descriptor), parent)
 
@@ -297,6 +297,7 @@ def _serve(connection: Connection, parent: int, parents_end: Connection | None =
     signal.signal(signal.SIGINT, lambda number, frame: None)  # the caller handles Ctrl-C
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    user_program.host()
     if os.getppid() == parent:
         with contextlib.suppress(EOFError, ConnectionError, EvaluationInterrupted), stop_signals.reserve():
             _answer_requests(connection)

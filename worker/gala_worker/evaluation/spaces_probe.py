@@ -24,6 +24,8 @@ from gala_worker.environments.attributes import read_attribute
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
+from gala_worker.system import user_program
+from gala_worker.system.slow_imports import exit_now
 
 _PROGRAM: Final = f"import sys, {__name__} as probe; probe.answer(sys.argv[1])"
 _REMEDY: Final = "or pass an instance of the environment: gala.load(path, env)"
@@ -94,13 +96,14 @@ def read_spaces(environment: Environment, variables: Mapping[str, str]) -> Envir
 
 def answer(file: str) -> None:
     """Read an `Environment` from stdin, and write its spaces or an error message to `file`. Runs in the subprocess."""
+    user_program.host()
     try:
         simulators = make_simulators(pickle.load(sys.stdin.buffer), 1, for_evaluation=True)
     except GalaError as error:
         Path(file).write_bytes(pickle.dumps(str(error)))
-        return
+        exit_now(0)
     try:
         Path(file).write_bytes(cloudpickle.dumps(get_simulator_spaces(simulators)))
     finally:
         simulators.close()
-    os._exit(0)  # a simulator's library may leave threads behind
+    exit_now(0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -17,6 +18,7 @@ from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
+from gala_worker.system import debugging
 from gala_worker.system.loop_thread import LoopThread
 
 
@@ -46,7 +48,8 @@ class Monitor:
             num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
         # Waiting for peers because of the staleness bound is not a hang.
-        self.heartbeat = LearnerHeartbeat(HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds)
+        hung_seconds = HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds
+        self.heartbeat = LearnerHeartbeat(math.inf if debugging.is_active() else hung_seconds)
         complain = partial(self.telemetry.set_complaint, METRICS_NOT_SAVED)
         self.stalls = StallWatch()
         self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds, complain=complain)

@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 
 from gala import names
 from gala.errors import GalaError
+from gala_worker.system import user_program
 from gala_worker.system.slow_imports import exit_now, without_garbage_collection
 
 LISTEN: Final = f"all:{names.PORT_HTTP}"
@@ -29,7 +30,7 @@ SIGNAL_SECONDS: Final = 1.0
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command. Serves until it is released or a signal ends the process, and returns the exit code."""
     options = _parser().parse_args(arguments)
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    user_program.configure_logging(logging.INFO)
     has_result: list[bool] = []
 
     def on_signal(number: int, frame: FrameType | None) -> NoReturn:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any, TypeVar
 
+from gala_worker.system import user_program
 from gala_worker.system.slow_imports import exit_now
 
 T = TypeVar("T")
@@ -42,5 +43,6 @@ def call_in_child(function: Callable[[], T], *, start_method: str, timeout_secon
 def _call_and_send(function: Callable[[], object], sender: Connection[Any, Any]) -> None:
     signal.set_wakeup_fd(-1)  # a fork inherits the parent's handlers and event loop
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    user_program.host()
     sender.send(function())
     exit_now(0)

@@ -8,12 +8,12 @@ from collections.abc import Callable
 
 from gala.errors import GalaError, describe_exception
 from gala.support import streams
-from gala_worker.system import stop_signals
+from gala_worker.system import stop_signals, user_program
 
 
 def run_command(work: Callable[[], None]) -> int:
     """Run a command's `work` and return its exit code."""
-    logging.basicConfig(level=logging.WARNING, format="%(message)s")
+    user_program.configure_logging(logging.WARNING, "%(message)s")
     streams.prepare()
     try:
         with streams.report_write_errors(), stop_signals.reserve():

@@ -1,4 +1,4 @@
-"""The fork server of `gala run`: imports a worker's libraries once, then forks for each of the run's processes.
+"""The fork server of `gala run`: imports a worker's libraries once, then forks for each of the run's workers.
 
 Its stdin is the launcher's socket; `gala.local.forks` has the protocol. It exits at once where forking is unsafe.
 """
@@ -17,7 +17,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from gala import names
 from gala.processes.guard import exit_with_parent
 
 MAX_REQUEST_BYTES: Final = 65_536
@@ -95,7 +94,5 @@ def _become_worker(request: dict[str, Any], log: int, reply: int) -> None:
             del os.environ[name]
         else:
             os.environ[name] = value
-    if "OMP_NUM_THREADS" not in os.environ:  # torch has read the learners' share
-        torch.set_num_threads(int(os.environ[names.ENV_THREADS]))
     np.random.seed()
     torch.default_generator.seed()

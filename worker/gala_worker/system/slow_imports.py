@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import logging
 import multiprocessing
 import os
 import signal
 import sys
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import NoReturn
+from contextlib import contextmanager, suppress
+from typing import Final, NoReturn
+
+from gala_worker.system import user_program
+
+log = logging.getLogger(__name__)
+
+EXIT_HANDLER_SECONDS: Final = 10.0
+"""Time for all `atexit` handlers of a user's code."""
+FLUSH_SECONDS: Final = 5.0
+"""Further time for flushing its files, which blocks on a full pipe."""
 
 
 @contextmanager
@@ -40,16 +51,39 @@ def exit_on_ctrl_c() -> Iterator[None]:
         signal.signal(signal.SIGINT, before)
 
 
-def exit_now(code: int) -> NoReturn:
-    """Kill child processes, flush the output and exit immediately. Everything must be saved and closed already.
+def exit_now(code: int, *, last_line: str = "") -> NoReturn:
+    """Finish a user's code, kill child processes and exit. Everything else must be saved and closed already.
 
     A normal exit waits, possibly for ever, for threads and processes that an environment has left behind. It also
     destroys objects that threads still use: a thread waiting for gloo to shut down is killed inside a destructor, and
     the finished process aborts with SIGABRT.
+
+    Args:
+        last_line: printed to stderr after all other output.
     """
-    for child in multiprocessing.active_children():
-        child.kill()
+    if user_program.has_user_code():
+        # The handlers run on this thread, because a database connection or a window belongs to it.
+        with suppress(RuntimeError):  # no thread can be started
+            threading.Timer(EXIT_HANDLER_SECONDS, _abandon_exit_handlers, (code, last_line)).start()
+            threading.Timer(EXIT_HANDLER_SECONDS + FLUSH_SECONDS, _exit, (code, last_line)).start()
+        atexit._run_exitfuncs()
+        user_program.flush_files()
     logging.shutdown()
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(code)
+    _exit(code, last_line)
+
+
+def _abandon_exit_handlers(code: int, last_line: str) -> NoReturn:
+    log.warning("the atexit handlers have not finished within %g s, and are abandoned", EXIT_HANDLER_SECONDS)
+    user_program.flush_files()
+    _exit(code, last_line)
+
+
+def _exit(code: int, last_line: str) -> NoReturn:
+    try:
+        for child in multiprocessing.active_children():
+            child.kill()
+        sys.stdout.flush()
+        sys.stderr.write(last_line and f"{last_line}\n")
+        sys.stderr.flush()
+    finally:  # the log's disk may be full
+        os._exit(code)

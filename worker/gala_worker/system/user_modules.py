@@ -11,6 +11,7 @@ from typing import Any
 
 from gala.code.activation import extend_import_path
 from gala.errors import SimulatorError, describe_exception
+from gala_worker.system import user_program
 
 
 def disable_jax_preallocation() -> None:
@@ -26,6 +27,7 @@ def import_user_module(field: str, name: str) -> ModuleType:
         SimulatorError: the module is missing or its import fails. The message names the spec's `field`.
     """
     module = name.rpartition(":")[0]
+    user_program.on_import()
     extend_import_path()
     disable_jax_preallocation()
     here = str(Path.cwd())

@@ -24,6 +24,7 @@ from gala.errors import describe_exception
 from gala.spec import RunSpec
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.system import user_program
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -93,6 +94,7 @@ def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, 
 def serve() -> NoReturn:
     """Answer the question on the standard input."""
     signal.alarm(TIMEOUT_SECONDS)  # also ends a child whose learner has died
+    user_program.host()
     with os.fdopen(os.dup(1), "wb") as answers:
         os.dup2(2, 1)  # a user's code may print
         sys.path[:] = pickle.load(sys.stdin.buffer)

@@ -45,6 +45,7 @@ from gala_worker.environments.creation.single import (
 )
 from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
 from gala_worker.environments.infos import InfoTally
+from gala_worker.system import debugging
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -81,7 +82,8 @@ def limit_close_time() -> Iterator[None]:
         return
 
     def interrupt(*_: Any) -> None:
-        raise TimeoutError("close() timed out")
+        if not debugging.is_active():
+            raise TimeoutError("close() timed out")
 
     handler = signal.signal(signal.SIGALRM, interrupt)
     timer = signal.setitimer(signal.ITIMER_REAL, TOTAL_CLOSE_SECONDS, 1.0)

@@ -1,0 +1,65 @@
+"""Breakpoints in a process without a terminal, and the state of one that is being debugged."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import mmap
+import os
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+from gala.errors import DEBUG_REMEDY
+
+log = logging.getLogger(__name__)
+
+BREAKPOINT_SKIPPED: Final = "BreakpointSkipped"
+"""The kind of the notice."""
+MAX_LOCATION_BYTES: Final = 400
+
+_is_active = False
+_last_location: mmap.mmap | None = None
+"""Shared with the simulators' subprocesses, whose own warnings do not become notices."""
+_reported: set[str] = set()
+
+
+def is_active() -> bool:
+    """Return whether this process runs the learner of `gala run --debug`, which may pause for any time."""
+    return _is_active
+
+
+@contextlib.contextmanager
+def activate() -> Iterator[None]:
+    """Make `is_active` true inside the context."""
+    global _is_active
+    _is_active = True
+    try:
+        yield
+    finally:
+        _is_active = False
+
+
+def skip_breakpoints() -> None:
+    """Turn `breakpoint()` and `pdb.set_trace()` into one warning for each line. Remote debuggers still work."""
+    import pdb
+
+    global _last_location
+    shared = _last_location = mmap.mmap(-1, MAX_LOCATION_BYTES)
+
+    def skip(*arguments: Any, **options: Any) -> None:
+        caller = sys._getframe(1)
+        location = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+        shared[:] = os.fsencode(location)[-MAX_LOCATION_BYTES:].ljust(MAX_LOCATION_BYTES, b"\0")
+        report_breakpoint()
+
+    pdb.set_trace = skip
+
+
+def report_breakpoint() -> None:
+    """Warn of the last breakpoint that this process or a fork of it has skipped, unless that has been done."""
+    location = "" if _last_location is None else os.fsdecode(_last_location[:].rstrip(b"\0"))
+    if location and location not in _reported:
+        _reported.add(location)
+        message = "skipped the breakpoint at %s, because this process has no terminal; %s"
+        log.warning(message, location, DEBUG_REMEDY, extra={"notice_kind": BREAKPOINT_SKIPPED})
