@@ -50,6 +50,7 @@ from gala_worker.training.endless_episodes import EndlessEpisodes
 from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
 from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.skipped_updates import SkippedUpdates
+from gala_worker.training.waiting import WaitingCheck
 from gala_worker.transport.grpc.tls import MutualTls
 
 log = logging.getLogger(__name__)
@@ -102,6 +103,8 @@ class Learner:
         """None unless this rank has simulators without a time limit."""
         self._checks: NetworkChecks | None = None
         """None unless this rank acts with a policy."""
+        self._waiting: WaitingCheck | None = None
+        """None unless this rank's simulators could be independent."""
         self._next_record = 0.0
         self._algorithm = agent.make_algorithm(
             Setup(
@@ -218,6 +221,7 @@ class Learner:
             self._generator = self._collector.generator
             if isinstance(self._agent, Agent):
                 self._checks = self._agent.make_checks(self._collector, self.monitor.notices)
+                self._waiting = self._agent.make_waiting_check(self._algorithm, self.monitor.notices)
             if self._plan.spec.callbacks:
                 self._collector.after_rollout = self._after_rollout
             if self._collector.max_episode_steps is None:
@@ -285,6 +289,7 @@ class Learner:
             self._checkpoints.set_plan(self._plan, counters)
         self.monitor.stalls.start(counters.updates)
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
+            self.monitor.telemetry.window.by_simulator.is_balanced = algorithm.steps_independently
             update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
             skipped.check_update(update, self._collector, counters)
             episodes = self._collector.pop_episodes() if self._collector else algorithm.pop_episodes()
@@ -339,6 +344,8 @@ class Learner:
         self._warnings.publish(self.monitor.notices)
         if self._endless:
             self._endless.check(self._counters)
+        if self._waiting:
+            self._waiting.check(self._counters.updates)
         stats = self._algorithm.stats()
         self.monitor.telemetry.publish(self._counters, stats)
         self.monitor.metrics.set_isolated(stats.isolated_seconds)

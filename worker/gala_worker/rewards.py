@@ -15,6 +15,7 @@ import numpy.typing as npt
 
 from gala.spec import RunSpec
 from gala_worker.environments import is_atari
+from gala_worker.environments.base import Flags
 
 MAX_NORMALISED_REWARD: Final = 10.0
 """The scale is raised until no reward exceeds this. The first reward after a long run of zeros would be huge."""
@@ -67,14 +68,18 @@ class RewardNormalisation:
         self._growth = FIRST_GROWTH
 
     def __call__(
-        self, rewards: npt.NDArray[np.float32], over: npt.NDArray[np.bool_], valid: npt.NDArray[np.bool_]
+        self, rewards: npt.NDArray[np.float32], over: Flags, valid: Flags, present: Flags | None = None
     ) -> npt.NDArray[np.float32]:
-        """Normalise a rollout's rewards. `over` marks episode ends and `valid` real steps; all are [T, B]."""
+        """Normalise a rollout's rewards. `over` marks episode ends and `valid` real steps; all are [T, B].
+
+        Rows that are not `present` pad the columns of simulators that made fewer steps, and leave their returns alone.
+        """
         statistics, returns = self._statistics, np.empty(rewards.shape)
         limit = MAX_NORMALISED_REWARD * self._scale or math.inf
         low, high = np.array(statistics.mean - limit), np.array(statistics.mean + limit)
-        for row, reward, continues in zip(returns, rewards.astype(np.float64), ~over, strict=True):
-            np.add(self._discount * self._returns, reward, out=row)
+        discounts = np.where(np.ones((len(rewards), 1), np.bool_) if present is None else present, self._discount, 1.0)
+        for row, reward, discount, continues in zip(returns, rewards.astype(np.float64), discounts, ~over, strict=True):
+            np.add(discount * self._returns, reward, out=row)
             np.minimum(np.maximum(row, low, out=row), high, out=row)  # np.clip takes several times as long
             # A non-finite value would otherwise stay in the return until the episode ends, which may be never.
             self._returns = np.where(continues & np.isfinite(row), row, 0.0)

@@ -95,7 +95,8 @@ def is_atari(environment: Environment) -> bool:
 def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     least = parse_quantity(defaults.cpu_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.cpu_per_learner)
     simulators = _count_parallel_simulators(spec, rank) * parse_quantity(defaults.cpu_per_simulator)
-    return max(least, min(simulators, parse_quantity(defaults.max_cpu_per_learner)))
+    simulators = min(simulators, parse_quantity(defaults.max_cpu_per_learner))
+    return least + simulators if spec.environment.independent else max(least, simulators)  # both compute at once
 
 
 def _estimate_memory(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
@@ -105,13 +106,11 @@ def _estimate_memory(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fr
 
 
 def _count_parallel_simulators(spec: RunSpec, rank: int) -> int:
-    """Return the number of a rank's simulators that step in parallel: Atari's emulators, or subprocesses."""
+    """Return the number of a rank's simulators that step in parallel: Atari's emulators, or one in each process."""
     traits, environment = ALGORITHMS[spec.algorithm], spec.environment
     if spec.trainer is not None or traits.role(rank) == traits.server_role:
         return 0
-    is_async = environment.kwargs.get("vectorization_mode") == "async"
-    is_parallel = is_async or (is_atari(environment) and not environment.wrappers)
-    return environment.simulators if is_parallel else 0
+    return environment.simulators if is_atari(environment) and not environment.wrappers else environment.num_processes
 
 
 def _format_cores(cores: Fraction) -> str:

@@ -15,10 +15,12 @@ from gala.spec.base import (
     FreeObject,
     Integer,
     Section,
+    Switch,
 )
 
 MAX_WRAPPERS: Final = 16
 MAX_INFO_KEYS: Final = 16
+MAX_DEFAULT_PROCESSES: Final = 64
 
 
 class Wrapper(Section):
@@ -45,7 +47,19 @@ class Environment(Section):
         " PettingZoo's ParallelEnv."
     )
     simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
-        default=16, description="Copies of the environment that each learner steps together, as one batch."
+        default=16, description="Copies of the environment that each learner has."
+    )
+    independent: Switch | None = Field(
+        default=None,
+        description="GALA-PPO: the simulators step in worker processes, each as soon as it has its action, and the"
+        " learner learns meanwhile. false = all step together. It needs the rolling window. Unset = true for a new run"
+        " of several learners with kwargs.vectorization_mode async.",
+    )
+    processes: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] | None = Field(
+        default=None,
+        description="Worker processes over which each learner's simulators are spread, at most one for each. Unset ="
+        f" one for each simulator with kwargs.vectorization_mode async; the same, but at most {MAX_DEFAULT_PROCESSES}"
+        " and 1 for a batched environment, if independent is true; and otherwise none.",
     )
     preset: Literal["paper", "modern"] = Field(
         default="paper",
@@ -78,6 +92,17 @@ class Environment(Section):
     def conventions(self) -> int:
         """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
         return self._conventions
+
+    @property
+    def is_async(self) -> bool:
+        """Whether `kwargs` ask for a process for each simulator, as in Gymnasium's `make_vec`."""
+        return self.kwargs.get("vectorization_mode") == "async"
+
+    @property
+    def num_processes(self) -> int:
+        """The worker processes of a learner's simulators, unless they turn out to be batched; 0 if it has none."""
+        default = self.simulators if self.is_async else MAX_DEFAULT_PROCESSES if self.independent else 0
+        return min(self.processes or default, self.simulators)
 
     @property
     def info_fields(self) -> dict[str, tuple[str, ...]]:

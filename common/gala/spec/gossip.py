@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Literal
+from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import Field
 
 from gala import names
 from gala.spec.base import IMMUTABLE, Integer, Number, ObjectName, Rule, Section, Switch
+
+DEFAULT_BYTES_PER_SECOND: Final = 500_000
+"""docs/protocol.md has the measurements behind it."""
 
 
 class Topology(Section):
@@ -75,6 +78,12 @@ class Gossip(Section):
         " push-sum: every message carries a weight, which preserves the mean over all learners despite late or lost"
         " messages and uneven speeds.",
         json_schema_extra=IMMUTABLE,
+    )
+    max_bytes_per_second: Annotated[Integer, Field(ge=1, le=10**12)] | None = Field(
+        default=None,
+        description="Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No effect"
+        f" with maxStaleness. Unset = {DEFAULT_BYTES_PER_SECOND} in a cluster, but never fewer than one exchange per"
+        " update, or four with a rolling window.",
     )
     peer_timeout_seconds: Annotated[Number, Field(ge=1, le=3600)] = Field(
         default=30.0,

@@ -114,8 +114,8 @@ class Hyperparameters(Section):
         default=None,
         description="GALA-PPO: several learners learn from their last rolloutLength steps while they act, and exchange"
         " every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset = true, except"
-        " in a run that began without. Images, recurrent policies, momentumWeight, maxStaleness, everyUpdates above 1"
-        " and diagnostics need whole rollouts.",
+        " in a run that began without, and for images unless the simulators are independent. Recurrent policies,"
+        " momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.",
     )
     target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(
         default=None,

@@ -17,7 +17,8 @@ from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rewards import ReturnStatistics, RewardNormalisation
-from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout import Rollout
+from gala_worker.rollout.streaming import StreamingCollector
 from plain_path import plain_path
 
 ACTIONS: dict[str, spaces.Space[Any]] = {
@@ -118,7 +119,7 @@ class Learner:
             self.rule: A2C | PPO = A2C(self.policy, self.flat, hyper)
             if algorithm == "PPO":
                 self.rule = PPO(self.policy, self.flat, hyper, compute_type=torch.float32, seed=seed)
-            self.collector = Collector(
+            self.collector = StreamingCollector(
                 self.simulators,
                 self.policy,
                 rollout_length=hyper.rollout_length,

@@ -19,6 +19,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.rollout import Collector
+from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.system.loop_thread import LoopThread
 from waiting import PATIENCE_SECONDS
 
@@ -42,7 +43,7 @@ class Agent:
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
 
     def collector(self, seed: int, **options: Any) -> Collector:
-        return Collector(
+        return StreamingCollector(
             self.simulators,
             self.policy,
             rollout_length=self.run.spec.hyperparameters.rollout_length,

@@ -101,7 +101,6 @@ def test_it_is_the_default_for_several_learners(start, spec, tmp_path):
         ({"gossip": {"everyUpdates": 2}}, "gossip.everyUpdates"),
         ({"diagnostics": {"everyUpdates": 2}}, "diagnostics.everyUpdates"),
         ({"policy": {"recurrent": True}}, "recurrent"),
-        ({"environment": {"id": "ALE/Pong-v5", "simulators": 1}}, "images"),
     ],
 )
 def test_some_settings_keep_whole_rollouts_and_asking_for_the_window_then_warns(start, spec, obstacle):
@@ -144,7 +143,7 @@ def test_one_learner_has_the_update_of_plain_ppo_until_the_run_grows(start):
     assert torch.equal(learner.flat.vector, expected)
     learner.algorithm.set_plan(start.plan(epoch=1, learners=4))
     assert learner.step().learning_rate == pytest.approx(4 * RATE)
-    assert learner.step().learning_rate == pytest.approx(RATE), "it has mixed with nobody"
+    assert learner.step().learning_rate == pytest.approx(2**0.5 * RATE), "it has mixed with nobody"
     assert rolls(learner)
     learner.algorithm.set_plan(start.plan(epoch=2, learners=1))
     assert not rolls(learner)

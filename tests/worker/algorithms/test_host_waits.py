@@ -17,6 +17,7 @@ from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.rollout import Collector
+from gala_worker.rollout.streaming import StreamingCollector
 from gpu_process import on_fake_gpu, on_gpu
 
 pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
@@ -68,11 +69,12 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str) -> None:
     hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True)
     ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
     options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector, rolling = Collector(simulators, policy, device=device, record=True, **options), RollingUpdate(ppo, hyper)
-    ring = types.SimpleNamespace(add_steps=lambda steps: None, exchange=lambda: None)
-    rolling.update(collector, ring, 0.0, learners=2)
+    collector = StreamingCollector(simulators, policy, device=device, record=True, **options)
+    rolling = RollingUpdate(ppo, hyper, 4)
+    ring = types.SimpleNamespace(num_contributors=2, add_steps=lambda steps: None, exchange=lambda is_due: None)
+    rolling.update(collector, ring, 0.0)
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
-    assert not rolling.update(collector, ring, 0.0, learners=2).is_skipped
+    assert not rolling.update(collector, ring, 0.0).is_skipped
     assert fake_cuda.count_host_waits() - start == 2 * T + 1  # the last is for the update's KL
     assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
     simulators.close()

@@ -23,20 +23,23 @@ class Roller(Learner):
 
     def __init__(self, actions="continuous", seed=1, *, plain=False, **changes):
         settings = {"inner": VECTOR, "simulators": 4, "rollout_length": 12, "epochs": 4, "minibatches": 3}
+        settings |= {"discount": 0.9, "gae_lambda": 0.8}
         super().__init__("PPO", actions, seed, plain=plain, **settings | changes)
-        self.rolling = RollingUpdate(self.rule, self.hyper)
-        self.steps = self.exchanges = 0
+        self.rolling = RollingUpdate(self.rule, self.hyper, self.simulators.num_simulators)
+        self.steps = self.exchanges = self.due = 0
         self.on_exchange = lambda: False
 
     def add_steps(self, steps):
         self.steps += steps
 
-    def exchange(self):
+    def exchange(self, *, is_due):
+        self.due += is_due
         self.exchanges += 1
         return types.SimpleNamespace(is_replacement=self.on_exchange())
 
     def roll(self, learners=1, progress=0.0):
-        return self.rolling.update(self.collector, self, progress, learners=learners, measure_update=True)
+        self.num_contributors = learners
+        return self.rolling.update(self.collector, self, progress, measure_update=True)
 
     @property
     def optimizer_steps(self):
@@ -44,10 +47,13 @@ class Roller(Learner):
 
     def watch(self, observe):
         """Call `observe` with the window and the indices of every minibatch, before its step."""
-        gradient, loaded = self.rule.gradient, []
-        load, differentiate = gradient.load, gradient.differentiate
-        gradient.load = lambda rollout, **options: (loaded.append(rollout), load(rollout, **options))[1]
-        gradient.differentiate = lambda chosen, *rest: (observe(loaded[-1], chosen), differentiate(chosen, *rest))[1]
+        differentiate = self.rule.gradient.differentiate
+
+        def watched(chosen, *rest):
+            observe(self.rolling._loaded.rollout, chosen)
+            return differentiate(chosen, *rest)
+
+        self.rule.gradient.differentiate = watched
 
 
 @pytest.mark.parametrize(("length", "epochs", "count"), [(128, 10, 10), (32, 20, 8), (24, 1, 4), (5, 10, 4)])
@@ -61,15 +67,15 @@ def test_a_rollout_is_split_evenly_into_a_segment_for_each_epoch(length, epochs,
 def test_the_window_holds_what_one_rollout_of_its_last_steps_would(plain):
     whole = Learner("PPO", "masked", 1, plain=plain, inner=VECTOR, rollout_length=60).collector.collect()
     collector = Learner("PPO", "masked", 1, plain=plain, inner=VECTOR, rollout_length=7).collector
-    window, end = Window(7), 0
+    window, end = Window(7, collector.observations.shape[0], trace=0.0), 0
     for length in [1, 3, 7, 2, 2, 5, 7, 7, 1, 1, 6, 4]:
-        segment = collector.collect_segment(length)
-        held, end = window.append(segment), end + length
+        segment = collector.collect_segment(length * len(collector.observations), lambda rows, steps: None)
+        (held, samples), end = window.append(segment), end + length
         start = max(0, end - 7)
-        assert len(window) == end - start
+        assert samples.tolist() == list(range((end - start) * len(collector.observations)))
         for name in ("actions", "terminated", "truncated", "valid"):
             assert torch.equal(getattr(held, name), getattr(whole, name)[start:end])
-        assert torch.equal(held.rewards[-length:], segment.rewards)  # their scale follows the segments
+        assert torch.equal(held.rewards[-length:], segment.rollout.rewards)  # their scale follows the segments
         assert torch.equal(held.recording.observations, whole.recording.observations[start : end + 1])
         assert torch.equal(held.recording.starts, whole.recording.starts[start : end + 1])
         torch.testing.assert_close(held.values, whole.values[start : end + 1])
@@ -79,11 +85,11 @@ def test_the_window_holds_what_one_rollout_of_its_last_steps_would(plain):
 @pytest.mark.parametrize(("epochs", "minibatches"), [(4, 3), (6, 8), (12, 1)])
 def test_every_sample_is_used_epochs_times(epochs, minibatches):
     learner, uses = Roller(rollout_length=24, epochs=epochs, minibatches=minibatches), collections.Counter()
+    learner.simulators.end_rate = 0.0
     learner.roll()
     learner.watch(lambda window, chosen: uses.update(window.actions.flatten(0, 1)[chosen, 0].tolist()))
-    learner.rolling._load(learner.collector._last)
     learner.roll()
-    second = learner.collector._last.actions[..., 0].flatten().tolist()  # the first number of an action names its step
+    second = learner.rolling._loaded.rollout.actions[..., 0].flatten().tolist()  # an action's first number names it
     learner.roll()
     assert {uses[name] for name in second} == {epochs}
 
@@ -106,13 +112,13 @@ def test_an_update_has_the_optimiser_steps_of_a_whole_rollout_and_fewer_while_th
 @pytest.mark.parametrize("recomputes", [False, True])
 def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy_that_acted(plain, recomputes):
     settings = {"clip_range": 0.02, "normalize_advantages": False, "loss_reduction": "mean", "gae_lambda": 0.8}
-    learner = Roller(plain=plain, minibatches=1, recompute_advantages=recomputes, learning_rate=0.01, **settings)
+    settings |= {"minibatches": 1, "recompute_advantages": recomputes, "learning_rate": 0.01}
+    learner = Roller(plain=plain, **settings)
     policy, hyper, acted, expected, clipped = learner.policy, learner.hyper, [], [], []
 
-    def note_acting_policy(step):
+    def note_acting_policy(step):  # no optimiser step comes between a step's end and the next action
         with torch.no_grad():
-            acted.append(policy(seen[-1]).parameters)
-        seen.append(torch.from_numpy(step.observations).nan_to_num())
+            acted.append(policy(torch.from_numpy(step.observations).nan_to_num()).parameters)
 
     def differentiate_by_hand(window, chosen):  # one minibatch per segment, so the critic is that of the admission
         parameters, values = forward_batch(policy, window.recording.observations)
@@ -120,7 +126,7 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
         ends = window.terminated, window.truncated
         returns, advantages = compute_targets(window.rewards, baseline, *ends, discount=hyper.discount, gae_lambda=0.8)
         behaviour = policy.actions.log_prob(
-            torch.stack(acted[: len(acted) // 3 * 3][-len(window.valid) :]), window.actions
+            torch.stack(acted[: (len(acted) - 2) // 3 * 3][-len(window.valid) :]), window.actions
         )
         ratio = (policy.actions.log_prob(parameters[:-1], window.actions) - behaviour).exp()
         gain = torch.minimum(ratio * advantages, ratio.clamp(0.98, 1.02) * advantages)
@@ -133,7 +139,8 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
         torch.testing.assert_close(learner.flat.gradient, expected[-1], rtol=1e-3, atol=1e-5)
         return False
 
-    seen = [learner.collector.observations.clone()]
+    acted.append(policy(learner.collector.observations).parameters.detach())
+    learner.rolling._window._guard._reach = 0
     learner.simulators.spoil, learner.on_exchange = note_acting_policy, compare
     learner.watch(differentiate_by_hand)
     for _ in range(3):
@@ -159,7 +166,8 @@ def test_numpy_and_torch_roll_alike(actions, seed):
         (8, 0.001, 100, 30, MAX_RATE_FACTOR),
         (2, 0.0, 8, 30, 4),  # a run that has grown
         (8, 0.001, 8, 3, 3),
-        (8, 0.001, 8, 0, 1),
+        (8, 0.001, 8, 0, math.sqrt(2)),
+        (8, 0.001, 1, 0, 1),
         (6, 0.09, 8, 30, 4),
         (8, 10.0, 8, 30, 4),
         (8, math.nan, 8, 30, 4),
@@ -219,9 +227,9 @@ def test_a_non_finite_reward_skips_one_update_and_is_found(plain):
 
 def test_parameters_that_replace_the_learners_start_with_an_empty_window():
     learner, sizes = Roller(), []
+    learner.simulators.end_rate = 0.0
     learner.roll()
     learner.watch(lambda window, chosen: sizes.append(len(window.valid)))
-    learner.rolling._load(learner.collector._last)
     replace_at = learner.exchanges + 1
     learner.on_exchange = lambda: learner.exchanges == replace_at
     assert not learner.roll().is_skipped

@@ -115,6 +115,11 @@ class Algorithm(ABC):
         return False
 
     @property
+    def steps_independently(self) -> bool:
+        """Whether this rank's simulators now step each at its own pace."""
+        return False
+
+    @property
     def is_waiting(self) -> bool:
         """Whether this rank is blocked on other ranks, as the algorithm requires."""
         return False

@@ -98,7 +98,7 @@ class CustomLearner(GossipAlgorithm):
                 "has the trainer changed? Revert the change, or train under another name to start over"
             ) from error
 
-    def learn(self, counters: Counters, *, measure: bool) -> tuple[UpdateResult, int]:
+    def learn(self, counters: Counters, *, measure: bool) -> UpdateResult:
         time_shares.switch(time_shares.LEARNING)
         flat = self.setup.flat
         if measure or self._momentum is not None:
@@ -116,9 +116,9 @@ class CustomLearner(GossipAlgorithm):
         if not isinstance(result, Mapping):
             raise SimulatorError(f"{FIELD}: update() returned {result!r:.80}; return a dictionary with {STEPS!r}")
         measures = dict(result)
-        steps = _parse_steps(measures.pop(STEPS, None))
+        self.add_steps(_parse_steps(measures.pop(STEPS, None)))
         self._episodes += (Episode(value, 0) for value in iter_floats("a return", measures.pop(RETURNS, ())))
-        return CustomUpdate(measures, norm), steps
+        return CustomUpdate(measures, norm)
 
     def _update(self, progress: float) -> Any:
         """Call the trainer's `update` and return its result.

@@ -5,7 +5,6 @@ from __future__ import annotations
 from gala import names
 from gala.algorithms import A2C, A3C, ALGORITHMS, IMPALA, PPO
 from gala.errors import UsageError
-from gala.spec.checks.advice import find_window_obstacle
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 
 
@@ -16,10 +15,6 @@ def make_algorithm(setup: Setup, acting: PolicySetup) -> Algorithm:
         UsageError: this version does not implement the algorithm.
     """
     name = setup.plan.spec.algorithm
-    if find_window_obstacle(setup.plan.spec) is None and not acting.policy.trunk.sees_images:
-        from gala_worker.algorithms.gala_rolling import RollingGala
-
-        return RollingGala(setup, acting)
     if ALGORITHMS[name].gossips:
         from gala_worker.algorithms.gala import Gala
 

@@ -53,6 +53,8 @@ NUM_FROZEN: Final = "optimizer.num_frozen"
 """`[]` int64: the frozen parameters' elements, which `VECTOR` has and the optimiser's tensors leave out."""
 ROLLING_WINDOW: Final = "optimizer.rolling_window"
 """`[]` bool, always true: the run's learners use GALA-PPO's rolling window. The window itself is not stored."""
+INDEPENDENT_SIMULATORS: Final = "optimizer.independent_simulators"
+"""`[]` bool, always true: the run's simulators step independently. A reader that ignores it steps them together."""
 FEATURES_VERSION: Final = 7
 """The version of a checkpoint that lists its features in `features`. A new feature needs no new version."""
 FEATURES: Final[Mapping[str, int]] = {

@@ -7,7 +7,7 @@ Episodes end in two ways, and confusing them silently ruins training:
 * A *real* end: the environment terminates or reaches its time limit. That step's observation is still the episode's
   last, so its value can be bootstrapped at a time limit. The next step is a dummy: its action is ignored, its reward is
   0, and its observation is the first of the new episode. Gymnasium calls this NEXT_STEP autoreset.
-  A batched environment may instead reset within the step (`Transition.resets_at_once`).
+  PPO's simulators and batched environments may instead reset within the step (`Transition.resets_at_once`).
 * An end *for the learner only*: a life was lost. The episode, its score and its step count continue.
 
 In a game of several agents each agent has a row, so B is the number of games times that of their possible agents.
@@ -48,9 +48,9 @@ class Transition:
     starts: Flags
     """bool `[B]`: this step's observation starts an episode for the learner, so the recurrent state is reset."""
     resets_at_once: bool = False
-    """Whether the episodes that ended have restarted already: their rows are `starts`, and no dummy step follows."""
+    """Whether the episodes that ended in rows that are `starts` have restarted already, so no dummy step follows."""
     final_observations: Observations | None = None
-    """With `resets_at_once`, the last observations `[K, ...]` of the K `truncated` rows, if they are known."""
+    """With `resets_at_once`, the last observations `[K, ...]` of the K such rows that are `truncated`, if known."""
     games: Transition | None = None
     """With several agents, the step of the G games, with rewards that add up to their agents' mean return. Its
     observations are those of the agents."""

@@ -25,6 +25,7 @@ def make_simulators(
     first_index: int | None = None,
     raw: bool = False,
     batch_size: int | None = None,
+    resets_at_once: bool = False,
 ) -> Simulators:
     """Create `num` simulators of the environment. Call `reset` before the first step.
 
@@ -39,6 +40,8 @@ def make_simulators(
         first_index: the `simulator_index` of the first. By default that of this process's evaluations and checks.
         raw: `spec.policy.rawObservations`: return the observations unconverted, as rows of a `packing.RawSpace`.
         batch_size: replaces `num` if the environment turns out to hold all its simulators in one instance.
+        resets_at_once: restart episodes within their last step. Batched NEXT_STEP environments and games do so only
+            when all their episodes end together, and Atari games never.
 
     Raises:
         SimulatorError: the id or ROM is unknown, the environment rejects a keyword argument, or no policy supports its
@@ -50,4 +53,12 @@ def make_simulators(
         raise SimulatorError(f"the number of simulator threads must be at least 1, got {threads}")
     if is_native_atari(environment):
         return atari.AtariSimulators(environment, num, threads=threads, for_evaluation=for_evaluation)
-    return vector.VectorSimulators(environment, num, seed=seed, first_index=first_index, raw=raw, batch_size=batch_size)
+    return vector.VectorSimulators(
+        environment,
+        num,
+        seed=seed,
+        first_index=first_index,
+        raw=raw,
+        batch_size=batch_size,
+        resets_at_once=resets_at_once,
+    )

@@ -2,8 +2,8 @@
 
 A `SpaceAdapter` converts observations, action masks and actions to the few kinds that policies support.
 
-A step has one of three forms: that of NEXT_STEP autoreset, that of a batched environment which resets within the step,
-and that of games with several agents.
+A step has one of three forms: that of NEXT_STEP autoreset, that of a reset within the step, and that of games with
+several agents.
 """
 
 from __future__ import annotations
@@ -37,11 +37,12 @@ from gala_worker.environments.creation.registry import (
     make_vector_env,
     suppress_close_errors,
 )
+from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
 from gala_worker.environments.spaces.adapters import Adapter, SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
-from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, to_host
+from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, to_host, upload
 from gala_worker.system import stop_signals
 from gala_worker.system.user_modules import disable_jax_preallocation
 
@@ -72,12 +73,13 @@ class VectorSimulators:
         first_index: int | None = None,
         raw: bool = False,
         batch_size: int | None = None,
+        resets_at_once: bool = False,
     ) -> None:
         """Create the environments. If their actions can be masked, also reset them to see whether they give masks.
 
         Args:
             seed: for the global RNGs and that reset. A first `reset` with the same seed takes its episodes over.
-            first_index, raw, batch_size: see `factory.make_simulators`.
+            first_index, raw, batch_size, resets_at_once: see `factory.make_simulators`.
         """
         self._id, self._raw = environment.id, raw
         self._env: VectorEnv[Any, Any, Any] | None = None
@@ -108,7 +110,10 @@ class VectorSimulators:
         """The number of consecutive rows that belong to one game."""
         self.is_batched = isinstance(env, SafeVectorEnv)
         """Whether one instance holds all simulators."""
-        self._resets_at_once = isinstance(env, SafeVectorEnv) and env.resets_at_once
+        if isinstance(env, SerialVectorEnv):
+            env.resets_at_once = resets_at_once
+        self._resets_at_once = isinstance(env, SafeVectorEnv | SerialVectorEnv) and env.resets_at_once
+        self._skips_dummy_steps = resets_at_once and not self._resets_at_once
         self._device_adapter: DeviceAdapter | None = None
         self.max_episode_steps = get_time_limit(environment)
         self._log = EpisodeLog(num // self.num_agents, has_dummy_steps=not self._resets_at_once)
@@ -144,15 +149,28 @@ class VectorSimulators:
         Raises:
             ValueError: an action is illegal under `action_masks`. No environment has been stepped.
         """
-        env, self._first_reset = self._require_env(), None
+        self._first_reset = None
         if self.action_masks is not None:
             self.adapter.check_actions(actions, self.action_masks)
-        observations, rewards, terminated, truncated, infos = env.step(self.adapter.convert_actions(actions))
+        return self._step(self.adapter.convert_actions(actions))
+
+    def _step(self, actions: Any) -> Transition:
+        """Execute actions in the environment's own form. If all episodes end, their dummy step may follow at once."""
+        step = self._step_once(actions)
+        episodes = step.games or step
+        if not self._skips_dummy_steps or not (episodes.terminated | episodes.truncated).all():
+            return step
+        terminated, truncated, rows = step.terminated.copy(), step.truncated.copy(), step.observations
+        final = rows[upload(np.flatnonzero(truncated), device) if (device := find_device(rows)) else truncated]
+        first = self._step_once(actions).observations
+        return Transition(first, step.rewards, terminated, truncated, step.valid, self._all, True, final)
+
+    def _step_once(self, actions: Any) -> Transition:
+        results = self._require_env().step(actions)
         stop_signals.protect(SIGNAL_SECONDS)
-        if self._resets_at_once or GAMES_KEY in infos:
-            finish = self._finish_same_step if self._resets_at_once else self._finish_games_step
-            return finish(observations, rewards, terminated, truncated, infos)
-        return self._finish_step(observations, rewards, terminated, truncated, infos)
+        if self._resets_at_once:
+            return self._finish_same_step(*results)
+        return (self._finish_games_step if GAMES_KEY in results[-1] else self._finish_step)(*results)
 
     def may_use_torch_seed(self, seed: int) -> bool:
         """Return whether the last `reset` may have seeded a torch generator with `seed`.
@@ -202,9 +220,7 @@ class VectorSimulators:
     def step_on_device(self, actions: Tensor) -> Transition:
         """Do what `step` does, with actions within their bounds. The observations in the result are tensors."""
         assert self._device_adapter is not None
-        results = self._require_env().step(self._device_adapter.convert_actions(actions))
-        stop_signals.protect(SIGNAL_SECONDS)
-        return (self._finish_same_step if self._resets_at_once else self._finish_step)(*results)
+        return self._step(self._device_adapter.convert_actions(actions))
 
     def _finish_step(
         self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos

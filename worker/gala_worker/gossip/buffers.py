@@ -16,6 +16,7 @@ from torch import Tensor
 
 from gala.errors import GossipError
 from gala_worker.gossip.mailbox import Mailbox, SenderMailbox, open_mailbox
+from gala_worker.gossip.pacing import Pace
 from gala_worker.transport import codec
 from gala_worker.transport.messages import Hello, Precision, Progress
 from gala_worker.transport.shared_memory import Segment, SegmentMapper
@@ -51,7 +52,7 @@ class SnapshotPool:
         self._make = make
         self._free: list[ParameterSnapshot] = []
         self.allocated = 0
-        """The number of existing buffers: at most two per out-edge, plus the learner's last two offers."""
+        """The number of existing buffers: at most two per out-edge, the learner's last two offers and the relay's."""
 
     def acquire(self) -> ParameterSnapshot:
         """Return a snapshot to fill, with a reference count of 1."""
@@ -207,6 +208,7 @@ class Inbox:
     """Push-sum: do not acknowledge a replaced message, so that its sender reclaims the weight."""
     allocated: int = 0
     replaced: int = 0
+    pace: Pace = field(default_factory=Pace)
     _free: list[Tensor] = field(default_factory=list)
     _ready: ReceivedMessage | None = None
 
@@ -240,6 +242,7 @@ class Inbox:
         """Store a complete message, replacing any unmixed one."""
         self._drop()
         self._ready = received
+        self.pace.add(received.version, received.began_at - received.age_seconds)
 
     def take(self) -> ReceivedMessage | None:
         """Remove and return the message for mixing, and acknowledge it unless it is shared. Call `release` after."""

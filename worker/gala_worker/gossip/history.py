@@ -87,15 +87,26 @@ class History:
 
     def compare(self, other: Progress, sender: int) -> Standing:
         """Return the standing of parameters with the history `other`, from the rank `sender`."""
-        own = self.steps
-        own_total, other_total = self.total, sum(other.values())
-        common = sum(min(steps, own.get(rank, 0)) for rank, steps in other.items())
+        own_total, other_total, common = self.total, sum(other.values()), self._count_common(other)
         total = max(own_total, other_total)
         if self.is_near(total - common, total):
             return Standing.NEAR
         # A message is older than the receiver's parameters, so each of two equal sides would find the other behind.
         allowance = self._near_steps if sender < self._rank else 0
         return Standing.AHEAD if other_total + allowance > own_total else Standing.BEHIND
+
+    def weigh(self, other: Progress) -> float:
+        """Return the weight of parameters with the history `other` against these, which have the weight 1.
+
+        It is the ratio of the steps that each side has and the other lacks. A slow learner's parameters, which are
+        mostly the ring's earlier ones, would otherwise undo half of what a fast one has learned since.
+        """
+        common = self._count_common(other)
+        return (sum(other.values()) - common) / max(1, self.total - common)
+
+    def _count_common(self, other: Progress) -> int:
+        own = self.steps
+        return sum(min(steps, own.get(rank, 0)) for rank, steps in other.items())
 
     def merge(self, other: Progress) -> None:
         """Record that parameters with the history `other` were mixed in."""

@@ -51,18 +51,18 @@ def mix_(x: Tensor, messages: Sequence[Tensor], local: Sequence[Tensor | None], 
             part.add_(step, alpha=weight)
 
 
-def average_(x: Tensor, messages: Sequence[Tensor]) -> None:
-    """Replace x with the mean of x and the messages: `mix_` with equal weights and no earlier parameters.
+def average_(x: Tensor, messages: Sequence[Tensor], shares: Sequence[float] | None = None) -> None:
+    """Replace x with the mean of x and the messages: `mix_` with no earlier parameters, by default with equal shares.
 
     A small vector is averaged in NumPy, because a learner may do this after every optimiser step.
     """
-    share = 1 / (1 + len(messages))
+    shares = shares or [1 / (1 + len(messages))] * len(messages)
     if len(x) > BLOCK or not x.is_cpu or messages[0].dtype != x.dtype:
-        mix_(x, messages, [None] * len(messages), [share] * len(messages))
+        mix_(x, messages, [None] * len(messages), shares)
         return
     own = x.detach().numpy()
     with np.errstate(all="ignore"):
-        for step in [message.numpy() - own for message in messages]:
+        for step, share in zip([message.numpy() - own for message in messages], shares, strict=True):
             step *= share
             own += step
 

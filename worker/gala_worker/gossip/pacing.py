@@ -1,8 +1,11 @@
-"""The frequency of exchanges for a learner that could exchange after every optimiser step."""
+"""The limits on the frequency of a learner's offers, in CPU time and in bytes, and the frequency of an in-peer's."""
 
 from __future__ import annotations
 
+import math
+import statistics
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
@@ -12,6 +15,12 @@ MAX_SHARE: Final = 0.15
 """The share of a learner's time that its exchanges may take. A larger ring needs more of them, and gains more."""
 MAX_SAVED_SECONDS: Final = 0.05
 """The unused CPU time that carries over. Without a bound, a pause would be followed by a flood of messages."""
+MAX_DEBT_SECONDS: Final = 1.0
+"""The debt that carries over. Exchanges that are made whatever they cost would let it grow without a bound."""
+MAX_SAVED_TRAFFIC_SECONDS: Final = 1.0
+"""The same for bytes."""
+NUM_INTERVALS: Final = 9
+"""An in-peer's pace is the median of this many intervals, so that its pauses do not count."""
 
 
 def read_own_seconds() -> float:
@@ -53,7 +62,7 @@ class ExchangePacer:
         """Charge the CPU time of the block, which makes an exchange, and the transport's since the last one."""
         began = self._cpu_clock()
         yield
-        self._balance -= self._cpu_clock() - began
+        self._balance = max(self._balance, -MAX_DEBT_SECONDS) - (self._cpu_clock() - began)
         read, self._charged_seconds, charged = self._transport_seconds, self._transport_seconds, self._charged_seconds
         if read is not None and charged is not None:
             self._balance -= read - charged
@@ -61,3 +70,43 @@ class ExchangePacer:
     def read_transport_clock(self) -> None:
         """Note the CPU time of the calling thread, which must be the transport's. Over gRPC it has most of the cost."""
         self._transport_seconds = self._cpu_clock()
+
+
+class ByteBudget:
+    """A token bucket of bytes. A message may be sent once the earlier ones are paid for."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._balance, self._filled_at = 0.0, clock()
+
+    def allows(self, bytes_per_second: float) -> bool:
+        """Return whether the earlier messages are paid for at this rate, which may be infinite."""
+        now = self._clock()
+        earned = bytes_per_second * (now - self._filled_at) if now > self._filled_at else 0.0
+        self._balance = min(bytes_per_second * MAX_SAVED_TRAFFIC_SECONDS, self._balance + earned)
+        self._filled_at = now
+        return self._balance >= 0
+
+    def charge(self, num_bytes: int) -> None:
+        """Pay for a message. One that was sent although it was not allowed replaces the debt."""
+        self._balance = max(self._balance, 0.0) - num_bytes
+
+
+class Pace:
+    """The interval between one in-peer's offers, including those that it left out because its last was not taken."""
+
+    def __init__(self) -> None:
+        self._last: tuple[int, float] | None = None
+        self._intervals: deque[float] = deque(maxlen=NUM_INTERVALS)
+
+    def add(self, version: int, offered_at: float) -> None:
+        """Record a message. Every offer has the next version."""
+        if self._last is not None and version > self._last[0]:
+            self._intervals.append(max(0.0, offered_at - self._last[1]) / (version - self._last[0]))
+        self._last = version, offered_at
+
+    def estimate(self, since: float) -> float:
+        """Return the interval in seconds. With a single message, it is the time from `since` until that one."""
+        if self._intervals:
+            return statistics.median(self._intervals)
+        return math.inf if self._last is None or self._last[1] < since else self._last[1] - since

@@ -4,18 +4,19 @@
     peer.start(); state = peer.fetch_state(10.0); peer.join()
     while training:
         ...one update...
-        peer.offer(vector, version=updates, steps=steps)     # never blocks
-        mixing = peer.mix(vector)                             # in place; None = nothing to mix
+        mixing = peer.offer_and_mix(vector, version=updates, steps=steps)    # in place; None = nothing to mix
         peer.answer_state_requests(make_state)
     peer.close()
 
 `neighbourhood`, `in_peers` and `out_peers` manage the edges, `rules` decides when and how to mix, `history` whether a
-message may be mixed, and `bootstrap` fetches a neighbour's state. All network I/O is in the transport.
+message may be mixed, `relay` stands in for a late learner, and `bootstrap` fetches a neighbour's state. All network
+I/O is in the transport.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -26,14 +27,18 @@ from torch import Tensor
 
 from gala.placement import pods
 from gala.plan import RunPlan
+from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
 from gala_worker.gossip.bootstrap import StateFetcher
-from gala_worker.gossip.buffers import Buffers
+from gala_worker.gossip.buffers import Buffers, ParameterSnapshot, ReceivedMessage
 from gala_worker.gossip.history import History, Standing
-from gala_worker.gossip.mixing import Distance, distance
+from gala_worker.gossip.mixing import Distance, average_, distance, mix_
 from gala_worker.gossip.neighbourhood import Neighbourhood
 from gala_worker.gossip.out_peers import OutEdge
+from gala_worker.gossip.pacing import ByteBudget
+from gala_worker.gossip.relay import Held, Relay
 from gala_worker.gossip.rules import AverageRule, MessageWeight, MixingRule, PushSumRule, TakenMessages
 from gala_worker.transport.base import Transport
+from gala_worker.transport.codec import is_finite
 from gala_worker.transport.membership import Identity
 from gala_worker.transport.messages import Leaving, Precision, Progress, Reason, StateRequest
 from gala_worker.transport.stats import GossipStats, Mixing
@@ -50,7 +55,7 @@ CLOSE_SECONDS: Final = 1.0
 
 
 class GossipPeer:
-    """One learner's gossip endpoint. Thread-safe, but only the learner thread may call `offer` and `mix`."""
+    """One learner's gossip endpoint. Thread-safe, but only the learner thread may offer and mix."""
 
     def __init__(
         self,
@@ -105,6 +110,10 @@ class GossipPeer:
             if self._state.push_sum
             else AverageRule(self._neighbours, self._num_parameters)
         )
+        self.relay = Relay(self._neighbours, self._forward)
+        """Its owner starts it if the learner `may_relay`, and has a `history`."""
+        self._budget = ByteBudget(transport.now)
+        self._default_bytes_per_second = math.inf if is_local_run else DEFAULT_BYTES_PER_SECOND
         self._distance = Distance(0.0, 0.0)
         self._mixes = self._skips = 0
         self._seconds = self._waited_seconds = 0.0
@@ -114,6 +123,8 @@ class GossipPeer:
         """Whether the learner is blocked by its staleness bound. Any thread may read it."""
         self.history: History | None = None
         """The history of the vector, to which the learner adds its updates. With None, every message is mixed."""
+        self.mixed_steps = 0
+        """The steps that mixing has added to the history, without those made while this learner was late."""
 
     # ---------------------------------------------------------------- start and end
 
@@ -195,12 +206,72 @@ class GossipPeer:
         if not self._started:
             return
         self._started = False
+        self.relay.close()
         finished = self.global_steps() >= self._state.plan.total_steps
         why = (Leaving.FINISHED if finished else Leaving.STOPPED) if graceful else None
         self._transport.call_soon(lambda: self._neighbours.leave(why))
         self._transport.close(CLOSE_SECONDS if graceful else 0.0)
 
+    @property
+    def may_relay(self) -> bool:
+        """Whether messages may be forwarded. The other rules, and the bounds from diagnostics, count every mixing."""
+        spec = self._state.plan.spec
+        is_exact = spec.gossip.max_staleness is not None or spec.diagnostics.every_updates is not None
+        return spec.gossip.mixing == "average" and not is_exact
+
     # ---------------------------------------------------------------- every update
+
+    def offer_and_mix(
+        self, vector: Tensor, *, version: int, steps: int, give_up: Callable[[], bool] = lambda: False
+    ) -> Mixing | None:
+        """Call `offer` and then `mix`, after a whole update. A late learner continues from the relay's message instead.
+
+        The version is raised if the relay has used it.
+        """
+        with self._exchanging(vector) as rejoined:
+            if self._may_send(is_due=True):
+                self.offer(vector, version=max(version, self._state.version + 1), steps=steps, give_up=give_up)
+            else:
+                self._forget_offers()
+            return rejoined or self.mix(vector, give_up)
+
+    def mix_and_offer(
+        self, vector: Tensor, *, version: int, steps: int, is_due: bool = True, is_affordable: bool = True
+    ) -> Mixing | None:
+        """Call `mix` and then `offer`, for a learner that exchanges every few optimiser steps. Never blocks.
+
+        Its messages can be many exchanges late, and correcting their delay would then diverge. They are averaged by
+        their `History.weigh`, which keeps the result between the inputs at any delay. Mixing first passes news on a
+        round sooner. The version is raised above the last one.
+
+        Args:
+            is_due: offer unless `gossip.maxBytesPerSecond` is set and forbids it.
+            is_affordable: the CPU time allows an offer that is not due.
+        """
+        with self._exchanging(vector) as rejoined:
+            self._forget_offers()
+            mixing = self.mix(vector, by_steps=self.may_relay)
+            is_due |= rejoined is not None  # the next forwarded message will lack this learner's steps
+            if (is_due or is_affordable) and self._may_send(is_due=is_due):
+                self.offer(vector, version=max(version, self._state.version + 1), steps=steps, queues=bool(rejoined))
+            return rejoined if rejoined and (rejoined.is_replacement or not mixing) else mixing
+
+    @contextlib.contextmanager
+    def _exchanging(self, vector: Tensor) -> Iterator[Mixing | None]:
+        """Pause the relay. If it has forwarded messages, continue from the last one, and yield that mixing."""
+        with self.relay.paused() as held:
+            yield None if held is None else self._rejoin(vector, held)
+            self.relay.steps = 0 if self.history is None else self.history.total
+
+    def _forget_offers(self) -> None:
+        with self._condition:
+            self._rule.forget_offers()
+
+    def _may_send(self, *, is_due: bool) -> bool:
+        """Return whether the limit in bytes allows a message. The default one never holds back one that is due."""
+        gossip = self._state.plan.spec.gossip
+        is_paid = self._budget.allows(gossip.max_bytes_per_second or self._default_bytes_per_second)
+        return is_paid or (is_due and gossip.max_bytes_per_second is None) or gossip.max_staleness is not None
 
     def offer(
         self,
@@ -229,29 +300,49 @@ class GossipPeer:
         state = self._state
         self._wait(self._rule.may_offer, give_up)
         with self._condition:
-            round = self._rule.begin(version)
-            state.version = version
             state.known_progress[state.rank] = max(steps, state.known_progress.get(state.rank, 0))
-            routes = self._neighbours.out_peers.routes
-            edges: Sequence[OutEdge] = routes[round % len(routes)]
-            if not queues:
-                edges = [edge for edge in edges if edge.session is not None and edge.session.is_idle()]
+            round, edges = self._begin_round(version, queues=queues)
             snapshot = self._rule.new_snapshot() if self._rule.has_receiver(edges) else None
         if snapshot is not None:
             snapshot.buffer.copy_(vector)
             snapshot.version, snapshot.round, snapshot.taken_at = version, round, self._transport.now()
             snapshot.history = {} if self.history is None else dict(self.history.steps)
             with self._condition:
-                sessions = [edge.session for edge in self._rule.enqueue(snapshot, edges)]
+                carriers = self._rule.enqueue(snapshot, edges)
                 self._pool.release(snapshot)
-            now = self._transport.now()
-            for session in sessions:
-                if session is not None:
-                    session.on_offer(now)
-            self._rule.keep_rounding_error_(vector, snapshot.buffer.dtype, len(sessions))
+            self._announce(carriers)
+            self._rule.keep_rounding_error_(vector, snapshot.buffer.dtype, len(carriers))
         self._seconds += time.perf_counter() - began
 
-    def mix(self, vector: Tensor, give_up: Callable[[], bool] = lambda: False) -> Mixing | None:
+    def _forward(self, snapshot: ParameterSnapshot) -> None:
+        """Offer the relay's copy of a message to the out-peers that have taken the last one. On the relay's thread."""
+        if not self._may_send(is_due=True):
+            return
+        with self._condition:
+            snapshot.version, snapshot.taken_at = self._state.version + 1, self._transport.now()
+            snapshot.round, edges = self._begin_round(snapshot.version, queues=False)
+            for edge in edges:
+                edge.outbox.put(snapshot)
+        self._announce(edges)
+
+    def _begin_round(self, version: int, *, queues: bool) -> tuple[int, Sequence[OutEdge]]:
+        """Return the round of an offer, and its edges. The caller holds the lock."""
+        round, routes = self._rule.begin(version), self._neighbours.out_peers.routes
+        self._state.version = version
+        edges = routes[round % len(routes)]
+        return round, [edge for edge in edges if queues or (edge.session is not None and edge.session.is_idle())]
+
+    def _announce(self, carriers: Sequence[OutEdge]) -> None:
+        """Pay for the message that these edges have been given, and let their streams send it."""
+        self._budget.charge(len(carriers) * self._state.membership.message_bytes)
+        now = self._transport.now()
+        for edge in carriers:
+            if (session := edge.session) is not None:
+                session.on_offer(now)
+
+    def mix(
+        self, vector: Tensor, give_up: Callable[[], bool] = lambda: False, *, by_steps: bool = False
+    ) -> Mixing | None:
         """Mix the in-peers' messages into the vector in place. Return the mixing's record, or None if none was mixed.
 
         Averaging computes x <- x + sum of (m_j - o_j) / (1 + number of messages) once every live in-peer has sent a
@@ -268,6 +359,7 @@ class GossipPeer:
         Args:
             vector: [N] float32. With averaging, it is unchanged if the result is None.
             give_up: polled several times a second while waiting. If it returns True, the available messages are mixed.
+            by_steps: average by `History.weigh` instead.
         """
         began = time.perf_counter()
         try:
@@ -276,23 +368,11 @@ class GossipPeer:
             self._rule.settle_(vector, self.history)
             with self._condition:
                 taken = self._rule.take()
-            mixing = self._use(vector, taken) if taken else None
+            mixing = self._use(vector, taken, by_steps=by_steps) if taken else None
             self._skips += mixing is None
             return mixing
         finally:
             self._seconds += time.perf_counter() - began
-
-    def mix_and_offer(self, vector: Tensor, *, version: int, steps: int) -> Mixing | None:
-        """Call `mix` and then `offer`, for a learner that exchanges every few optimiser steps. Never blocks.
-
-        Its messages can be many exchanges late, and correcting their delay would then diverge. They are averaged
-        plainly, which keeps the result between the inputs at any delay. Mixing first passes news on a round sooner.
-        """
-        with self._condition:
-            self._rule.forget_offers()
-        mixing = self.mix(vector)
-        self.offer(vector, version=version, steps=steps, queues=False)
-        return mixing
 
     def _wait(self, predicate: Callable[[], bool], give_up: Callable[[], bool]) -> None:
         with self._condition:
@@ -396,11 +476,13 @@ class GossipPeer:
 
     # ---------------------------------------------------------------- mixing; the lock is not held
 
-    def _use(self, vector: Tensor, taken: TakenMessages) -> Mixing | None:
+    def _use(self, vector: Tensor, taken: TakenMessages, *, by_steps: bool) -> Mixing | None:
         """Mix the messages that are near the vector, or take over the one that is furthest ahead. Release them all."""
         history, near, ahead = self.history, [], []
         for edge, message in taken:
             standing = history.compare(message.history, edge.rank) if history and message.history else Standing.NEAR
+            if history and message.history and self.may_relay and not history.weigh(message.history):
+                continue  # this learner's own parameters, which relays have passed around the ring
             if standing is Standing.NEAR:
                 near.append((edge, message))
             elif standing is Standing.AHEAD:
@@ -408,7 +490,7 @@ class GossipPeer:
         used = [max(ahead, key=lambda found: sum(found[1].history.values()))] if ahead else near
         if ahead or len(near) < len(taken):
             self._rule.skip([message for edge, message in taken if ahead or (edge, message) not in near])
-        mixing = self._mix(vector, used, replaces=bool(ahead)) if used else None
+        mixing = self._mix(vector, used, replaces=bool(ahead), by_steps=by_steps) if used else None
         with self._condition:
             for edge, message in taken:
                 edge.inbox.release(message)
@@ -420,7 +502,7 @@ class GossipPeer:
                 self._last = mixing
         return mixing
 
-    def _mix(self, vector: Tensor, taken: TakenMessages, *, replaces: bool) -> Mixing:
+    def _mix(self, vector: Tensor, taken: TakenMessages, *, replaces: bool, by_steps: bool) -> Mixing:
         edges, messages = zip(*taken, strict=True)
         buffers, history = [message.buffer for message in messages], self.history
         if self._mixes % MEASURE_EVERY == 0:
@@ -433,13 +515,57 @@ class GossipPeer:
             history.replace(messages[0].history)
             shares = [MessageWeight(None if self._state.push_sum else 1.0)]
         else:
-            shares = self._rule.blend_(vector, messages)
+            if history and by_steps:
+                weights = [history.weigh(message.history) if message.history else 1.0 for message in messages]
+                fractions = [weight / (1 + sum(weights)) for weight in weights]
+                average_(vector, buffers, fractions)
+                shares = [MessageWeight(fraction) for fraction in fractions]
+            else:
+                shares = self._rule.blend_(vector, messages)
             if history:
+                before = history.total
                 for message in messages:  # an earlier release sends no history, and is taken to be up to date
                     history.merge(message.history or self.progress())
+                self.mixed_steps += history.total - before
+        return self._describe([edge.rank for edge in edges], messages, shares, replaces=replaces)
+
+    def _rejoin(self, vector: Tensor, held: Held) -> Mixing:
+        """Continue from the relay's last message, with the change that the learner has made since its last offer.
+
+        Without that offer the two are averaged by their steps. A message that is far ahead replaces the vector.
+        """
+        history, snapshot = self.history, held.snapshot
+        assert history is not None
+        assert isinstance(self._rule, AverageRule)
+        trained, rest = slice(self._num_parameters), slice(self._num_parameters, None)
+        weight, offered, share = history.weigh(snapshot.history), self._rule.last_offer, 1.0
+        self._distance = distance(vector[trained], [snapshot.buffer[trained]])
+        if replaces := history.compare(snapshot.history, held.peer) is Standing.AHEAD:
+            vector.detach().copy_(snapshot.buffer)
+            history.replace(snapshot.history)
+        elif offered is None or not is_finite(offered):
+            average_(vector, [snapshot.buffer], [share := weight / (1 + weight)])
+        else:
+            mix_(vector[trained], [snapshot.buffer[trained]], [offered[trained]], [share])
+            vector[rest].detach().copy_(snapshot.buffer[rest])
+        history.merge(snapshot.history)
+        mixing = self._describe([held.peer], [held.message], [MessageWeight(share)], replaces=replaces)
+        with self._condition:
+            self._rule.forget_offers()
+            self._mixes, self._last = self._mixes + 1, mixing
+        return mixing
+
+    def _describe(
+        self,
+        peers: Sequence[int],
+        messages: Sequence[ReceivedMessage],
+        shares: Sequence[MessageWeight],
+        *,
+        replaces: bool,
+    ) -> Mixing:
         now, version = self._transport.now(), self._state.version
         return Mixing(
-            peers=tuple(edge.rank for edge in edges),
+            peers=tuple(peers),
             versions=tuple(message.version for message in messages),
             incarnations=tuple(message.incarnation for message in messages),
             weights=tuple(share.weight for share in shares),

@@ -222,6 +222,11 @@ class AverageRule(MixingRule):
         self._newest = snapshot
         return carriers
 
+    @property
+    def last_offer(self) -> Tensor | None:
+        """The parameters [N] of the last offer, unless it has been forgotten."""
+        return None if self._newest is None else self._newest.buffer
+
     def forget_offers(self) -> None:
         for snapshot in filter(None, (self._before, self._newest)):
             self._state.buffers.pool.release(snapshot)

@@ -18,6 +18,7 @@ from torch import Generator, Tensor
 from torch.nn import functional
 
 from gala.errors import SimulatorError
+from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.scaling import compute_action_scaling
 
 MASKED_LOGIT = -1e30
@@ -52,6 +53,10 @@ class ActionDistribution(ABC):
     @abstractmethod
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample actions. Not differentiable."""
+
+    def sample_rows(self, parameters: Tensor, rows: np.ndarray, num: int, generator: Generator) -> Tensor:
+        """Sample the next step of some `rows` [K] of `num` simulators, from their parameters [K, A']."""
+        return self.sample(parameters, generator)
 
     def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample actions outside any sequence of steps, without an effect on later calls of `sample`."""
@@ -246,7 +251,8 @@ class StateDependentGaussian(DiagonalGaussian):
         self._noise = torch.empty(0)
         """[B, H, D], W in units of its standard deviations."""
         self._generator: Generator | None = None
-        self._steps_left = 0
+        self._steps_left = np.zeros(0, np.int64)
+        """[B]"""
 
     def make_parameters(self, mean: Tensor, features: Tensor) -> Tensor:
         """Return the parameters [..., A'] for means [..., D] and features [..., H].
@@ -260,13 +266,22 @@ class StateDependentGaussian(DiagonalGaussian):
     @torch.no_grad()
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         """Sample the next step of B simulators. Another B or `generator` begins a new sequence, with new weights."""
+        return self.sample_rows(parameters, np.arange(len(parameters)), len(parameters), generator)
+
+    @torch.no_grad()
+    def sample_rows(self, parameters: Tensor, rows: np.ndarray, num: int, generator: Generator | None) -> Tensor:
         mean, features = parameters[..., : self.num_outputs], parameters[..., 2 * self.num_outputs :]
-        shape = (*features.shape, self.num_outputs)
-        if self._steps_left == 0 or self._noise.shape != shape or generator is not self._generator:
-            self._noise = parameters.new_empty(shape).normal_(generator=generator)
-            self._generator, self._steps_left = generator, self._sample_every_steps
-        self._steps_left -= 1
-        return mean + (features.unsqueeze(-1) * self._noise * self._log_std.exp()).sum(-2)
+        shape = (num, *features.shape[1:], self.num_outputs)
+        if self._noise.shape != shape or generator is not self._generator:
+            self._noise, self._generator = parameters.new_empty(shape), generator
+            self._steps_left = np.zeros(num, np.int64)
+        if len(due := rows[self._steps_left[rows] == 0]):
+            drawn = parameters.new_empty(len(due), *shape[1:]).normal_(generator=generator)
+            self._noise.index_copy_(0, upload(due, drawn.device), drawn)
+            self._steps_left[due] = self._sample_every_steps
+        self._steps_left[rows] -= 1
+        noise = self._noise if len(rows) == num else self._noise[upload(rows, mean.device)]
+        return mean + (features.unsqueeze(-1) * noise * self._log_std.exp()).sum(-2)
 
     def sample_independently(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
         return super().sample(parameters, generator)

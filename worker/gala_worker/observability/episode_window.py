@@ -2,7 +2,8 @@
 
 With few simulators, these are the last `EPISODES_IN_MEAN` episodes. With many, so few episodes end within a few steps,
 and are no fair sample: simulators that started together meet their time limit together, and in between only those
-that fail end an episode. Each simulator then contributes its own last episodes, as in an evaluation.
+that fail end an episode. Each simulator then contributes its own last episodes, as in an evaluation. So it does
+with independent simulators, of which the fast ones end most episodes.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class SimulatorWindow:
         self._earlier: dict[tuple[int | None, int], float] = {}
         """The returns of the episodes that those have replaced."""
         self._num_added = 0
+        self.is_balanced = False
+        """Whether each simulator contributes only as many episodes as the slowest one that has ended any."""
 
     def extend(self, episodes: Iterable[Episode]) -> None:
         """Add episodes in the order in which they ended."""
@@ -47,7 +50,10 @@ class SimulatorWindow:
     @property
     def episodes(self) -> Collection[Episode]:
         """Oldest first."""
-        return self._episodes.values()
+        counts, slots = self._counts, self._depth
+        if not self.is_balanced or (depth := min(counts.values(), default=0)) >= slots:
+            return self._episodes.values()
+        return [each for (index, slot), each in self._episodes.items() if (counts[index] - 1 - slot) % slots < depth]
 
     @property
     def turnover(self) -> float:
@@ -82,28 +88,33 @@ class EpisodeWindow:
         self._is_restored: bool | None = None
         """Whether the learner started with a training return; None before the first `extend`."""
 
+    @property
+    def _is_by_simulator(self) -> bool:
+        return self._has_many or self.by_simulator.is_balanced
+
     def extend(self, episodes: Collection[Episode], returns: deque[float]) -> None:
         """Add episodes, and update `Counters.returns`, whose mean is the training return.
 
-        With many simulators, `returns` holds only that mean. A restored one stays until the window has filled, because
-        the first episodes to end are the short ones.
+        With many or independent simulators, `returns` holds only that mean. A restored one stays until the
+        window has filled, because the first episodes to end are the short ones.
         """
         self._latest.extend(episodes)
         self.by_simulator.extend(episodes)
-        if not self._has_many:
+        if not self._is_by_simulator:
             returns.extend(episode.return_ for episode in episodes)
             return
         if self._is_restored is None:
             self._is_restored = bool(returns)
         if episodes and (not self._is_restored or self.by_simulator.turnover >= 1):
             returns.clear()
-            returns.append(sum(episode.return_ for episode in self.episodes) / len(self.episodes))
+            recent = self.episodes
+            returns.append(sum(episode.return_ for episode in recent) / len(recent))
 
     @property
     def episodes(self) -> Collection[Episode]:
         """The episodes of the statistics, oldest first."""
-        return self.by_simulator.episodes if self._has_many else self._latest
+        return self.by_simulator.episodes if self._is_by_simulator else self._latest
 
     def sample(self) -> list[Episode]:
         """Return up to `EPISODES_IN_MEAN` of `episodes`, oldest first."""
-        return self.by_simulator.sample() if self._has_many else list(self._latest)
+        return self.by_simulator.sample() if self._is_by_simulator else list(self._latest)

@@ -9,35 +9,54 @@ import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 import torch
 from gymnasium.vector.utils import batch_space
 from torch import Tensor
 
+from gala.algorithms import ALGORITHMS
 from gala.formats.conventions import UNWRAPPED
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
+from gala.spec import RunSpec
+from gala.spec.checks.advice import find_window_obstacle
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.environments.creation.normalisers import report_normalisers
+from gala_worker.environments.factory import is_native_atari
+from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
+from gala_worker.observability.health import HUNG_SECONDS
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
+from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.system.device import choose_compute_type, choose_threads
 from gala_worker.training.fresh_policy import Blueprint
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
+from gala_worker.training.waiting import WaitingCheck
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
+
+
+def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int) -> Simulators:
+    """Create a rank's simulators. Those of PPO reset within the step, so that every row of a rollout is a real step."""
+    environment, num = spec.environment, spec.environment.simulators
+    seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), bool(spec.policy.raw_observations)
+    options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
+    options["resets_at_once"] = ALGORITHMS[spec.algorithm].update == "PPO"
+    if environment.num_processes and not is_native_atari(environment):
+        return PooledSimulators(environment, timeout_seconds=HUNG_SECONDS + spec.gossip.peer_timeout_seconds, **options)
+    return make_simulators(environment, num, threads=threads, **options)
 
 
 class Agent:
@@ -55,20 +74,14 @@ class Agent:
             SimulatorError: the simulators or the policy cannot be created.
             UsageError: they cannot fit into the memory.
         """
-        self._me, self._device = me, device
+        self._me, self._device, self._cores = me, device, threads
         environment = plan.spec.environment
-        num = environment.simulators
         memory = MemoryCheck(plan, me.rank, device)
         allocated = self._measure_gpu_memory()
-        self._simulators = make_simulators(
-            environment.with_conventions(UNWRAPPED) if may_unwrap else environment,
-            num,
-            threads=threads,
-            seed=training_seed(me, num),
-            first_index=training_index(num, me.rank),
-            raw=bool(plan.spec.policy.raw_observations),
+        self._simulators = _make_training_simulators(
+            plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads
         )
-        normalisers = self._simulators.normalisers if isinstance(self._simulators, VectorSimulators) else ()
+        normalisers = getattr(self._simulators, "normalisers", ())  # Atari has none
         report_normalisers(environment.id, normalisers)
         bypassed = {each.signal for each in normalisers if not each.obstacle}
         self.conventions = UNWRAPPED if "observation" in bypassed else environment.conventions
@@ -171,7 +184,7 @@ class Agent:
             self.close()  # the simulators were needed only for their spaces
             return None
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
-        return Collector(
+        return (StreamingCollector if algorithm.records else Collector)(
             self._simulators,
             self._acting.policy,
             rollout_length=self._spec.hyperparameters.rollout_length,
@@ -191,6 +204,17 @@ class Agent:
         """Create the checks of the network. Only the first rank that acts checks the stored model."""
         blueprint = self._blueprint if self._checks_model else None
         return NetworkChecks(self._acting.policy, self.flat, collector, notices, blueprint)
+
+    def make_waiting_check(self, algorithm: Algorithm, notices: Notices) -> WaitingCheck | None:
+        """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""
+        simulators, spec = self._simulators, self._spec
+        is_open = spec.environment.independent is None and not algorithm.steps_independently
+        is_movable = isinstance(simulators, PooledSimulators) or (
+            isinstance(simulators, VectorSimulators) and not simulators.is_batched
+        )
+        if not (is_open and is_movable) or find_window_obstacle(spec):
+            return None
+        return WaitingCheck(spec, simulators, self._cores, notices)
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""

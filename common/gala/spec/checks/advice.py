@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from gala import names
-from gala.algorithms import GALA_PPO
-from gala.spec.defaults import choose_defaults, trains_on_images
+from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.spec.defaults import choose_defaults
 from gala.spec.run import GalaRun, RunSpec
 
 MIN_WINDOW_LENGTH: Final = 4
@@ -33,11 +33,22 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f"spec.hyperparameters.rollingWindow: has no effect, because {obstacle} needs whole rollouts; remove one of"
             " the two"
         )
+    environment, gossip = run.spec.environment, run.spec.gossip
+    if environment.independent and (obstacle := find_window_obstacle(run.spec)):
+        warnings.append(
+            f"spec.environment.independent: the simulators step together, because {obstacle} needs whole rollouts;"
+            " remove one of the two"
+        )
+    if gossip.max_bytes_per_second and (gossip.max_staleness is not None or not ALGORITHMS[run.spec.algorithm].gossips):
+        warnings.append(
+            "spec.gossip.maxBytesPerSecond: has no effect, because these learners wait for each other's messages;"
+            " remove it, or use gossip without maxStaleness"
+        )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
 
 
 def find_window_obstacle(spec: RunSpec) -> str | None:
-    """Return the first setting that rules out GALA-PPO's rolling window, if any. Only a worker sees other images."""
+    """Return the first setting that rules out GALA-PPO's rolling window, if any."""
     hyper, gossip = spec.hyperparameters, spec.gossip
     obstacles = {
         f"algorithm {spec.algorithm}": spec.algorithm != GALA_PPO,
@@ -48,7 +59,6 @@ def find_window_obstacle(spec: RunSpec) -> str | None:
         "gossip.everyUpdates": gossip.every_updates > 1,
         "diagnostics.everyUpdates": spec.diagnostics.every_updates is not None,
         "policy.recurrent": spec.policy.recurrent,
-        "a policy that sees images": trains_on_images(spec.model_dump(mode="json", by_alias=True)),
     }
     return next((name for name, applies in obstacles.items() if applies), None)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -10,9 +11,13 @@ import numpy as np
 from gymnasium.vector import SyncVectorEnv
 from gymnasium.vector.utils import concatenate, create_empty_array
 
+from gala_worker.environments.creation.batched import FINAL_KEY
+from gala_worker.environments.creation.native import stack_rows
+from gala_worker.environments.spaces.masks import MASK_KEY
+
 
 class SerialVectorEnv(SyncVectorEnv):
-    """A `SyncVectorEnv` with NEXT_STEP autoreset and a shorter `step`, for environments in a `SafeEnvWrapper`.
+    """A `SyncVectorEnv` with a shorter `step`, for environments in a `SafeEnvWrapper`.
 
     Gymnasium's `step` dispatches on the spaces and writes every number to an array separately, which takes half as long
     as CartPole itself. The wrapper has already given each observation its space's shape and dtype.
@@ -23,6 +28,8 @@ class SerialVectorEnv(SyncVectorEnv):
         self._is_box = isinstance(self.single_observation_space, gymnasium.spaces.Box)
         self._batch: Any = create_empty_array(self.single_observation_space, self.num_envs)
         self._has_ended = [False] * self.num_envs
+        self.resets_at_once = False
+        """Whether episodes restart within their last step, with the infos of a SAME_STEP `SafeVectorEnv`."""
 
     def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> Any:
         """Reset all environments."""
@@ -30,10 +37,10 @@ class SerialVectorEnv(SyncVectorEnv):
         return super().reset(seed=seed, options=options)
 
     def step(self, actions: Any) -> Any:
-        """Execute `actions`, an array [B, ...], and reset the environments that ended in the previous step instead."""
+        """Execute `actions`, an array [B, ...], or reset the environments that ended in the previous step instead."""
         if len(actions) != self.num_envs:
             raise ValueError(f"expected actions for {self.num_envs} simulators, got {len(actions)}")
-        results, has_ended = [], self._has_ended
+        results, has_ended, final = [], self._has_ended, []
         infos: dict[str, Any] = {}
         for index, env in enumerate(self.envs):
             if has_ended[index]:
@@ -41,10 +48,19 @@ class SerialVectorEnv(SyncVectorEnv):
                 result: Any = observation, 0.0, False, False, info
             else:
                 result = env.step(actions[index])
-            results.append(result)
             has_ended[index] = result[2] or result[3]
+            if has_ended[index] and self.resets_at_once:
+                last, reward, terminated, truncated, numbers = result
+                if not terminated:
+                    final.append(copy.deepcopy(last))  # the environment may reuse its array
+                numbers.pop(MASK_KEY, None)
+                observation, info = env.reset()
+                result, has_ended[index] = (observation, reward, terminated, truncated, numbers | info), False
+            results.append(result)
             if result[4]:
                 infos = self._add_info(infos, result[4], index)
+        if final:
+            infos[FINAL_KEY] = stack_rows(self.single_observation_space, final)
         observations, rewards, terminated, truncated, _ = zip(*results, strict=True)
         if self._is_box:
             self._batch[...] = observations

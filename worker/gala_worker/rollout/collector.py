@@ -1,4 +1,4 @@
-"""Rollout collection: T steps of the current policy in B simulators.
+"""The collector of whole rollouts: T steps of the current policy in B simulators.
 
 An algorithm collects a rollout, updates the parameters from it (for example `algorithms.a2c`), and exchanges the
 result.
@@ -10,7 +10,6 @@ import copy
 import logging
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -19,6 +18,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.environments import Episode, Simulators, Transition
+from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import is_tensor, map_leaves
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
@@ -26,51 +26,11 @@ from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import ActionDistribution
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rewards import RewardNormalisation
+from gala_worker.rollout.records import Recording, Rollout
 from gala_worker.system import time_shares
 from gala_worker.system.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
-
-
-@dataclass(frozen=True, slots=True)
-class Recording:
-    """The policy's inputs and outputs during a rollout, for recomputing its forward passes.
-
-    Shapes: observations [T + 1, B, ...] as the simulators returned them, with the bootstrap row last; starts bool
-    [T + 1, B], true where an observation is the first of an episode; parameters [T, B, A'] of the action distributions;
-    state [B, H], the recurrent state before the first step, or None.
-    """
-
-    observations: Tensor
-    starts: Tensor
-    parameters: Tensor
-    state: Tensor | None
-
-
-@dataclass(frozen=True, slots=True)
-class Rollout:
-    """The transitions of T steps in B simulators, on the learner's device.
-
-    `cache` holds the forward passes until the next rollout. With a `recording`, it omits the image activations.
-
-    Shapes: actions [T, B, ...]; values [T + 1, B], with the bootstrap row last; rewards float32 [T, B], clipped to
-    [-1, 1] and normalised as configured; terminated, truncated, valid bool [T, B] as in `environments.Transition`.
-
-    If a simulator resets within the step of a time limit, the next row of `values` belongs to its new episode. That
-    step is then marked as terminated instead, and its reward includes the discounted value of the last observation.
-    """
-
-    cache: ActivationCache
-    actions: Tensor
-    values: Tensor
-    rewards: Tensor
-    terminated: Tensor
-    truncated: Tensor
-    valid: Tensor
-    num_steps: int
-    """The number of environment steps: the valid entries."""
-    recording: Recording | None = None
-    """Set if the collector records. The next rollout overwrites it."""
 
 
 class _TimeLimit(NamedTuple):
@@ -129,7 +89,7 @@ class Collector:
         shape = self._shape = (rollout_length, simulators.num_simulators)
         self._simulators = simulators
         self.max_episode_steps = simulators.max_episode_steps
-        self._policy = policy
+        self._policy, self._compute_type = policy, compute_type
         self._clip_rewards = clip_rewards
         self._normalise_rewards = normalise_rewards
         self._max_reward = max_reward
@@ -140,6 +100,10 @@ class Collector:
         self._is_first = True
         self._last: Rollout | None = None
         self._pending_vectors: list[Tensor] = []
+        self._shared_ends = 0
+        """The steps of this rollout after which all simulators started an episode."""
+        self._idle: Transition | None = None
+        """The result of the remaining steps of a rollout that has ended early; see `_end_early`."""
         self._device = device
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
         self.generator = torch.Generator(device).manual_seed(derive_action_seed(seed))
@@ -181,71 +145,85 @@ class Collector:
 
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
-        rollout = self.collect_segment(self._shape[0])
+        time_shares.switch(time_shares.ACTING)
+        self._clear_results()
+        self._shared_ends, self._idle = 0, None
+        self._update_statistics()
+        mlp = self._cache.numpy_mlp
+        rollout = self._assemble(*(self._act_in_torch() if mlp is None else self._act_in_numpy(mlp)))
+        time_shares.switch(time_shares.OTHER)
         self.after_rollout()
         return rollout
 
-    def collect_segment(self, length: int, before_step: Callable[[], None] | None = None) -> Rollout:
-        """Run `length` of a rollout's T steps. The caller calls `after_rollout` after the last segment.
+    def _clear_results(self) -> None:
+        self._rewards = np.zeros(self._shape, np.float32)
+        self._flags = np.zeros((3, *self._shape), np.bool_)
 
-        Args:
-            before_step: may change the parameters and statistics in place, unless the policy has convolutions. Only
-                the recording, not the cache, then describes the policy that acted.
-        """
-        time_shares.switch(time_shares.ACTING)
-        self._rewards = np.empty((length, self._shape[1]), np.float32)
-        self._flags = np.empty((3, *self._rewards.shape), np.bool_)
-        self.update_statistics()
-        mlp = self._cache.numpy_mlp
-        actions, values, recording = (
-            self._act_in_torch(before_step) if mlp is None else self._act_in_numpy(mlp, before_step)
-        )
+    def _assemble(
+        self, actions: Tensor, values: Tensor, recording: Recording | None, present: Flags | None = None
+    ) -> Rollout:
+        """Return the stored results of as many steps as `actions` has, of which some may not be `present`."""
         self._is_first = False
-        terminated, truncated, valid = self._flags
-        rewards = np.clip(self._rewards, -1.0, 1.0) if self._clip_rewards else self._rewards
+        rewards, flags = self._rewards[: len(actions)], self._flags[:, : len(actions)]
+        if self._clip_rewards:
+            rewards = np.clip(rewards, -1.0, 1.0)
         if self._normalise_rewards is not None:
-            rewards = self._normalise_rewards(rewards, terminated | truncated, valid)
+            rewards = self._normalise_rewards(rewards, flags[0] | flags[1], flags[2], present)
         scaled = self._to_device(rewards)
         if self._time_limits:
             self._bootstrap_time_limits(scaled, values)
-        on_device = [self._to_device(flags) for flags in self._flags]
-        self._last = Rollout(
-            self._cache,
-            actions,
-            values,
-            scaled,
-            terminated=on_device[0],
-            truncated=on_device[1],
-            valid=on_device[2],
-            num_steps=int(np.count_nonzero(valid)),
-            recording=recording,
-        )
-        time_shares.switch(time_shares.OTHER)
+        terminated, truncated, valid = map(self._to_device, flags)
+        num_steps = int(np.count_nonzero(flags[2]))
+        self._last = Rollout(self._cache, actions, values, scaled, terminated, truncated, valid, num_steps, recording)
         return self._last
 
-    def update_statistics(self) -> None:
-        """Add the last steps' observations to the policy's statistics now, instead of before the next steps."""
+    def _update_statistics(self) -> None:
         if self._statistics is not None and (pending := self._pending_vectors):
             self._statistics.update(pending[0] if len(pending) == 1 else torch.cat(pending))
             pending.clear()
 
-    def set_last(self, rollout: Rollout) -> None:
-        """Make `find_bad_data` search this recorded rollout instead of the last segment."""
-        self._last = rollout
-
-    def _step_simulators(self, t: int, actions: Any) -> Transition:
-        """Execute the actions of step `t`, and store the rewards and flags."""
+    def _execute(self, actions: Any) -> Transition:
+        """Step all simulators."""
         time_shares.switch(time_shares.SIMULATORS)
         on_device = self._device_steps
         step = self._simulators.step(actions) if on_device is None else on_device[0].step_on_device(actions)
         time_shares.switch(time_shares.ACTING)
-        self._rewards[t] = step.rewards
-        self._flags[0, t], self._flags[1, t], self._flags[2, t] = step.terminated, step.truncated, step.valid
-        if step.resets_at_once and len(rows := np.flatnonzero(step.truncated)):
-            final = None if step.final_observations is None else self._to_device(step.final_observations)
-            state = None if self._state is None else self._state[self._to_device(rows)]
-            self._time_limits.append(_TimeLimit(t * len(step.truncated) + rows, final, state))
         return step
+
+    def _step_simulators(self, t: int, actions: Any) -> Transition:
+        """Execute the actions of step `t`, and store the rewards and flags."""
+        if self._idle is not None:
+            return self._idle
+        step = self._execute(actions)
+        self._store_results(t, slice(None), step)
+        if step.resets_at_once and self._recorded is not None and step.starts.all():
+            self._end_early(t + 1, step)
+        return step
+
+    def _end_early(self, steps: int, step: Transition) -> None:
+        """Leave the rest of the rollout idle, if its length is that of whole episodes with one more step for each.
+
+        Resets once took a step, so such a length was chosen to keep episodes whole. Filling it would cut nearly all.
+        """
+        self._shared_ends += 1
+        length, (episode, rest) = self._shape[0], divmod(steps, self._shared_ends)
+        if steps + self._shared_ends == length and not rest and length % episode:
+            nobody = np.zeros_like(step.starts)
+            self._idle = Transition(step.observations, np.zeros_like(step.rewards), nobody, nobody, nobody, ~nobody)
+
+    def _store_results(self, t: Any, rows: Any, step: Transition) -> None:
+        """Store the rewards and flags of K rows, given as indices or a slice, at one step or at the steps `t` [K]."""
+        self._rewards[t, rows] = step.rewards
+        self._flags[0, t, rows], self._flags[1, t, rows], self._flags[2, t, rows] = (
+            step.terminated,
+            step.truncated,
+            step.valid,
+        )
+        if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
+            final = None if step.final_observations is None else self._to_device(step.final_observations)
+            state = None if self._state is None else self._state[self._to_device(cut)]
+            positions = t * self._shape[1] + np.arange(self._shape[1])[rows]
+            self._time_limits.append(_TimeLimit(positions[cut], final, state))
 
     @torch.no_grad()
     def _bootstrap_time_limits(self, rewards: Tensor, values: Tensor) -> None:
@@ -261,21 +239,19 @@ class Collector:
             values = values.flatten().index_copy(0, self._locate(known), last.to(values.dtype))
         positions = self._locate(limits)
         rewards.view(-1).index_add_(0, positions, values.flatten()[positions], alpha=self._discount)
-        self._flags[0] |= self._flags[1]
-        self._flags[1] = False
+        for limit in limits:
+            self._flags[0].flat[limit.positions], self._flags[1].flat[limit.positions] = True, False
 
     def _locate(self, limits: list[_TimeLimit]) -> Tensor:
         return self._to_device(np.concatenate([each.positions for each in limits]))
 
-    def _act_in_torch(self, before_step: Callable[[], None] | None) -> tuple[Tensor, Tensor, Recording | None]:
+    def _act_in_torch(self) -> tuple[Tensor, Tensor, Recording | None]:
         """Run the steps with any policy, and return the `Rollout`'s actions, values and recording."""
         actions, parameters = [], []
         first_state = self._state
         self._cache.begin()
         for t in range(len(self._rewards)):
             self._between_steps()
-            if before_step is not None:
-                before_step()
             self._record_step(t)
             output = self._cache.act(self._observations, self._starts)
             self._state = output.state
@@ -293,15 +269,10 @@ class Collector:
         self._record_step(len(self._rewards))
         recording = None
         if self._recorded is not None:
-            rows = slice(len(self._rewards) + 1)
-            recording = Recording(
-                self._recorded[rows], self._recorded_starts[rows], torch.stack(parameters), first_state
-            )
+            recording = Recording(self._recorded, self._recorded_starts, torch.stack(parameters), first_state)
         return torch.stack(actions), self._cache.compute_values(self._observations, self._starts), recording
 
-    def _act_in_numpy(
-        self, mlp: NumpyMlp, before_step: Callable[[], None] | None
-    ) -> tuple[Tensor, Tensor, Recording | None]:
+    def _act_in_numpy(self, mlp: NumpyMlp) -> tuple[Tensor, Tensor, Recording | None]:
         """Do what `_act_in_torch` does for the built-in MLP, with tensors only for the results."""
         length, batch = self._rewards.shape
         first = self._observations.numpy()
@@ -314,9 +285,6 @@ class Collector:
         mlp.refresh()
         for t in range(length):
             self._between_steps()
-            if before_step is not None:
-                before_step()
-                mlp.refresh()
             with np.errstate(all="ignore"):  # not around the simulators, whose warnings are the user's
                 columns, prepared = mlp.compute_parameters(observations[t])
                 actions.append(mlp.distribution.sample(columns, self.generator))

@@ -1,0 +1,50 @@
+"""The steps that a collector hands to an update."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from torch import Tensor
+
+from gala_worker.model.cache.rollout import ActivationCache
+
+
+@dataclass(frozen=True, slots=True)
+class Recording:
+    """The policy's inputs and outputs during a rollout, for recomputing its forward passes.
+
+    Shapes: observations [T + 1, B, ...] as the simulators returned them, with the bootstrap row last; starts bool
+    [T + 1, B], true where an observation is the first of an episode; parameters [T, B, A'] of the action distributions;
+    state [B, H], the recurrent state before the first step, or None.
+    """
+
+    observations: Tensor
+    starts: Tensor
+    parameters: Tensor
+    state: Tensor | None
+
+
+@dataclass(frozen=True, slots=True)
+class Rollout:
+    """The transitions of T steps in B simulators, on the learner's device.
+
+    `cache` holds the forward passes until the next rollout. With a `recording`, it omits the image activations.
+
+    Shapes: actions [T, B, ...]; values [T + 1, B], with the bootstrap row last; rewards float32 [T, B], clipped to
+    [-1, 1] and normalised as configured; terminated, truncated, valid bool [T, B] as in `environments.Transition`.
+
+    If a simulator resets within the step of a time limit, the next row of `values` belongs to its new episode. That
+    step is then marked as terminated instead, and its reward includes the discounted value of the last observation.
+    """
+
+    cache: ActivationCache
+    actions: Tensor
+    values: Tensor
+    rewards: Tensor
+    terminated: Tensor
+    truncated: Tensor
+    valid: Tensor
+    num_steps: int
+    """The number of environment steps: the valid entries."""
+    recording: Recording | None = None
+    """Set if the collector records. The next rollout overwrites it."""
