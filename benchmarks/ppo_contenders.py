@@ -14,13 +14,17 @@ from collections import deque
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from contenders import BENCHMARKS, START_SECONDS, Contender, LaunchPlan
+from contenders import BENCHMARKS, SAMPLE_FACTORY_PYTHON, START_SECONDS, Contender, LaunchPlan
 from sleeping_simulators import LEARNERS, SIMULATORS, STEP_SECONDS, Times
 
+INDEPENDENT: Final = "GALA-PPO, Ring, independent"
 RING: Final = "GALA-PPO, Ring"
 ONE_PEER: Final = "GALA-PPO, OnePeerExponential"
 SYNCHRONOUS: Final = "PPO"
 STABLE_BASELINES3: Final = "Stable-Baselines3"
+SAMPLE_FACTORY: Final = "Sample Factory"
+SETTLING_SECONDS: Final = 3.0
+"""For the last imports and connections, which are no part of the race."""
 
 
 class Task(NamedTuple):
@@ -35,6 +39,7 @@ class Task(NamedTuple):
     """That of one learner. GALA-PPO has it with any number of learners, and multiplies it by up to 8."""
     synchronous_rate: float
     """For eight learners or more."""
+    sample_factory_rate: float = 1e-2
     stable_baselines3_rate: float = 3e-3
 
     def choose_rate(self, contender: str, learners: int) -> float:
@@ -42,7 +47,8 @@ class Task(NamedTuple):
         if contender == SYNCHRONOUS:
             share = min(1.0, math.log(learners, LEARNERS))
             return float(f"{self.single_rate ** (1 - share) * self.synchronous_rate**share:.2g}")
-        return self.stable_baselines3_rate if contender == STABLE_BASELINES3 else self.single_rate
+        others = {STABLE_BASELINES3: self.stable_baselines3_rate, SAMPLE_FACTORY: self.sample_factory_rate}
+        return others.get(contender, self.single_rate)
 
 
 TASKS: Final = {
@@ -71,7 +77,8 @@ def write_run(folder: Path, entry: Entry, times: Times) -> Path:
     run = {
         "algorithm": "PPO" if name in (SYNCHRONOUS, STABLE_BASELINES3) else "GALA-PPO",
         "environment": {
-            "id": "sleeping_simulators:SleepingBatch",
+            "id": f"sleeping_simulators:{'make_for_learner' if name == INDEPENDENT else 'SleepingBatch'}",
+            "independent": name == INDEPENDENT,
             "simulators": SIMULATORS,
             "kwargs": {"task": entry.task, "folder": str(folder), "times": times},
         },
@@ -105,6 +112,8 @@ def start_contender(folder: Path, entry: Entry, times: Times) -> Contender:
     file = str(write_run(folder, entry, times))
     if entry.contender == STABLE_BASELINES3:
         command = [sys.executable, str(BENCHMARKS / "stable_baselines3_sleeping.py"), file]
+    elif entry.contender == SAMPLE_FACTORY:
+        command = [str(SAMPLE_FACTORY_PYTHON), str(BENCHMARKS / "sample_factory_sleeping.py"), file]
     else:
         command = [sys.executable, "-P", "-m", "gala", "run", file, "--output", str(folder / "runs")]
     return Contender(folder, LaunchPlan([command], []))
@@ -114,9 +123,12 @@ def start_together(contenders: list[Contender], learners: int) -> float:
     """Wait until all simulators wait for their first step, let them make it, and return its Unix time."""
     deadline = time.monotonic() + START_SECONDS
     for contender in contenders:
-        while len(_read_lines(contender.folder / "ready")) < learners * SIMULATORS:
+        # A few of Sample Factory's workers start only once others have stepped.
+        latecomers = SIMULATORS if (contender.folder / "sample-factory").exists() else 0
+        while len(_read_lines(contender.folder / "ready")) < learners * SIMULATORS - latecomers:
             contender.check_running(deadline)
             time.sleep(0.5)  # other processes write the file
+    time.sleep(SETTLING_SECONDS)
     began = time.time() + 3 * STEP_SECONDS  # the simulators look for the file once per step time
     for contender in contenders:
         (written := contender.folder / "start.new").write_text(str(began))

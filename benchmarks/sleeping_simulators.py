@@ -14,25 +14,43 @@ import math
 import time
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Literal, SupportsFloat
+from typing import Any, Final, Literal, NamedTuple, SupportsFloat
 
 import gymnasium as gym
 import numpy as np
 
 LEARNERS: Final = 8
-"""Those of a run with uneven times."""
+"""Those of a run in which the last is slow."""
 SIMULATORS: Final = 8
 """Simulators per learner."""
 STEP_SECONDS: Final = 0.15
-RESET_SECONDS: Final = 1.0
-"""Only if times are uneven. Otherwise a reset takes none, since it would hold up the other simulators."""
-UNEVEN_SIGMA: Final = 0.7
-"""Uneven times are log-normal around these means. One in a hundred then takes four times the mean."""
-SLOW_FACTOR: Final = 2.0
-"""The factor on the last learner's step and reset times, if times are uneven."""
 
-Times = Literal["even", "uneven", "none"]
-"""The distribution of step times. With `none` the simulators do not sleep."""
+Times = Literal["even", "uneven", "resets", "slow", "none"]
+
+
+class Timing(NamedTuple):
+    """The times of steps and resets."""
+
+    step_seconds: float = STEP_SECONDS
+    reset_seconds: float = 0.0
+    sigma: float = 0.0
+    """Times are log-normal around their means. At 0.7, one in a hundred takes four times the mean."""
+    slow_factor: float = 1.0
+    """The factor on the last learner's times."""
+
+    def count_steps_per_second(self, learners: int, episode_steps: float) -> float:
+        """Return the steps per second of a run whose simulators never wait."""
+        speeds = sum(1 / self.slow_factor if learner == LEARNERS - 1 else 1.0 for learner in range(learners))
+        return SIMULATORS * speeds / (self.step_seconds + self.reset_seconds / episode_steps)
+
+
+TIMINGS: Final[dict[Times, Timing]] = {
+    "even": Timing(),
+    "uneven": Timing(reset_seconds=1.0, sigma=0.7, slow_factor=2.0),
+    "resets": Timing(reset_seconds=5.0),
+    "slow": Timing(slow_factor=10.0),
+    "none": Timing(step_seconds=0.0),
+}
 
 
 class TimedSimulator(gym.Wrapper):
@@ -43,12 +61,11 @@ class TimedSimulator(gym.Wrapper):
         if isinstance(simulator.action_space, gym.spaces.Box):
             simulator = gym.wrappers.RescaleAction(simulator, np.float32(-1), np.float32(1))
         super().__init__(simulator)
-        uneven = times == "uneven"
         self._episode_steps = gym.spec(task).max_episode_steps or 0
         self.owed_seconds = 0.0
         self._folder = Path(folder)
-        self._sigma = UNEVEN_SIGMA if uneven else 0.0
-        self._slowness = SLOW_FACTOR if uneven and learner == LEARNERS - 1 else float(times != "none")
+        self._timing = TIMINGS[times]
+        self._slowness = self._timing.slow_factor if learner == LEARNERS - 1 else 1.0
         self._has_started = False
         self._steps, self._limit, self._return = 0, 0, 0.0
 
@@ -57,8 +74,8 @@ class TimedSimulator(gym.Wrapper):
         # A shorter first episode spreads the episodes' ends, and with them the measurements, over time.
         self._limit = self._episode_steps if self._has_started else int(self.np_random.integers(1, self._episode_steps))
         self._steps, self._return = 0, 0.0
-        if self._has_started and self._sigma:
-            self._owe(RESET_SECONDS)
+        if self._has_started and self._timing.reset_seconds:
+            self._owe(self._timing.reset_seconds)
         return result
 
     def step(self, action: Any) -> tuple[Any, SupportsFloat, bool, bool, dict[str, Any]]:
@@ -66,14 +83,15 @@ class TimedSimulator(gym.Wrapper):
         observation, reward, terminated, _, info = super().step(action)
         self._steps += 1
         self._return += float(reward)
-        self._owe(STEP_SECONDS)
+        self._owe(self._timing.step_seconds)
         if terminated or self._steps == self._limit:
             score = self._return if terminated or self._steps == self._episode_steps else math.nan
             _append(self._folder / "episodes", f"{time.time():.3f} {self._steps} {score:.1f}\n")
         return observation, reward, terminated, self._steps == self._limit, info
 
     def _owe(self, mean_seconds: float) -> None:
-        factor = math.exp(self._sigma * self.np_random.standard_normal() - self._sigma**2 / 2)
+        sigma = self._timing.sigma
+        factor = math.exp(sigma * self.np_random.standard_normal() - sigma**2 / 2)
         self.owed_seconds += mean_seconds * self._slowness * factor
 
 
@@ -100,10 +118,8 @@ class SleepingBatch(gym.vector.SyncVectorEnv):
         self._folder = Path(folder)
         self._trains = num_envs == SIMULATORS  # the check before training makes one
         self._has_started = False
-        if (absent := self._folder / "absent").exists():
-            time.sleep(max(0.0, float(absent.read_text()) - time.time()))  # stands for a pod's start
-        learner = (simulator_index - 10) // (SIMULATORS + 10)  # docs/environments.md gives the indices
-        make = partial(TimedSimulator, task, folder, learner, times)
+        _stay_absent(self._folder)
+        make = partial(TimedSimulator, task, folder, _find_learner(simulator_index), times)
         super().__init__([make] * num_envs, autoreset_mode=gym.vector.AutoresetMode.SAME_STEP)
 
     def step(self, actions: Any) -> Any:
@@ -114,6 +130,22 @@ class SleepingBatch(gym.vector.SyncVectorEnv):
         if self._trains:
             _sleep(self.envs)
         return result
+
+
+def make_for_learner(task: str, folder: str, times: Times, simulator_index: int) -> TimedSimulator:
+    """Create one of a GALA learner's simulators. That of the check before training neither waits nor sleeps."""
+    _stay_absent(Path(folder))
+    learner = _find_learner(simulator_index)
+    return (TimedSimulator if learner < 0 else SleepingSimulator)(task, folder, learner, times)
+
+
+def _find_learner(simulator_index: int) -> int:
+    return (simulator_index - 10) // (SIMULATORS + 10)  # docs/environments.md gives the indices
+
+
+def _stay_absent(folder: Path) -> None:
+    if (absent := folder / "absent").exists():
+        time.sleep(max(0.0, float(absent.read_text()) - time.time()))  # stands for a pod's start
 
 
 def _sleep(simulators: list[Any]) -> None:
