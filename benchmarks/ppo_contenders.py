@@ -123,9 +123,7 @@ def start_together(contenders: list[Contender], learners: int) -> float:
     """Wait until all simulators wait for their first step, let them make it, and return its Unix time."""
     deadline = time.monotonic() + START_SECONDS
     for contender in contenders:
-        # A few of Sample Factory's workers start only once others have stepped.
-        latecomers = SIMULATORS if (contender.folder / "sample-factory").exists() else 0
-        while len(_read_lines(contender.folder / "ready")) < learners * SIMULATORS - latecomers:
+        while _count_ready(contender) < learners * SIMULATORS:
             contender.check_running(deadline)
             time.sleep(0.5)  # other processes write the file
     time.sleep(SETTLING_SECONDS)
@@ -162,6 +160,12 @@ def print_result(result: dict[str, Any], output: Path | None) -> None:
     if output:
         with output.open("a") as stream:
             print(line, file=stream)
+
+
+def _count_ready(contender: Contender) -> int:
+    """Count the waiting simulators, and the few of Sample Factory's that start only once others have stepped."""
+    latecomers = SIMULATORS if (contender.folder / "sample-factory").exists() else 0
+    return len(_read_lines(contender.folder / "ready")) + latecomers
 
 
 def _read_lines(file: Path) -> list[str]:

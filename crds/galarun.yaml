@@ -255,6 +255,10 @@ spec:
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms make one step
                 per rollout'
               fieldPath: .hyperparameters.targetKl
+            - rule: '!has(self.hyperparameters.auxiliaryCoefficient) || self.algorithm in [''GALA-PPO'', ''PPO'']'
+              message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms do not keep their
+                observations'
+              fieldPath: .hyperparameters.auxiliaryCoefficient
             - rule: '!has(self.hyperparameters.learningRateSchedule) || self.hyperparameters.learningRateSchedule != ''adaptive''
                 || has(self.hyperparameters.targetKl)'
               message: must not be adaptive without hyperparameters.targetKl; set targetKl, such as 0.01
@@ -322,9 +326,21 @@ spec:
                     minLength: 1
                     pattern: ^([A-Za-z_][A-Za-z0-9_.]*:)?([A-Za-z0-9_:-]+/)?[A-Za-z0-9_:.-]+$
                   simulators:
-                    description: Copies of the environment that each learner steps together, as one batch.
+                    description: Copies of the environment that each learner has.
                     type: integer
                     default: 16
+                    minimum: 1
+                    maximum: 65536
+                  independent:
+                    description: 'GALA-PPO: the simulators step in worker processes, each as soon as it has its action, and
+                      the learner learns meanwhile. false = all step together. It needs the rolling window. Unset = true for
+                      a new run of several learners with kwargs.vectorization_mode async.'
+                    type: boolean
+                  processes:
+                    description: Worker processes over which each learner's simulators are spread, at most one for each. Unset
+                      = one for each simulator with kwargs.vectorization_mode async; the same, but at most 64 and 1 for a
+                      batched environment, if independent is true; and otherwise none.
+                    type: integer
                     minimum: 1
                     maximum: 65536
                   preset:
@@ -527,6 +543,13 @@ spec:
                     - rule: self == oldSelf
                       message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
                         this one''s model'
+                  maxBytesPerSecond:
+                    description: Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No
+                      effect with maxStaleness. Unset = 500000 in a cluster, but never fewer than one exchange per update,
+                      or four with a rolling window.
+                    type: integer
+                    minimum: 1
+                    maximum: 1000000000000
                   peerTimeoutSeconds:
                     description: Seconds without a message after which a neighbour is considered dead and the ring bypasses
                       it.
@@ -621,6 +644,12 @@ spec:
                     type: number
                     minimum: 0
                     maximum: 100
+                  auxiliaryCoefficient:
+                    description: 'PPO: weight of the loss that a custom network''s method auxiliary_loss returns. Unset =
+                      none.'
+                    type: number
+                    minimum: 0
+                    maximum: 1000000
                   lossReduction:
                     description: 'Reduction of the loss over the steps of an update: mean or sum. Default: mean; A3C sum,
                       IMPALA sum.'
@@ -700,8 +729,8 @@ spec:
                   rollingWindow:
                     description: 'GALA-PPO: several learners learn from their last rolloutLength steps while they act, and
                       exchange every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset
-                      = true, except in a run that began without. Images, recurrent policies, momentumWeight, maxStaleness,
-                      everyUpdates above 1 and diagnostics need whole rollouts.'
+                      = true, except in a run that began without, and for images unless the simulators are independent. Recurrent
+                      policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.'
                     type: boolean
                   targetKl:
                     description: 'PPO: an update ends early once a minibatch''s approximate KL divergence from the acting
@@ -2111,8 +2140,8 @@ spec:
                   - id
                   properties:
                     id:
-                      description: package.module:name of a class with any of the methods on_start, on_rollout, on_update
-                        and on_end.
+                      description: package.module:name of a class with any of the methods on_start, on_rollout, on_update,
+                        on_end and training_rewards.
                       type: string
                       maxLength: 253
                       pattern: ^[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*$

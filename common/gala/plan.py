@@ -52,6 +52,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.recomputeAdvantages": FEATURES_FORMAT,
     "hyperparameters.rollingWindow": FEATURES_FORMAT,
     "hyperparameters.valueClipRange": FEATURES_FORMAT,
+    "hyperparameters.auxiliaryCoefficient": FEATURES_FORMAT,
     "environment.independent": FEATURES_FORMAT,
     "environment.processes": FEATURES_FORMAT,
     "gossip.maxBytesPerSecond": FEATURES_FORMAT,

@@ -27,6 +27,7 @@ from gala.formats.worker_status import FinishRequest
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, Simulators
+from gala_worker.model.transitions import Transitions as Transitions
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.prediction import Predictor
 from gala_worker.snapshots import take_snapshot

@@ -36,8 +36,10 @@ from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.plan_file import PlanFile, describe_conventions
 from gala_worker.rollout import Collector, RolloutInterrupted
+from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.startup import fetch_other_states, load_frozen_tensors
 from gala_worker.storage.learner import LearnerStorage
+from gala_worker.system import stop_signals
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import exit_superseded
@@ -58,7 +60,7 @@ log = logging.getLogger(__name__)
 TICK_SECONDS = 1.0
 """Interval at which the plan file is polled and /status is refreshed."""
 RECORD_SECONDS = 5.0
-"""Interval between `train` records in metrics.jsonl."""
+"""Longest interval between `train` records in metrics.jsonl, unless updates are slower."""
 MEASURE_EVERY_UPDATES = 20
 """Interval at which the update norm is measured; measuring costs a pass over the parameters."""
 
@@ -224,6 +226,8 @@ class Learner:
                 self._waiting = self._agent.make_waiting_check(self._algorithm, self.monitor.notices)
             if self._plan.spec.callbacks:
                 self._collector.after_rollout = self._after_rollout
+            if self._callbacks.changes_rewards and isinstance(self._collector, StreamingCollector):  # PPO's
+                self._collector.training_rewards = self._callbacks.compute_rewards
             if self._collector.max_episode_steps is None:
                 self._endless = EndlessEpisodes(self._plan.spec.environment, self._counters, self.monitor.notices)
             if generator_state is not None:
@@ -262,6 +266,8 @@ class Learner:
         self.monitor.notices.add(describe_conventions(self._plan))
         if isinstance(self._agent, Agent) and self._agent.sees_images:
             self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
+        if isinstance(self._agent, Agent):
+            self.monitor.notices.add(self._agent.describe_unused_loss())
         is_undecided = self._is_in_cluster and self._plan.spec.evaluation.gpu is None
         if is_undecided and isinstance(self._agent, Agent) and self._agent.simulates_on_gpu:
             self.monitor.notices.add(
@@ -305,7 +311,7 @@ class Learner:
                 self._checkpoints.on_update(counters, self._generator)
             self.monitor.heartbeat.beat()
             self.monitor.stalls.on_iteration(counters.updates)
-            if (now := time.monotonic()) >= next_tick:
+            if (now := time.monotonic()) >= next_tick or self.monitor.telemetry.has_advanced(counters):
                 next_tick = now + TICK_SECONDS
                 if self._storage:
                     self._storage.check()
@@ -330,6 +336,7 @@ class Learner:
                 self._checkpoints.save(self._counters, self._generator)
             if self._endless and is_complete:
                 self._endless.check(self._counters, is_last=True)
+            stop_signals.call_user_handlers()
             self._callbacks.end()
             self._tick(math.inf)
             self.monitor.metrics.event(
@@ -350,7 +357,8 @@ class Learner:
         self.monitor.telemetry.publish(self._counters, stats)
         self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.
-        if now >= self._next_record and self._counters.updates:
+        is_due = now >= self._next_record or self.monitor.telemetry.has_advanced(self._counters)
+        if is_due and self._counters.updates:
             self._next_record = now + RECORD_SECONDS
             self.monitor.metrics.train(self.monitor.telemetry.record(self._counters, stats, self._agent.flat.trainable))
 

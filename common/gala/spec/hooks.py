@@ -19,7 +19,8 @@ class Callback(Section):
     """A class of the user's that runs inside each learner."""
 
     id: Annotated[str, StringConstraints(max_length=253, pattern=CUSTOM_CLASS)] = Field(
-        description="package.module:name of a class with any of the methods on_start, on_rollout, on_update and on_end."
+        description="package.module:name of a class with any of the methods on_start, on_rollout, on_update, on_end and"
+        " training_rewards."
     )
     kwargs: FreeObject = Field(default={}, description="Keyword arguments for the callback's constructor.")
 

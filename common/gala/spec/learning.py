@@ -60,6 +60,10 @@ class Hyperparameters(Section):
     value_coefficient: Annotated[Number, Field(ge=0, le=100)] = algorithm_dependent_field(
         "value_coefficient", 0.5, "Weight of the value loss, which is the squared error, without a factor of one half."
     )
+    auxiliary_coefficient: Annotated[Number, Field(ge=0, le=1_000_000)] | None = Field(
+        default=None,
+        description="PPO: weight of the loss that a custom network's method auxiliary_loss returns. Unset = none.",
+    )
     loss_reduction: Literal["mean", "sum"] = algorithm_dependent_field(
         "loss_reduction", "mean", "Reduction of the loss over the steps of an update: mean or sum."
     )

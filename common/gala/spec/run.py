@@ -369,6 +369,13 @@ class RunSpec(Section):
             remedy="remove it: the other algorithms make one step per rollout",
         ),
         Rule(
+            path="hyperparameters.auxiliaryCoefficient",
+            holds=lambda spec: spec.hyperparameters.auxiliary_coefficient is None or spec.algorithm in _WITH_PPO,
+            cel=f"!has(self.hyperparameters.auxiliaryCoefficient) || self.algorithm in {_WITH_PPO}",
+            message=f"must be unset except for algorithm {' and '.join(_WITH_PPO)}",
+            remedy="remove it: the other algorithms do not keep their observations",
+        ),
+        Rule(
             path="hyperparameters.learningRateSchedule",
             holds=lambda spec: (
                 spec.hyperparameters.learning_rate_schedule != "adaptive" or spec.hyperparameters.target_kl is not None

@@ -309,6 +309,7 @@ CASES = {
         "environment": {"id": "CartPole-v1", "simulators": 1},
         "hyperparameters": {"rolloutLength": 2, "minibatches": 3},
     },
+    "an auxiliary loss without PPO": {"hyperparameters": {"auxiliaryCoefficient": 1}},
     "a target KL without PPO": {"hyperparameters": {"targetKl": 0.01}},
     "an adaptive rate without a target": {"algorithm": "PPO", "hyperparameters": {"learningRateSchedule": "adaptive"}},
     "patience without a periodic evaluation": {"evaluation": {"patience": 2, "everySteps": 0}},

@@ -22,7 +22,7 @@ from gala_worker.model.distributions import (
     make_distribution,
     mask_logits,
 )
-from gala_worker.model.networks.custom import CustomTrunk
+from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.inputs import Feed
 from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
@@ -159,6 +159,17 @@ class ActorCritic(nn.Module):
             feed.build_inputs(vector, part) for feed, vector, part in zip(self.feeds, vectors, parts, strict=True)
         ]
         return inputs[0], inputs[-1]
+
+    def convert_for_user(self, observations: Tensor, *, normalised: bool) -> Any:
+        """Return the actor's part of observations [B, ...] in the form that a custom network receives."""
+        if normalised:
+            inputs = self.prepare(observations)
+        else:
+            parts, vectors = self._select(observations)
+            inputs = self.feeds[0].build_inputs(vectors[0], parts[0])
+        return convert_inputs(
+            inputs, self.reader, self.trunk.raw_space if isinstance(self.trunk, CustomTrunk) else None
+        )
 
     def input_vector(self, inputs: Tensor) -> Tensor:
         """Return the vector [..., D] within trunk inputs from `prepare`. Not for image-only observations."""

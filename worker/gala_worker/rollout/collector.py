@@ -25,6 +25,7 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import ActionDistribution
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
+from gala_worker.model.transitions import Transitions, select_transitions
 from gala_worker.rewards import RewardNormalisation
 from gala_worker.rollout.records import Recording, Rollout
 from gala_worker.system import time_shares
@@ -96,6 +97,8 @@ class Collector:
         self._between_steps = between_steps
         self.after_rollout: Callable[[], None] = lambda: None
         """Called at the end of every rollout, for the run's callbacks."""
+        self.training_rewards: Callable[[Transitions, Tensor], Tensor] | None = None
+        """Maps recorded transitions and their raw rewards [N] to the rewards [N] to learn from, on the CPU."""
         self._statistics = policy.normalisation if observe else None
         self._is_first = True
         self._last: Rollout | None = None
@@ -165,6 +168,10 @@ class Collector:
         """Return the stored results of as many steps as `actions` has, of which some may not be `present`."""
         self._is_first = False
         rewards, flags = self._rewards[: len(actions)], self._flags[:, : len(actions)]
+        if self.training_rewards is not None and recording is not None and len(valid_at := np.flatnonzero(flags[2])):
+            steps = recording.observations, actions, self._to_device(flags[0] | flags[1]), self._to_device(valid_at)
+            transitions = select_transitions(self._policy, *steps, normalised=False)
+            rewards.flat[valid_at] = self.training_rewards(transitions, self._to_device(rewards.flat[valid_at])).numpy()
         if self._clip_rewards:
             rewards = np.clip(rewards, -1.0, 1.0)
         if self._normalise_rewards is not None:

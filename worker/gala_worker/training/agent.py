@@ -23,6 +23,7 @@ from gala.spec import RunSpec
 from gala.spec.checks.advice import find_window_obstacle
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.factory import make_algorithm
+from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.environments.creation.normalisers import report_normalisers
@@ -204,6 +205,13 @@ class Agent:
         """Create the checks of the network. Only the first rank that acts checks the stored model."""
         blueprint = self._blueprint if self._checks_model else None
         return NetworkChecks(self._acting.policy, self.flat, collector, notices, blueprint)
+
+    def describe_unused_loss(self) -> str:
+        """Return a notice if the network has an auxiliary loss that the run does not use; else ""."""
+        is_used = self._spec.hyperparameters.auxiliary_coefficient is not None
+        if is_used or not auxiliary.has_auxiliary_loss(self._acting.policy):
+            return ""
+        return f"{auxiliary.FIELD}: is not set, so {auxiliary.METHOD} is not called; set it, with GALA-PPO or PPO"
 
     def make_waiting_check(self, algorithm: Algorithm, notices: Notices) -> WaitingCheck | None:
         """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""

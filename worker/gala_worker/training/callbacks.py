@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
+import torch
 from torch import Tensor
 
 from gala.algorithms import ALGORITHMS
@@ -18,11 +19,13 @@ from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.environments import Episode
+from gala_worker.model.transitions import Transitions
 from gala_worker.system.user_modules import import_object
 
 log = logging.getLogger(__name__)
 
 HOOKS: Final = ("on_start", "on_rollout", "on_update", "on_end")
+REWARDS_METHOD: Final = "training_rewards"
 STATE_METHODS: Final = ("state_dict", "load_state_dict")
 
 
@@ -56,6 +59,30 @@ class Callbacks:
         """Call `on_update`, with the last rollout's episodes and these. Raises as `_Callback.call`."""
         earlier, self._episodes = self._episodes, ()
         self._run("on_update", (*earlier, *episodes))
+
+    @property
+    def changes_rewards(self) -> bool:
+        """Whether a callback computes the rewards for training."""
+        return any(callback.has(REWARDS_METHOD) for callback in self._callbacks)
+
+    def compute_rewards(self, transitions: Transitions, rewards: Tensor) -> Tensor:
+        """Pass the rewards [N] through each `training_rewards`, and return them on the CPU.
+
+        Raises:
+            SimulatorError: a result is not N numbers. Otherwise as `_Callback.call`.
+        """
+        for callback, context in zip(self._callbacks, self._contexts, strict=True):
+            if not callback.has(REWARDS_METHOD):
+                continue
+            result = callback.call(REWARDS_METHOD, context, transitions, rewards)
+            if not isinstance(result, Tensor | np.ndarray) or result.shape != rewards.shape:
+                found = f"the shape {list(result.shape)}" if hasattr(result, "shape") else type(result).__name__
+                raise SimulatorError(
+                    f"{callback.label}: {REWARDS_METHOD} must return a tensor of shape [{len(rewards)}], got {found}; "
+                    "return one reward for each transition, such as rewards + bonus"
+                )
+            rewards = torch.as_tensor(result).detach().to(rewards)
+        return rewards.cpu()
 
     def end(self) -> None:
         """Call `on_end`. An error is only a notice, since the training is saved."""
@@ -148,7 +175,10 @@ class _Callback:
     def _check_methods(self, spec: RunSpec) -> None:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
-        if not any(map(self.has, hooks)):
+        has_ppo = ALGORITHMS[spec.algorithm].update == "PPO"
+        if self.has(REWARDS_METHOD) and not has_ppo:
+            self._notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
+        if not any(map(self.has, (*hooks, REWARDS_METHOD) if has_ppo else hooks)):
             raise SimulatorError(f"{self.label} has none of a callback's methods; {known}")
         named = (name for name in dir(self._instance) if name.lstrip("_").startswith("on_") and name not in hooks)
         if unused := [name for name in named if self.has(name)]:

@@ -31,6 +31,8 @@ class Update:
     learning_rate: float
     details: Mapping[str, SupportsFloat] = field(default_factory=dict)
     """PPO's further fields for metrics.jsonl. They may be on a GPU, so they are only read when they are logged."""
+    measures: Mapping[str, SupportsFloat] = field(default_factory=dict)
+    """The same for numbers from the user's code, which go into the record's `measures`."""
 
     @property
     def update_norm(self) -> float | None:
@@ -54,6 +56,7 @@ class Update:
             "gradientNorm": self.step.gradient_norm,
             "learningRate": self.learning_rate,
             **{name: float(value) for name, value in self.details.items()},
+            **({"measures": {name: float(each) for name, each in self.measures.items()}} if self.measures else {}),
         }
 
 

@@ -29,6 +29,8 @@ class Terms(NamedTuple):
     clip_fraction: SupportsFloat
     steps: SupportsFloat
     """The number of valid transitions."""
+    auxiliary: SupportsFloat = 0.0
+    """A custom network's auxiliary loss, without its coefficient."""
 
 
 class Gradient(Protocol):

@@ -90,7 +90,7 @@ class PPO:
         self._shuffle = torch.Generator().manual_seed(seed)
         self.gradient: Gradient = (
             NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters)
-            if numpy_mlp.is_supported(policy, compute_type)
+            if numpy_mlp.is_supported(policy, compute_type) and hyperparameters.auxiliary_coefficient is None
             else TorchGradient(policy, flat, hyperparameters, compute_type)
         )
         self.optimizer = Adam(flat.trainable, epsilon=hyperparameters.adam_epsilon)
@@ -179,7 +179,8 @@ class PPO:
         if measure_update and state.before is not None:
             change = float(torch.linalg.vector_norm(self._flat.trainable - state.before))
         loss = A2CLoss(*map(torch.as_tensor, (means.total, means.policy, means.value, means.entropy)))
-        return Update(loss, Step(sum(norms) / max(1, len(norms)), change), self.learning_rate, details)
+        measures = {} if self._hyper.auxiliary_coefficient is None else {"auxiliaryLoss": means.auxiliary}
+        return Update(loss, Step(sum(norms) / max(1, len(norms)), change), self.learning_rate, details, measures)
 
     @torch.no_grad()
     def _limit_divergence(self, rollout: Rollout, before: Tensor) -> Tensor:

@@ -6,6 +6,7 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
+from gala_worker.algorithms.updates.auxiliary import AuxiliaryLoss
 from gala_worker.algorithms.updates.gradient import Objective, Terms
 from gala_worker.algorithms.updates.losses import (
     A2CLoss,
@@ -33,6 +34,7 @@ class TorchGradient:
         compute_type: torch.dtype = torch.float32,
     ) -> None:
         self._policy, self._flat, self._hyper, self._compute_type = policy, flat, hyperparameters, compute_type
+        self._auxiliary = None if hyperparameters.auxiliary_coefficient is None else AuxiliaryLoss(policy)
 
     def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
         hyper, distribution = self._hyper, self._policy.actions
@@ -91,9 +93,16 @@ class TorchGradient:
             entropy_coefficient=objective.entropy_coefficient,
             reduction=hyper.loss_reduction,
         )
-        self._flat.differentiate(loss.total)
+        total, auxiliary = loss.total, loss.total.new_zeros(())
+        if self._auxiliary is not None:
+            positions = torch.arange(rollout.valid.numel(), device=chosen.device).view_as(rollout.valid)
+            auxiliary = self._auxiliary.compute(rollout, select(positions).flatten())
+            total = total + (hyper.auxiliary_coefficient or 0.0) * auxiliary
+        self._flat.differentiate(total)
         kl, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, objective.clip_range)
-        return Terms(loss.total.detach(), loss.policy, loss.value, loss.entropy, kl, clip_fraction, valid.sum())
+        return Terms(
+            total.detach(), loss.policy, loss.value, loss.entropy, kl, clip_fraction, valid.sum(), auxiliary.detach()
+        )
 
     def explain_variance(self) -> Tensor:
         return compute_explained_variance(*self._targets, self._rollout.valid)

@@ -175,7 +175,8 @@ class PooledSimulators:
         """Start a step of the rows that were last received or reset, with one action for each."""
         first = 0
         for process in self._idle:
-            self._write(process, worker.encode("step", actions[first : first + len(process.rows)]))
+            own = actions[first : first + len(process.rows)]  # as bytes, since pickling an array takes much longer
+            self._write(process, worker.encode("step", own.tobytes(), own.dtype.char, own.shape))
             process.is_stepping, process.waited_seconds = True, 0.0
             first += len(process.rows)
         self._idle = []
@@ -280,14 +281,15 @@ class PooledSimulators:
             with suppress(OSError):
                 process.connection.send_bytes(worker.encode("close"))
         for process in processes:
+            # One that is still in its step after a short time is killed. The others get time for their `close`.
             with suppress(Exception):  # the error of a step must not hide the one for which the learner ends
-                for seconds in [CLOSE_SECONDS] * process.is_stepping + [TOTAL_CLOSE_SECONDS]:
-                    if not process.connection.poll(max(0.0, began + seconds - time.monotonic())):
+                if process.is_stepping and not process.connection.poll(began + CLOSE_SECONDS - time.monotonic()):
+                    process.process.kill()
+                while time.monotonic() < began + TOTAL_CLOSE_SECONDS:
+                    if process.connection.poll(CHECK_SECONDS):
+                        self._read_answer(process)  # for its log lines; it raises once the process has ended
+                    elif not process.process.is_alive():
                         break
-                    self._read(process)
-        exit_by = time.monotonic() + CHECK_SECONDS
-        for process in processes:
-            process.process.join(max(0.0, exit_by - time.monotonic()))
             process.process.kill()
             process.process.join()
             process.process.close()

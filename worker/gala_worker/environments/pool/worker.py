@@ -29,6 +29,8 @@ from gala.processes.guard import exit_with_parent
 from gala_worker.environments.base import Episode, Observations
 from gala_worker.environments.creation.normalisers import Normaliser
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system import user_program
+from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
 
@@ -119,12 +121,14 @@ def serve(
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGINT, lambda number, frame: None)  # the learner closes its simulators after its checkpoint
     multiprocessing.current_process().daemon = False  # so that a simulator may start processes
+    user_program.host()
     server = _Server(connection)
     with suppress(EOFError, ConnectionError):
         server.answer(server.create, make)
         while server.simulators is not None:
             server.answer(server.execute, connection.recv_bytes())
     server.close()
+    exit_now(0)
 
 
 class _LogLines(logging.Handler):
@@ -162,7 +166,8 @@ class _Server:
         command, arguments = pickle.loads(request)  # from this process's learner
         match command:
             case "step":
-                return self._step(self.simulators, *arguments)
+                content, dtype, shape = arguments
+                return self._step(self.simulators, np.ndarray(shape, dtype, bytearray(content)))
             case "share":
                 self._share(*arguments)
             case "reset":

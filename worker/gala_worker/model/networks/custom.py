@@ -29,6 +29,15 @@ if TYPE_CHECKING:
 _FIELD = "spec.policy.network"
 
 
+def convert_inputs(inputs: Tensor, reader: PackedReader | None, raw: RawSpace | None) -> Any:
+    """Return a trunk's inputs [B, ...] as a user's module takes them: in new tensors, which it may modify in place."""
+    if raw is not None:
+        return nest(zip((each.keys for each in raw.entries.values()), unpack_raw(raw, inputs), strict=True))
+    if reader is not None:
+        return reader.split_by_name(inputs)
+    return inputs / (255.0 if inputs.dtype == torch.uint8 else 1.0)
+
+
 class CustomTrunk(UserModule):
     """Wraps a user's module that maps observations [B, ...] to features [B, H].
 
@@ -49,7 +58,7 @@ class CustomTrunk(UserModule):
         fix_batch_statistics(body)
         self.body = body
         self._reader = reader
-        self._raw = space if isinstance(space, RawSpace) else None
+        self.raw_space = space if isinstance(space, RawSpace) else None
         self.explanation = ""
         """The network and its inputs, for an error that the trial batch did not reveal."""
         if isinstance(space, RawSpace):
@@ -68,7 +77,7 @@ class CustomTrunk(UserModule):
             raise TypeError(f"forward() must return one tensor of features, got {type(features).__name__}")
         if features.ndim != 2 or len(features) != 2 or features.dtype is not torch.float32:
             found = f"{features.dtype} {list(features.shape)}"
-            observed = [2, *space.shape] if reader is None and self._raw is None else space
+            observed = [2, *space.shape] if reader is None and self.raw_space is None else space
             raise ValueError(f"forward() must return torch.float32 [2, H] for 2 observations {observed}, got {found}")
         if features.is_inference():
             raise TypeError("forward() runs under torch.inference_mode(), which prevents training; use torch.no_grad()")
@@ -92,7 +101,7 @@ class CustomTrunk(UserModule):
         self.frozen_tensors = frozenset(f"body.{name}" for name in find_frozen_tensors(body, written))
         self.num_features = features.shape[1]
         # Zeros would leave a running mean as it is.
-        other = trial if self._raw is not None or reader is not None else trial + 1
+        other = trial if self.raw_space is not None or reader is not None else trial + 1
         changing = set_evaluation_mode(body, lambda: self(other))
         self.sent_tensors = self.frozen_tensors & {f"body.{name}" for name in changing}
         """Those that are written through `.data`, which torch does not count."""
@@ -100,7 +109,7 @@ class CustomTrunk(UserModule):
     @property
     def is_raw(self) -> bool:
         """Whether the module receives the observation as the environment gives it."""
-        return self._raw is not None
+        return self.raw_space is not None
 
     def forward(self, observations: Tensor) -> Tensor:
         """Map observations [B, ...] to features [B, H].
@@ -108,13 +117,9 @@ class CustomTrunk(UserModule):
         Raises:
             SimulatorError: the module takes converted inputs for indices.
         """
-        # Always pass new tensors: the module may modify its input in place, and the observations are needed again.
-        if self._raw is not None:
-            return self.forward_raw(unpack_raw(self._raw, observations))
-        if self._reader is None:
-            inputs: Tensor | dict[str, Tensor] = observations / (255.0 if observations.dtype == torch.uint8 else 1.0)
-        else:
-            inputs = self._reader.split_by_name(observations)
+        inputs = convert_inputs(observations, self._reader, self.raw_space)
+        if self.raw_space is not None:
+            return self._call_body(inputs)
         try:
             return self._call_body(inputs)
         except IndexError as error:
@@ -124,8 +129,8 @@ class CustomTrunk(UserModule):
 
     def forward_raw(self, entries: Sequence[Tensor]) -> Tensor:
         """Map the entries [B, ...] of raw observations, in the order of their space, to features [B, H]."""
-        assert self._raw is not None
-        return self._call_body(nest(zip((each.keys for each in self._raw.entries.values()), entries, strict=True)))
+        assert self.raw_space is not None
+        return self._call_body(nest(zip((each.keys for each in self.raw_space.entries.values()), entries, strict=True)))
 
     def _call_body(self, inputs: object) -> Tensor:
         features: Tensor = self.body(inputs)
