@@ -16,25 +16,44 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
+import gymnasium
 import matplotlib
 from contenders import BENCHMARKS
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from ppo_contenders import ONE_PEER, RING, STABLE_BASELINES3, SYNCHRONOUS, TASKS
+from ppo_contenders import INDEPENDENT, ONE_PEER, RING, SAMPLE_FACTORY, STABLE_BASELINES3, SYNCHRONOUS, TASKS
+from sleeping_simulators import LEARNERS, TIMINGS
 
 Run = dict[str, Any]
 
 CHARTED_TASK: Final = "Pendulum-v1"
+LIMIT: Final = "limit"
 LABELS: Final = {
+    INDEPENDENT: "GALA-PPO, independent simulators",
     RING: "GALA-PPO, ring",
     ONE_PEER: "GALA-PPO, one-peer graph",
+    SAMPLE_FACTORY: "Sample Factory",
     SYNCHRONOUS: "synchronous PPO",
     STABLE_BASELINES3: "Stable-Baselines3",
+    LIMIT: "limit",
 }
-COLOURS: Final = {RING: "#2f5fd0", ONE_PEER: "#7fa2ee", SYNCHRONOUS: "#d9822b", STABLE_BASELINES3: "#9aa0a8"}
-CONDITIONS: Final = {"even": "Even simulators", "uneven": "Uneven simulators", "losses": "A learner lost every minute"}
+COLOURS: Final = {
+    INDEPENDENT: "#2f5fd0",
+    RING: "#7fa2ee",
+    ONE_PEER: "#2f5fd0",
+    SAMPLE_FACTORY: "#3c9a6b",
+    SYNCHRONOUS: "#d9822b",
+    LIMIT: "#9aa0a8",
+}
+CHARTED: Final = {
+    INDEPENDENT: "GALA-PPO, independent",
+    RING: "GALA-PPO, lockstep",
+    **{name: LABELS[name] for name in (SAMPLE_FACTORY, SYNCHRONOUS, LIMIT)},
+}
+CONDITIONS: Final = {"uneven": "Uneven simulators", "resets": "Resets of 5 s", "slow": "One learner 10 times slower"}
+"""Those of the chart."""
 PAGE, INK, MUTED, GRID = "#f6f6f3", "#1b1d21", "#5f646d", "#dcdee2"
-DARK: Final = {PAGE: "#1c1e22", INK: "#eceded", MUTED: "#9da3ad", GRID: "#3a3e46", COLOURS[RING]: "#5580e8"}
+DARK: Final = {PAGE: "#1c1e22", INK: "#eceded", MUTED: "#9da3ad", GRID: "#3a3e46", COLOURS[INDEPENDENT]: "#5580e8"}
 """The colours that change in a dark theme."""
 STYLE: Final[dict[Any, Any]] = {
     "svg.fonttype": "none",
@@ -63,6 +82,17 @@ def read_runs(file: Path) -> list[Run]:
     return runs
 
 
+def compute_limits(runs: list[Run]) -> list[Run]:
+    """Return, for each run of synchronous PPO, the time that its steps take at the simulators' full rate."""
+    limits = []
+    for run in runs:
+        if run["contender"] == SYNCHRONOUS and run["condition"] in TIMINGS:
+            length = gymnasium.spec(run["task"]).max_episode_steps or math.inf  # shorter episodes only raise the limit
+            rate = TIMINGS[run["condition"]].count_steps_per_second(run["learners"], length)
+            limits.append(run | {"contender": LIMIT, "seconds": run["learners"] * run["steps_per_learner"] / rate})
+    return limits
+
+
 def select(runs: list[Run], field: str, **where: object) -> list[float]:
     """Return a field of the runs that have the given values."""
     return [run[field] for run in runs if where.items() <= run.items()]
@@ -70,7 +100,7 @@ def select(runs: list[Run], field: str, **where: object) -> list[float]:
 
 def print_table(runs: list[Run], field: str, column: str, show: Callable[[float], str]) -> None:
     """Print a field's median, lowest and highest, with a row for each task and contender."""
-    columns = list(CONDITIONS) if column == "condition" else sorted({run[column] for run in runs})
+    columns = sorted({run[column] for run in runs})
     print(f"\n| {field} | {' | '.join(map(str, columns))} |\n|{'---|' * (len(columns) + 1)}")
     for task in TASKS:
         for name, label in LABELS.items():
@@ -86,28 +116,28 @@ def print_table(runs: list[Run], field: str, column: str, show: Callable[[float]
 def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
     """Draw a bar for each contender's median time, and a dot for each seed."""
     longest = max(filter(math.isfinite, select(runs, "seconds", task=CHARTED_TASK, condition=condition)))
-    for row, (name, colour) in enumerate(COLOURS.items()):
+    for row, name in enumerate(CHARTED):
         seconds = select(runs, "seconds", task=CHARTED_TASK, condition=condition, contender=name)
         median, reached = statistics.median(seconds), list(filter(math.isfinite, seconds))
-        axes.barh(row, median, 0.68, color=colour)
+        axes.barh(row, median, 0.68, color=COLOURS[name])
         axes.plot(reached, [row] * len(reached), "o", color=INK, markersize=2.5, alpha=0.6)
         label = f"{median:.0f} s{'' if reached == seconds else '*'}"
         axes.text(max(reached) + 0.04 * longest, row, label, va="center")
     axes.set_title(CONDITIONS[condition], loc="left", fontsize=10, color=MUTED)
-    axes.set(xlim=(0, 1.32 * longest), ylim=(len(COLOURS) - 0.5, -0.5), xticks=[])
-    axes.set_yticks(range(len(COLOURS)), [LABELS[name] for name in COLOURS], color=INK)
+    axes.set(xlim=(0, 1.32 * longest), ylim=(len(CHARTED) - 0.5, -0.5), xticks=[])
+    axes.set_yticks(range(len(CHARTED)), list(CHARTED.values()), color=INK)
     axes.tick_params(length=0)
     axes.spines["bottom"].set_visible(False)
 
 
 def draw_times(runs: list[Run]) -> Figure:
     """Draw the time to the goal in each condition."""
-    figure = Figure(figsize=(9, 2.8), layout="constrained")
+    figure = Figure(figsize=(9, 3.1), layout="constrained")
     for axes, condition in zip(figure.subplots(1, len(CONDITIONS), sharey=True), CONDITIONS, strict=True):
         draw_condition(axes, runs, condition)
     title = "Time to solve Pendulum with 64 slow simulators; shorter is better"
     figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
-    note = "Bars: medians. Dots: seeds. Each panel has its own scale. * A seed did not get there."
+    note = "Bars: medians. Dots: seeds. Each panel has its own scale. Limit: synchronous PPO's steps without any wait."
     figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)
     return figure
 
@@ -148,8 +178,10 @@ def main() -> None:
     parser.add_argument("folder", nargs="?", type=Path, default=BENCHMARKS.parent / "docs" / "results" / "ppo")
     folder = parser.parse_args().folder
     times, steps = read_runs(folder / "time-to-return.jsonl"), read_runs(folder / "steps-to-return.jsonl")
+    times = [run for run in times + compute_limits(times) if run["learners"] == LEARNERS]
     print_table(times, "seconds", "condition", "{:.0f}".format)
     print_table(times, "thousands", "condition", "{:.1f}".format)
+    print_table(times, "cores", "condition", "{:.2f}".format)
     print_table(steps, "thousands", "learners", "{:.1f}".format)
     print_table(steps, "cpu_seconds_per_learner", "learners", "{:.1f}".format)
     with matplotlib.rc_context(STYLE):

@@ -23,10 +23,9 @@ def list_roles(namespace, run: str) -> list[str]:
 @pytest.mark.timeout(800, func_only=True)
 @pytest.mark.usefixtures("operator")
 def test_a3c_and_a_ppo_ring_that_loses_a_learner_learn_from_apply_to_the_final_model(namespace, levers, wait_learned):
-    namespace.apply(
-        levers("ppo", algorithm="GALA-PPO", hyperparameters={"rolloutLength": 32, "learningRate": 0.003}),
-        levers("a3c", algorithm="A3C", learners=3),
-    )
+    ring = levers("ppo", algorithm="GALA-PPO", hyperparameters={"rolloutLength": 32, "learningRate": 0.003})
+    ring["spec"]["environment"] |= {"independent": True, "processes": 2}
+    namespace.apply(ring, levers("a3c", algorithm="A3C", learners=3))
     for run in ("ppo", "a3c"):
         namespace.wait_state(run, "Running")
     namespace.wait("galaruns", "ppo", lambda found: found["status"].get("steps", 0) >= 300, what="300 steps")

@@ -67,7 +67,11 @@ class Policy(Section):
     )
     hidden_sizes: HiddenSizes = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
     activation: Literal["tanh", "relu", "elu", "selu", "leaky_relu", "gelu", "silu", "mish", "softplus", "sigmoid"] = (
-        Field(default="tanh", description="Activation function of the mlp's hidden layers, as in torch.nn.functional.")
+        Field(
+            default="tanh",
+            description="Activation function of the mlp's hidden layers, as in torch.nn.functional. On a CPU, tanh and"
+            " relu train several times faster than the others.",
+        )
     )
     initialization: Literal["orthogonal", "torch"] | None = Field(
         default=None,

@@ -88,6 +88,7 @@ def test_it_is_the_default_for_several_learners(start, spec, tmp_path):
     learner = start(**spec)
     assert rolls(learner)
     assert (learner.counters.updates, learner.counters.steps) == (1, 16)
+    assert "updateKl" in learner.step().record()
     record = json.loads((checkpoint.save(tmp_path, stop(learner)) / "state.json").read_text())
     assert (record["format"], record["features"]) == ("gala-checkpoint/7", [ROLLING_WINDOW])
 
@@ -112,6 +113,44 @@ def test_some_settings_keep_whole_rollouts_and_asking_for_the_window_then_warns(
     [warning] = list_warnings(make_run(**asking))
     assert warning.startswith("spec.hyperparameters.rollingWindow")
     assert obstacle in warning
+
+
+@pytest.mark.slow
+def test_images_have_the_window_if_the_run_asks_for_it(start):
+    pong = {"environment": {"id": "ALE/Pong-v5", "simulators": 1}}
+    assert not rolls(start(**pong))
+    learner = start(1, **pong, hyperparameters={"rollingWindow": True})
+    assert rolls(learner)
+    assert not learner.step().is_skipped
+
+
+ASYNC = {"id": "CartPole-v1", "simulators": 2, "kwargs": {"vectorization_mode": "async"}}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("spec", "is_independent"),
+    [
+        ({}, False),
+        ({"environment": ASYNC}, True),
+        ({"environment": ASYNC, "learners": 1}, False),
+        ({"environment": ASYNC | {"independent": False}}, False),
+        ({"environment": ASYNC, "policy": {"recurrent": True}}, False),
+        ({"environment": ASYNC | {"kwargs": {}, "independent": True}, "learners": 1}, True),
+    ],
+)
+def test_simulators_are_independent_in_a_new_ring_with_processes_or_on_request(start, spec, is_independent):
+    learner = start(**spec)
+    assert learner.algorithm.steps_independently == is_independent
+    assert start(resumes=stop(learner), **spec).algorithm.steps_independently == is_independent
+
+
+@pytest.mark.slow
+def test_a_run_that_began_in_lockstep_stays_so_and_a_request_that_cannot_be_met_warns(start):
+    assert not start(resumes=stop(start()), environment=ASYNC).algorithm.steps_independently
+    [warning] = list_warnings(make_run(environment=ASYNC | {"independent": True}, policy={"recurrent": True}))
+    assert warning.startswith("spec.environment.independent")
+    assert "policy.recurrent" in warning
 
 
 @pytest.mark.slow

@@ -252,3 +252,19 @@ def test_the_value_loss_is_clipped_around_the_values_from_acting(plain):
     weight = hyper.value_coefficient / (1 if hyper.loss_reduction == "sum" else len(errors))
     of_bias = -2 * weight * errors[offsets[:-1][rollout.valid].abs() < 0.1].sum()
     assert float(learner.flat.gradient_of(learner.policy.value_head.bias)) == pytest.approx(float(of_bias), rel=1e-3)
+
+
+def test_the_observation_statistics_follow_the_window():
+    learner = Roller(seed=2)
+    learner.simulators.end_rate = 0.0
+    for updates in (1, 2):
+        learner.roll()
+        assert float(learner.policy.normalisation.moments.weight) == pytest.approx(updates * 12 * 4, abs=0.1)
+
+
+def test_four_exchanges_of_an_update_are_due_whatever_they_cost():
+    learner = Roller(rollout_length=24)
+    learner.roll()
+    learner.due = learner.exchanges = 0
+    learner.roll()
+    assert (learner.due, learner.exchanges) == (4, 12)

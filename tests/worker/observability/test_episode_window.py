@@ -14,7 +14,8 @@ import torch
 from batched_environments import describe
 from gala.formats import worker_status
 from gala_worker.checkpointing.state import Counters
-from gala_worker.environments import make_simulators
+from gala_worker.environments import Episode, make_simulators
+from gala_worker.observability.episode_window import EpisodeWindow
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.transport.stats import GossipStats
 
@@ -59,3 +60,16 @@ def test_the_success_rate_covers_all_simulators(terrain) -> None:
 def test_a_restart_keeps_the_return_while_only_short_episodes_have_ended() -> None:
     shown = [each.status()["meanReturn"] for each in train(Counters(returns=deque([20.0])), 1024, 25, **FALLS)]
     assert shown == [20.0] * 24 + [pytest.approx(EXPECTED, abs=0.7)]
+
+
+def test_independent_simulators_weigh_equally_however_many_episodes_each_ends():
+    window, returns = EpisodeWindow(2), deque()
+    window.by_simulator.is_balanced = True
+    for fast, slow, mean in (
+        (range(70), [], 44.5),
+        ([], [1000], (69 + 1000) / 2),
+        ([70], [2000], (69 + 70 + 3000) / 4),
+    ):
+        episodes = [Episode(each, 1, simulator=index) for index, found in enumerate((fast, slow)) for each in found]
+        window.extend(episodes, returns)
+        assert list(returns) == [mean]

@@ -100,7 +100,7 @@ class Pace:
         self._intervals: deque[float] = deque(maxlen=NUM_INTERVALS)
 
     def add(self, version: int, offered_at: float) -> None:
-        """Record a message. Every offer has the next version."""
+        """Record a message. The interval is that of one version."""
         if self._last is not None and version > self._last[0]:
             self._intervals.append(max(0.0, offered_at - self._last[1]) / (version - self._last[0]))
         self._last = version, offered_at

@@ -40,7 +40,7 @@ class Relay:
         """`send` offers a snapshot to the out-peers, without blocking."""
         self._in_peers, self._state, self._send = neighbours.in_peers, neighbours.peer_state, send
         self._lock, self._closed = threading.Lock(), threading.Event()
-        self._exchanged_at = self._state.now()
+        self._started_at = self._exchanged_at = self._state.now()
         self._held: Held | None = None
         self.steps = 0
         """The steps in the newest parameters that the learner or the relay has. Only messages with more are forwarded,
@@ -48,7 +48,7 @@ class Relay:
 
     def start(self) -> None:
         """Start the thread."""
-        self._exchanged_at = self._state.now()
+        self._started_at = self._exchanged_at = self._state.now()
         threading.Thread(target=self._run, name="relay", daemon=True).start()
 
     def close(self) -> None:
@@ -84,7 +84,8 @@ class Relay:
                 session.poll_mailbox(now)
             with self._state.lock:
                 paces = [edge.inbox.pace for edge in self._in_peers.edges.values() if edge.session is not None]
-                interval = min((pace.estimate(self._exchanged_at) for pace in paces), default=POLL_SECONDS[1])
+                interval = min((pace.estimate(self._started_at) for pace in paces), default=POLL_SECONDS[1])
+            interval *= self._state.plan.spec.gossip.every_updates  # versions count updates
             if (seconds := self._exchanged_at + LATE_INTERVALS * interval - now) <= 0:
                 self._forward()
                 seconds = interval / 4

@@ -876,7 +876,8 @@ spec:
                     maxItems: 16
                     minItems: 1
                   activation:
-                    description: Activation function of the mlp's hidden layers, as in torch.nn.functional.
+                    description: Activation function of the mlp's hidden layers, as in torch.nn.functional. On a CPU, tanh
+                      and relu train several times faster than the others.
                     type: string
                     default: tanh
                     enum:

@@ -1,0 +1,129 @@
+"""Slow and waiting learners, and the limit in bytes, in virtual time.
+
+Every step of a learner adds 1 to its own entry of the vector and to the last. The last entry is thus the progress of
+training, and the others show whose steps have arrived.
+"""
+
+import pytest
+
+from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
+from gala_worker.algorithms.updates.whole_rollouts import MIN_CONTRIBUTORS
+from gala_worker.gossip.history import History
+from gala_worker.testing.fleet import Fleet, small_plan
+
+STEP = 0.1
+
+
+def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topology="Ring", **gossip):
+    """Start learners that step every `periods[rank]` times `STEP`, until a test changes that."""
+    plan = small_plan(learners=len(periods), topology={"type": topology}, gossip=gossip)
+    fleet = Fleet(plan, num_elements=elements)
+    fleet.connect()
+
+    def step(learner):
+        fleet.network.schedule(STEP * periods[learner.rank], lambda: step(learner))
+        learner.vector[[learner.rank, -1]] += 1
+        learner.updates += 1
+        learner.peer.history.add_update(1, plan, 0.0, update_steps=1000)
+        options = {"version": learner.updates * plan.spec.gossip.every_updates, "steps": learner.updates}
+        if frequent:
+            learner.peer.mix_and_offer(learner.vector, **options, is_due=is_due)
+        else:
+            learner.peer.offer_and_mix(learner.vector, **options)
+
+    def poll(learner):
+        fleet.network.schedule(learner.peer.relay.poll(), lambda: poll(learner))
+
+    for rank, learner in fleet.learners.items():
+        learner.peer.history = History(rank, {})
+        fleet.network.schedule(STEP * (1 + rank / 10), lambda learner=learner: step(learner))
+        if relays:
+            poll(learner)
+    return fleet
+
+
+def count_sent(learner, field="messages"):
+    return sum(getattr(edge, field) for edge in learner.peer.stats().edges if edge.direction == "out")
+
+
+def measure(periods, **options):
+    """Return the vector of the first learner after 100 steps."""
+    fleet = start(periods, **options)
+    fleet.network.advance(100 * STEP)
+    return fleet.learners[0].vector
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
+@pytest.mark.parametrize("slowness", [3, 1000])
+@pytest.mark.parametrize("fast", [1, 3])
+def test_a_slow_learner_does_not_set_the_others_back(fast, slowness, frequent):
+    without = measure([1] * fast, frequent=frequent)
+    beside = measure([1] * fast + [slowness], frequent=frequent)
+    # A second learner lengthens the steps by this factor. With more, forwarding delays the messages a little.
+    assert beside[-1] >= (1 / MIN_CONTRIBUTORS if fast == 1 else 0.85) * without[-1]
+    assert beside[fast - 1] >= 0.5 * without[fast - 1], "the training of the learner before the slow one arrives"
+    assert slowness > 100 or beside[fast] > 0, "so does the slow one's"
+
+
+@pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
+def test_without_the_relay_a_waiting_learner_cuts_the_ring(frequent):
+    assert measure([1, 1, 1000], frequent=frequent, relays=False)[1] < 1
+    assert measure([1, 1, 1000], frequent=frequent)[1] > 30
+
+
+@pytest.mark.usefixtures("transfer_mode")
+def test_a_late_learner_continues_from_the_ring_with_its_own_update():
+    fleet = start([1, 30, 1], frequent=False)
+    fast, slow, _ = fleet.learners.values()
+    fleet.network.run_until(lambda: slow.updates == 2, 100)
+    own = float(slow.vector[1])
+    fleet.network.run_until(lambda: slow.updates == 3, 100)
+    assert slow.vector[-1] == pytest.approx(float(fast.vector[-1]), abs=2)
+    assert slow.vector[1] == pytest.approx(float(fast.vector[1]) + 1, abs=0.01)
+    assert slow.vector[1] > own
+    assert slow.peer.history.steps[0] >= fast.updates - 2
+
+
+@pytest.mark.parametrize("topology", ["Ring", "Complete", "OnePeerExponential"])
+def test_equal_learners_forward_nothing_and_messages_end_when_all_wait(topology):
+    periods = [1, 1, 1, 1]
+    fleet = start(periods, topology=topology)
+    fleet.network.advance(20 * STEP)
+    assert all(learner.peer._state.version == learner.updates for learner in fleet.learners.values())
+    periods[1:] = [10**6] * 3
+    fleet.network.advance(20 * STEP)
+    assert fleet.learners[1].peer._state.version > fleet.learners[1].updates + 5, "it forwards"
+    periods[0] = 10**6
+    fleet.network.advance(20 * STEP)
+    sent = [count_sent(learner) for learner in fleet.learners.values()]
+    fleet.network.advance(20 * STEP)
+    assert [count_sent(learner) for learner in fleet.learners.values()] == sent
+
+
+def test_a_learner_that_exchanges_every_few_updates_is_not_late_in_between():
+    fleet = start([1, 1], frequent=False, everyUpdates=5)
+    fleet.network.advance(20 * STEP)
+    assert all(count_sent(learner) <= learner.updates for learner in fleet.learners.values())
+
+
+@pytest.mark.parametrize("gossip", [{"mixing": "push-sum"}, {"mixing": "plain-average"}, {"maxStaleness": 3}])
+def test_rules_that_account_for_every_message_have_no_relay(gossip):
+    assert Fleet(small_plan(learners=2)).learners[0].peer.may_relay
+    assert not Fleet(small_plan(learners=2, gossip=gossip)).learners[0].peer.may_relay
+
+
+@pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
+def test_a_limit_in_bytes_holds_for_offers_and_for_the_relay(frequent):
+    fleet = start([1, 1000], frequent=frequent, elements=100, maxBytesPerSecond=800)
+    fleet.network.advance(20.0)
+    fast, waiting = (count_sent(learner, "bytes") / 20 for learner in fleet.learners.values())
+    assert fast == pytest.approx(800, rel=0.1)
+    assert 400 < waiting < 880
+
+
+@pytest.mark.parametrize("is_due", [False, True])
+def test_the_default_limit_holds_back_only_offers_that_are_not_due(is_due):
+    fleet = start([1, 1], elements=DEFAULT_BYTES_PER_SECOND // 8, is_due=is_due)  # two messages a second
+    fleet.network.advance(5.0)
+    assert count_sent(fleet.learners[0]) == pytest.approx(50 if is_due else 10, abs=2)
