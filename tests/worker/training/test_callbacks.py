@@ -213,24 +213,3 @@ def test_a_later_error_is_a_crash_after_a_checkpoint_and_one_at_the_end_costs_no
     assert [event["globalSteps"] for event in harness.events() if event["event"] == "resumed"] == [16]
     assert (harness.learner() / "final/model.safetensors").exists()
     assert "on_end has failed" in status["notices"][-1]
-
-
-@pytest.mark.parametrize(
-    ("result", "found"), [(lambda rewards: rewards[:, None], "[10, 1]"), (lambda _: None, "NoneType")]
-)
-def test_training_rewards_of_another_shape_are_refused(harness, module, result, found):
-    mine = define(module, training_rewards=lambda self, learner, transitions, rewards: result(rewards))
-    with pytest.raises(SimulatorError) as refusal:
-        train(
-            harness,
-            mine,
-            algorithm="GALA-PPO",
-            hyperparameters={"rolloutLength": 5},
-            environment={"id": "CartPole-v1", "simulators": 2},
-        )
-    assert all(part in str(refusal.value) for part in ("spec.callbacks[0]", "training_rewards", "[10]", found))
-
-
-def test_an_algorithm_that_does_not_call_training_rewards_says_so(harness, module):
-    mine = define(module, training_rewards=lambda *arguments: 1 / 0, on_end=lambda self, learner: None)
-    assert any("training_rewards" in text and "GALA-PPO" in text for text in train(harness, mine)["notices"])

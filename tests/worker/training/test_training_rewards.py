@@ -1,0 +1,56 @@
+"""The callbacks' method `training_rewards`: its chain, its checks, and the algorithms that do not call it."""
+
+import sys
+import types
+
+import numpy as np
+import pytest
+import torch
+
+from gala.errors import SimulatorError
+from gala.spec import RunSpec
+from gala_worker.training.callbacks import Callbacks
+
+
+@pytest.fixture
+def start(monkeypatch):
+    """Return a function that starts a callback for each function of the rewards. It keeps their `notices`."""
+
+    def start(*functions, algorithm="GALA-PPO"):
+        module = types.ModuleType("mine")
+        module.__file__ = "mine.py"
+        for index, function in enumerate(functions):
+            methods = {"training_rewards": lambda self, learner, transitions, rewards, f=function: f(rewards)}
+            setattr(module, f"Mine{index}", type("Mine", (), methods | {"on_end": lambda self, learner: None}))
+        monkeypatch.setitem(sys.modules, "mine", module)
+        entries = [{"id": f"mine:Mine{index}"} for index in range(len(functions))]
+        spec = RunSpec.model_validate(
+            {"algorithm": algorithm, "environment": {"id": "CartPole-v1"}, "callbacks": entries}
+        )
+        callbacks = Callbacks(spec, start.notices.append)
+        callbacks.start(None)
+        return callbacks
+
+    start.notices = []
+    return start
+
+
+def test_each_callback_gets_the_rewards_of_the_one_before(start):
+    callbacks = start(
+        lambda rewards: rewards + torch.ones(1, requires_grad=True), lambda rewards: 3 * np.array(rewards.tolist())
+    )
+    rewards = callbacks.compute_rewards(None, torch.tensor([0.0, 1.0]))
+    assert (rewards.tolist(), rewards.dtype, start.notices) == ([3, 6], torch.float32, [])
+
+
+@pytest.mark.parametrize(("function", "found"), [(lambda rewards: rewards[:, None], "[2, 1]"), (print, "NoneType")])
+def test_rewards_of_another_shape_are_refused(start, function, found):
+    with pytest.raises(SimulatorError) as refusal:
+        start(function).compute_rewards(None, torch.zeros(2))
+    assert all(part in str(refusal.value) for part in ("spec.callbacks[0]", "training_rewards", "[2]", found))
+
+
+def test_an_algorithm_that_does_not_call_the_method_says_so(start):
+    start(abs, algorithm="GALA-A2C")
+    [notice] = start.notices
+    assert all(part in notice for part in ("training_rewards", "GALA-A2C", "GALA-PPO"))
