@@ -352,7 +352,7 @@ MOVES: Final = Moves(
             "Spread": "ReturnStatistics",
             "treatment": "configure_rewards",
         },
-        "gala_worker.rollout": {"Interrupted": "RolloutInterrupted"},
+        "gala_worker.rollout": {"Interrupted": "RolloutInterrupted", "log": "gala_worker.rollout.collector:log"},
         "gala_worker.scorers": {
             "Scorer": "Evaluator",
             "TrainerScorer": "TrainerEvaluator",
