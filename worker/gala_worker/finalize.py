@@ -9,6 +9,7 @@ card's `evaluationError` gives the reason, and the exit code is still 0.
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import logging
 import platform
@@ -28,15 +29,17 @@ from torch import Tensor
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
 from gala.formats import model_card, worker_status
-from gala.formats.notices import GENERAL, MAX_NOTICES, Notice, select_notices, write_notices
+from gala.formats.notices import GENERAL, MAX_NOTICES, Notice, parse_notice, select_notices, write_notices
 from gala.plan import RunPlan
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.checkpointing.model_file import Model
-from gala_worker.evaluation.agreement import check_final_score
+from gala_worker.environments import hash_order
+from gala_worker.evaluation import agreement, batch_dependence
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
+from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import throttle
@@ -98,6 +101,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     best = best_model.publish(run_dir, plan, schema)
     _write_card(final, card | {worker_status.EVALUATION_ERROR: UNFINISHED})
 
+    tensors = model_file.load_model(final / names.MODEL_FILE, schema).tensors  # the score is that of the file
     endless_steps = find_endless_steps(run_dir, plan)
     with closing(
         EvaluationProcess(plan.spec, threads=threads, endless_steps=endless_steps, fork=can_fork())
@@ -105,8 +109,20 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
         notices += _add_scores(card, process, run_dir, plan, tensors, best, progress)
         card |= write_notices(notices)
         _write_card(final, card)
+    # After the evaluation has closed its simulator, which may hold the only licence.
+    if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
+        card |= write_notices([*notices, *found])
+        _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
+
+
+def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:
+    """Return whether there is a reason for that test, which costs several new processes."""
+    if plan.spec.trainer is not None or has_independent_instances(plan.spec.evaluation_environment):
+        return False
+    kinds = {notice.kind for notice in notices}
+    return hash_order.is_seed_fixed() or (agreement.KIND in kinds and batch_dependence.KIND not in kinds)
 
 
 def _add_scores(
@@ -150,8 +166,8 @@ def _add_scores(
         if (result := evaluate_model("final model", mode, tensors)) is not None:
             results[mode] = result
             card["evaluation"][mode] = result.document()
-            notices += (Notice(GENERAL, problem) for problem in result.describe_problems().values())
-    notices += check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
+            notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
+    notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)

@@ -36,26 +36,30 @@ def make_plan(spec: RunSpec) -> Any:
 
 
 class Indexed(Count):
-    def __init__(self, simulator_index, simulator_seed):
+    def __init__(self, simulator_index, simulator_seed, dense_simulator_index=None):
         super().__init__()
+        self.dense_index = dense_simulator_index
         self.index, self.first_seed = simulator_index, simulator_seed
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mode", ["sync", "async"])
-def test_no_two_simulators_of_a_run_share_an_index(mine, monkeypatch, mode) -> None:
+def test_no_two_simulators_of_a_run_share_an_index_and_the_dense_one_has_no_gaps(mine, monkeypatch, mode) -> None:
     mine.Env = Indexed
     run = make_plan(make_spec({"id": "mine:Env", "simulators": 2, "kwargs": {"vectorization_mode": mode}}, learners=2))
-    indices = []
+    indices, dense = [], []
     for rank in (None, 0, 1):
         if rank is not None:
             monkeypatch.setenv(names.ENV_RANK, str(rank))
             with closing(Agent(run, run.learner(rank), device=torch.device("cpu"), threads=1)) as agent:
                 indices += agent.simulators.get_attr("index")
+                dense += agent.simulators.get_attr("dense_index")
                 assert agent.simulators.get_attr("first_seed") == (run.learner(rank).seed, run.learner(rank).seed + 1)
         with Player(run.spec, 1) as player:
             indices += player.simulators.get_attr("index")
+            assert player.simulators.get_attr("dense_index") == (0,)
     assert indices == [0, 10, 11, 12, 22, 23, 24]
+    assert dense == [0, 1, 2, 3]
 
 
 def test_only_a_parameter_of_that_name_gets_the_index_and_kwargs_override_it(mine) -> None:

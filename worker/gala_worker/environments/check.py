@@ -86,7 +86,7 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
             rng = np.random.default_rng(seed + attempt)
             deadline = time.monotonic() + STEPPING_SECONDS
             for _ in range(STEPS):
-                simulators.step(_sample_actions(simulators, rng))
+                simulators.step(sample_actions(simulators, rng))
                 has_stepped = True
                 if time.monotonic() > deadline:
                     break
@@ -142,7 +142,8 @@ def _find_error(spec: RunSpec) -> str | None:
     return None
 
 
-def _sample_actions(simulators: Simulators, rng: np.random.Generator) -> Any:
+def sample_actions(simulators: Simulators, rng: np.random.Generator) -> Any:
+    """Return random legal actions [B, ...]."""
     if (masks := getattr(simulators, "action_masks", None)) is not None:
         return sample_legal_actions(masks, simulators.action_space, rng)
     space = batch_space(simulators.action_space, simulators.num_simulators)

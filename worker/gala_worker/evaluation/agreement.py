@@ -89,7 +89,8 @@ def check_final_score(
     training = _pool(each.returns for each in learners)
     causes = [
         "the network keeps state outside its stored tensors, or acts differently in evaluation mode",
-        "the environment keeps state, such as statistics or a curriculum, or depends on its seed or index",
+        "the environment keeps state, such as statistics or a curriculum, or depends on its seed or on "
+        "simulator_index (choose tasks by dense_simulator_index)",
         *(["a callback changes the task"] if spec.callbacks else []),
         *(["the learners had drifted apart before they were averaged"] if len(averaged) > 1 else []),
         "or the last updates changed the policy",

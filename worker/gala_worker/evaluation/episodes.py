@@ -20,6 +20,8 @@ from gala_worker.environments import Episode, Simulators, Transition, make_simul
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.evaluation import batch_dependence
+from gala_worker.evaluation.batch_dependence import BatchCheck, act_singly
 from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
@@ -67,6 +69,8 @@ class EvaluationResult:
     """The number of episodes that were cut because they were stuck in a loop."""
     scene_problem: str = ""
     """A sentence that says why the score covers only a part of a batched environment, if it does."""
+    batch_problem: str = ""
+    """`BatchCheck.problem`."""
 
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
@@ -127,8 +131,10 @@ class EvaluationResult:
         return document
 
     def describe_problems(self) -> dict[str, str]:
-        """Return a sentence, by topic, about the failed, the cut and the stuck episodes, if there are any."""
+        """Return a sentence, by topic, about each problem. A topic in CamelCase is also the kind of its notice."""
         problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
+        if self.batch_problem:
+            problems[batch_dependence.KIND] = self.batch_problem
         if self.failures:
             first = self.failures[0]
             problems["failed episodes"] = (
@@ -199,6 +205,7 @@ def evaluate(
     row: tuple[int, int] | None = None,
     with_info: bool = False,
     as_scene: bool = False,
+    batch_check: BatchCheck | None = None,
 ) -> EvaluationResult:
     """Run `episodes` complete episodes and return their raw returns.
 
@@ -221,6 +228,7 @@ def evaluate(
         as_scene: for a batched environment. Its simulators may have different tasks, so all play the same number of
             episodes, which add up to at least `episodes`. Each first plays one that does not count, because a scene
             may shorten those to spread its later resets over time.
+        batch_check: receives the observations, and says whether the policy must act on them one by one.
 
     Raises:
         EvaluationInterrupted: `stop` was set.
@@ -240,37 +248,43 @@ def evaluate(
     cache = ActivationCache(policy, CACHE_STEPS, num, replays=False)
     starts = torch.ones(num, dtype=torch.bool, device=device)
     active: torch.Tensor | None = None
+    state = policy.initial_state(num)
     loops, stuck = LoopDetector(num), np.zeros(num, np.bool_)
     atari = simulators if isinstance(simulators, AtariSimulators) and mode == "greedy" else None
     if on_progress is not None:
         on_progress(tracker.progress)
-    with torch.inference_mode():
-        for step in itertools.count():
-            if tracker.done.all():
-                break
-            if stop is not None and stop.is_set():
-                raise EvaluationInterrupted
-            if step % CACHE_STEPS == 0:
-                cache.begin()
-            output = cache.act(torch.as_tensor(observations, device=device), starts, only=active)
-            if mode == "greedy":
-                actions = policy.actions.mode(output.parameters)
-            elif row is None:
-                actions = policy.actions.sample(output.parameters, generator=generator)
-            else:
-                actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)
-                actions = actions[row[0] * num : (row[0] + 1) * num]
-            transition = simulators.step(policy.actions.to_environment(actions))
-            if atari and (stuck := loops.update(transition, ~tracker.done)).any():
-                atari.truncate(stuck, transition)
-            observations = transition.observations
-            starts = torch.as_tensor(transition.starts, device=device)
-            logged = simulators.pop_episodes() if with_info else ()
-            if tracker.count(transition.games or transition, stuck, logged, on_episode):
-                simulators.dismiss(done := np.repeat(tracker.done, agents))
-                active = torch.as_tensor(np.flatnonzero(~done), device=device)
-            if on_progress is not None:
-                on_progress(tracker.progress)
+    # Gradients stay enabled outside the policy, because an environment may train a network of its own.
+    for step in itertools.count():
+        if tracker.done.all():
+            break
+        if stop is not None and stop.is_set():
+            raise EvaluationInterrupted
+        if step % CACHE_STEPS == 0:
+            cache.begin()
+        inputs = torch.as_tensor(observations, device=device)
+        if batch_check is not None:
+            batch_check.observe(inputs)
+        is_single = batch_check is not None and batch_check.acts_singly
+        output = act_singly(policy, inputs, state, starts) if is_single else cache.act(inputs, starts, only=active)
+        state = output.state
+        if mode == "greedy":
+            actions = policy.actions.mode(output.parameters)
+        elif row is None:
+            actions = policy.actions.sample(output.parameters, generator=generator)
+        else:
+            actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)
+            actions = actions[row[0] * num : (row[0] + 1) * num]
+        transition = simulators.step(policy.actions.to_environment(actions))
+        if atari and (stuck := loops.update(transition, ~tracker.done)).any():
+            atari.truncate(stuck, transition)
+        observations = transition.observations
+        starts = torch.as_tensor(transition.starts, device=device)
+        logged = simulators.pop_episodes() if with_info else ()
+        if tracker.count(transition.games or transition, stuck, logged, on_episode):
+            simulators.dismiss(done := np.repeat(tracker.done, agents))
+            active = torch.as_tensor(np.flatnonzero(~done), device=device)
+        if on_progress is not None:
+            on_progress(tracker.progress)
     return EvaluationResult.from_outcomes(environment_id, mode, list(itertools.chain.from_iterable(tracker.played)))
 
 

@@ -12,6 +12,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import ClassVar, Final, Self
 
@@ -19,12 +20,15 @@ import torch
 from torch import Tensor
 
 from gala import names
+from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
-from gala_worker.environments.creation.registry import has_vector_entry
+from gala_worker.environments.creation.registry import DENSE_INDEX, has_vector_entry, takes_dense_index
+from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.evaluation.batch_dependence import BatchCheck
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
@@ -109,7 +113,8 @@ class Player(Evaluator):
     Instances of an environment may share process-wide state, so one simulator plays the episodes in turn (`sequence`).
     They are played side by side only if they are known not to (`isolation`), or come from a vector entry point
     that training uses for at least as many. A batched environment is played as a whole scene, of the size that it has
-    in training, because it may assign terrain and objects by index.
+    in training, because it may assign terrain and objects by index. For the same reason, an environment that takes
+    `dense_simulator_index` is created with each index of the training in turn, and all play equally often.
     """
 
     def __init__(
@@ -132,17 +137,31 @@ class Player(Evaluator):
         may_be_batched = not is_independent and has_vector_entry(environment, spec.seed)
         self._is_parallel = is_independent or (may_be_batched and environment.simulators >= self._rows)
         self._scene_size, self._scene_problem = environment.simulators, ""
+        self._tasks = range(0)
+        """The values of `dense_simulator_index` to play, one for each instance; empty if it is not taken."""
         self._num_opened = 0
+        self._opened_task: int | None = None
         self._simulators: Simulators | None = None
         try:
             num = self._rows if self._is_parallel else 1
             simulators = self._open_first_scene(num) if may_be_batched and opens_scene else self._open(num)
             self._is_scene = _is_batched(simulators)
+            if not is_native_atari(environment) and takes_dense_index(environment):
+                self._plan_tasks()
             self.policy = make_evaluation_policy(spec, simulators)
+            self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
         except BaseException:
             self.close()
             raise
+
+    def _plan_tasks(self) -> None:
+        spec, size = self._spec, self._spec.environment.simulators
+        idle = spec.learners - ALGORITHMS[spec.algorithm].count_acting_ranks(spec.learners)
+        self._tasks = range(idle * size, spec.learners * size, size if self._is_scene else 1)
+        self._is_parallel, self._opened_task = False, 0  # the default index of an evaluation
+        if not self._is_scene:
+            self._episodes += -self._episodes % len(self._tasks)
 
     @property
     def simulators(self) -> Simulators:
@@ -168,8 +187,28 @@ class Player(Evaluator):
             EvaluationFailed: no episode has succeeded.
             EvaluationInterrupted: `stop` was set.
         """
+        play = partial(self._play, mode, seed, stop, on_progress)
+        if (check := self._batch_check) is None:
+            return play(earlier, on_outcome)
+        result, acted_singly = play(earlier, on_outcome), check.acts_singly
+        has_batches = self._simulators is None or self._simulators.num_simulators > 1
+        check.run()
+        if check.acts_singly and not acted_singly and has_batches:
+            result = play((), lambda outcome: None)
+        return replace(result, batch_problem=check.problem)
+
+    def _play(
+        self,
+        mode: Mode,
+        seed: int,
+        stop: threading.Event | None,
+        on_progress: ProgressCallback | None,
+        earlier: Sequence[Outcome],
+        on_outcome: Callable[[Outcome], None],
+    ) -> EvaluationResult:
         environment_id = self._spec.environment.id
         outcomes = list(earlier)
+        of_scene: list[Outcome] = []
         progress = EvaluationProgress(0, self._episodes)
 
         def add(outcome: Outcome) -> None:
@@ -197,7 +236,7 @@ class Player(Evaluator):
             try:
                 return evaluate(
                     self.policy,
-                    self._open(num),
+                    self._open(num, self._tasks[batch.task] if self._tasks else None),
                     environment_id=environment_id,
                     episodes=batch.episodes,
                     mode=mode,
@@ -205,10 +244,11 @@ class Player(Evaluator):
                     stop=stop,
                     on_progress=report,
                     max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
-                    on_episode=add if is_in_turn else None,
+                    on_episode=add if is_in_turn else of_scene.append,
                     row=(batch.row, self._rows) if is_in_turn else None,
                     with_info=True,
                     as_scene=self._is_scene,
+                    batch_check=self._batch_check,
                 )
             except (EvaluationInterrupted, _Endless):
                 raise
@@ -219,8 +259,15 @@ class Player(Evaluator):
                 add(FailedEpisode(batch.seed, reason, has_stepped))
                 return None
 
+        of_scenes: list[Outcome] = []
+        task = 0
         while self._is_scene and (batch := next_batch(outcomes, self._episodes, seed)) is not None:
-            if (result := play(batch._replace(episodes=self._episodes), self._scene_size)) is not None:
+            of_scene.clear()
+            if (result := play(batch._replace(episodes=self._episodes, task=task), self._scene_size)) is None:
+                continue
+            of_scenes, task = of_scenes + of_scene, task + 1
+            if task >= len(self._tasks):
+                result = result if task == 1 else EvaluationResult.from_outcomes(environment_id, mode, of_scenes)
                 failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode))
                 return replace(result, failures=failures, scene_problem=self._scene_problem)
         if self._is_parallel and self._rows > 1 and not outcomes:
@@ -228,8 +275,9 @@ class Player(Evaluator):
             if result is not None:
                 return result
         with contextlib.suppress(_Endless):
-            while (batch := next_batch(outcomes, self._episodes, seed)) is not None:
+            while (batch := next_batch(outcomes, self._episodes, seed, len(self._tasks))) is not None:
                 play(batch, 1)
+        outcomes += of_scenes  # if a later scene has failed
         require_score(outcomes)
         return EvaluationResult.from_outcomes(environment_id, mode, outcomes)
 
@@ -239,12 +287,16 @@ class Player(Evaluator):
         if simulators is not None:
             simulators.close()
 
-    def _open(self, num: int) -> Simulators:
-        """Return `num` simulators. Others are closed first."""
-        if self._simulators is None or self._num_opened != num:
+    def _open(self, num: int, task: int | None = None) -> Simulators:
+        """Return `num` simulators, with `task` as their dense index if it is given. Others are closed first."""
+        if self._simulators is None or (self._num_opened, self._opened_task) != (num, task):
             self.close()
+            spec, self._opened_task = self._spec, task
+            if task is not None:
+                kwargs = {**(spec.evaluation.kwargs or {}), DENSE_INDEX: task}
+                spec = spec.model_copy(update={"evaluation": spec.evaluation.model_copy(update={"kwargs": kwargs})})
             options = {"batch_size": num} if num > self._rows else {}  # only a scene has more
-            self._simulators, self._num_opened = make_evaluation_simulators(self._spec, num, **options), num
+            self._simulators, self._num_opened = make_evaluation_simulators(spec, num, **options), num
         return self._simulators
 
     def _open_first_scene(self, num: int) -> Simulators:

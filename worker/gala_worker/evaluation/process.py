@@ -171,13 +171,14 @@ class EvaluationProcess:
         """
         spec = self._setup.spec
         outcomes: list[Outcome] = []
-        deaths = 0
+        deaths, episodes = 0, spec.evaluation.episodes
         while deaths < MAX_DEATHS:
             self.start(stop)
             try:
                 self._send(_Request(parameters, mode, seed, outcomes))
                 while not isinstance(message := self._receive(stop), EvaluationResult):
                     if isinstance(message, EvaluationProgress):
+                        episodes = message.episodes or episodes  # the child may round them up
                         if on_progress is not None:
                             on_progress(message)
                     else:
@@ -185,7 +186,7 @@ class EvaluationProcess:
                         deaths = 0 if isinstance(message, PlayedEpisode) else deaths
                 return message
             except _ChildDied as error:
-                batch = next_batch(outcomes, spec.evaluation.episodes, seed)
+                batch = next_batch(outcomes, episodes, seed)
                 if spec.trainer is not None or batch is None:
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", batch.seed, error)

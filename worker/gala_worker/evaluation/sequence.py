@@ -3,6 +3,8 @@
 The episodes are divided among up to `MAX_PARALLEL_EPISODES` rows, as if that many simulators played side by side. Row
 i starts from `seed + i`. One simulator plays the rows in turn, so both ways give the same episodes. After a failure,
 the rest of the row starts from a seed that no row uses.
+
+An environment that takes its task from `dense_simulator_index` has one row for each simulator of the training instead.
 """
 
 from __future__ import annotations
@@ -25,18 +27,24 @@ class EpisodeBatch(NamedTuple):
     row: int
     """The row whose sampled actions the simulator gets."""
     episodes: int
+    task: int = 0
+    """The row that the episodes count for, also after a failure."""
 
 
-def next_batch(outcomes: Sequence[Outcome], episodes: int, seed: int) -> EpisodeBatch | None:
-    """Return the episodes to play after `outcomes`; None if all are played or too many have failed in a row."""
+def next_batch(outcomes: Sequence[Outcome], episodes: int, seed: int, tasks: int = 0) -> EpisodeBatch | None:
+    """Return the episodes to play after `outcomes`; None if all are played or too many have failed in a row.
+
+    Args:
+        tasks: the number of rows, if each has its own task. Their sampled actions then follow their own seeds.
+    """
     failed = [isinstance(outcome, FailedEpisode) for outcome in outcomes]
     if sum(failed[-MAX_FAILURES_IN_A_ROW:]) == MAX_FAILURES_IN_A_ROW:
         return None
-    rows, ahead = count_rows(episodes), -failed.count(False)
+    rows, ahead = tasks or count_rows(episodes), -failed.count(False)
     for row in range(rows):
         ahead += episodes // rows + (row < episodes % rows)
         if ahead > 0:
             if failed and failed[-1]:
-                return EpisodeBatch(seed + RETRY_SEED_OFFSET + sum(failed), 0, ahead)
-            return EpisodeBatch(seed + row, row, ahead)
+                return EpisodeBatch(seed + RETRY_SEED_OFFSET + sum(failed), 0, ahead, row)
+            return EpisodeBatch(seed + row, 0 if tasks else row, ahead, row)
     return None

@@ -26,6 +26,7 @@ from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 
 from gala.errors import SimulatorError, describe_exception
 from gala.formats.conventions import UNWRAPPED
+from gala.plan import training_index
 from gala.spec import Environment
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.creation import native
@@ -55,6 +56,7 @@ CLOSE_SECONDS: Final = 5.0
 TOTAL_CLOSE_SECONDS: Final = 20.0
 """Timeout for closing all simulators of a vector environment."""
 MODE_KEY: Final = "vectorization_mode"
+DENSE_INDEX: Final = "dense_simulator_index"
 
 
 class SafeAsyncVectorEnv(AsyncVectorEnv):
@@ -163,6 +165,18 @@ def has_vector_entry(environment: Environment, seed: int) -> bool:
         return False
     seed_global_rngs(seed)
     return _choose_mode(environment, find_spec(environment.id)) == "vector_entry_point"
+
+
+def takes_dense_index(environment: Environment) -> bool:
+    """Return whether the constructor has the parameter `DENSE_INDEX`, and no kwargs set it.
+
+    Raises:
+        SimulatorError: the id or the `vectorization_mode` is invalid.
+    """
+    spec = find_spec(environment.id)
+    is_native = _choose_mode(environment, spec) == "vector_entry_point" or spec.entry_point is None
+    asked = list_parameters(load_creator(spec.vector_entry_point if is_native else spec.entry_point))
+    return DENSE_INDEX in asked and DENSE_INDEX not in {**spec.kwargs, **environment.kwargs}
 
 
 def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:
@@ -295,9 +309,22 @@ class _Recipe:
         """Seed the global RNGs for instance `index`, and return the kwargs with those that its constructor asks for."""
         if self.seed is not None:
             seed_global_rngs(self.seed + index)
-        offered = {"simulator_index": self.first_index + index, "simulator_seed": (self.seed or 0) + index}
+        offered = {
+            "simulator_index": self.first_index + index,
+            DENSE_INDEX: _to_dense_index(self.first_index + index, self.environment.simulators),
+            "simulator_seed": (self.seed or 0) + index,
+        }
         asked = set(list_parameters(load_creator(entry_point))) - spec.kwargs.keys()
         return {key: offered[key] for key in offered.keys() & asked} | _get_constructor_kwargs(self.environment)
+
+
+def _to_dense_index(index: int, simulators: int) -> int:
+    """Return a `simulator_index` without the gaps between the ranks. Evaluations and checks count from 0."""
+    first = training_index(simulators, 0)
+    if index < first:
+        return index
+    rank, offset = divmod(index - first, training_index(simulators, 1) - first)
+    return rank * simulators + offset if offset < simulators else offset - simulators
 
 
 @contextmanager
