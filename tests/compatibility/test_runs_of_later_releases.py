@@ -6,11 +6,13 @@ import sys
 import tempfile
 from pathlib import Path
 
+import gymnasium
 import pytest
 from safetensors.torch import load_file
 
 import gala
 from gala import report
+from gala.formats.conventions import UNWRAPPED
 from gala.plan import RunPlan
 from gala.report.read import read_run
 from gala.storage import download_run
@@ -21,8 +23,11 @@ HERE = Path(__file__).parent
 RUNS = {
     "a2f1c27c": ("momentum", "ppo", "a3c", "stored", "notebook"),
     "387e7f80": ("outer", "synchronous", "frozen", "stored"),
+    "f0dba93f": ("window", "sde", "stored"),
 }
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
+STOPPED = ("f0dba93f", "window")
+SMOKE = ("387e7f80", "stored")
 each_run = pytest.mark.parametrize(("release", "name"), CASES)
 
 
@@ -77,7 +82,8 @@ def test_evaluation_gives_the_stored_scores(run, release, name):
     scores = read_json(HERE / f"runs-{release}/scores.json")[name]
     plan = open_plan(run)
     with Player(plan.spec, 5) as player:
-        assert load_newest(player, run, plan).words == "final model"
+        source = "average of 2 of 2" if (release, name) == STOPPED else "final model"
+        assert load_newest(player, run, plan).words.startswith(source)
         for mode, returns in scores.items():
             result = player.evaluate(mode=mode, seed=evaluation_seed(plan))
             assert result.returns == pytest.approx(returns, rel=1e-4)  # CPUs round apart
@@ -95,10 +101,11 @@ def test_a_run_in_storage_format_2_is_assembled_from_the_segments_of_both_sessio
 
 
 @pytest.mark.parametrize(
-    ("release", "name"), [pytest.param(*case, marks=[pytest.mark.smoke] if case == CASES[-1] else []) for case in CASES]
+    ("release", "name"),
+    [pytest.param(*case, marks=[pytest.mark.smoke] if case == SMOKE else []) for case in CASES if case != STOPPED],
 )
 @pytest.mark.processes
-def test_the_run_trains_on_from_its_checkpoint(run, name):
+def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     card, records, plan = read_json(run / "final/card.json"), read_records(run), read_json(run / "plan.json")
     tensors = load_checkpoint(run, card["schema"]).tensors
     total_steps = card["globalSteps"] + 400
@@ -124,6 +131,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, name):
         assert latest.tensors["optimizer.outer_rule"].equal(tensors["optimizer.outer_rule"])
         # The callback counts its starts in its state.
         assert [record["measures"]["starts"] for record in read_records(run) if "measures" in record][-1] >= 2
+    if (release, name) == ("f0dba93f", "stored"):
+        assert open_plan(run).spec.environment.conventions == UNWRAPPED
     if name == "frozen":
         before, after = (
             load_file(folder / "final/model.safetensors") for folder in (HERE / "runs-387e7f80/frozen", run)
@@ -131,3 +140,35 @@ def test_the_run_trains_on_from_its_checkpoint(run, name):
         unchanged = {tuple(tensor.shape) for key, tensor in after.items() if tensor.equal(before[key])}
         assert (16, 4) in unchanged  # the frozen layer
         assert (16, 16) not in unchanged
+
+
+@pytest.mark.parametrize(("release", "name"), [("f0dba93f", "stored")])
+def test_a_stored_model_with_a_bypassed_normaliser_still_takes_raw_observations(run):
+    env = gymnasium.wrappers.NormalizeObservation(gymnasium.make("CartPole-v1"))
+    with pytest.warns(UserWarning, match="NormalizeObservation"):
+        model = gala.load(run.as_uri(), env)
+    (observation, _), steps, is_over = env.reset(seed=evaluation_seed(open_plan(run))), 0, False
+    while not is_over:
+        observation, _, is_over, _, _ = env.step(model.predict(observation)[0])
+        steps += 1
+    assert steps == read_json(HERE / "runs-f0dba93f/scores.json")["stored"]["greedy"][0]
+
+
+@pytest.mark.parametrize(("release", "name"), [STOPPED])
+@pytest.mark.processes
+def test_a_stopped_ring_resumes_with_its_rolling_window_and_is_extended(run):
+    records, plan = read_records(run), read_json(run / "plan.json")
+    schema = read_json(next(run.glob("learner-0/checkpoints/*/state.json")))["schema"]
+    before = load_checkpoint(run, schema)
+
+    for total_steps in (4500, 5500):
+        gala.train(run / "galarun.yaml", total_steps=total_steps, progress=False)
+        card = read_json(run / "final/card.json")
+        assert (card["schema"], card["globalSteps"] >= total_steps) == (schema, True)
+
+    assert read_records(run)[: len(records)] == records
+    first_event = next(record for record in read_records(run)[len(records) :] if record["kind"] == "event")
+    assert first_event["event"] in ("resumed", "joined")
+    assert first_event["globalSteps"] >= before.global_steps
+    assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
+    assert load_checkpoint(run, schema).tensors.keys() == before.tensors.keys() >= {"optimizer.rolling_window"}
