@@ -180,6 +180,6 @@ class Worker:
 def _without_subprocesses(plan: RunPlan) -> RunPlan:
     """Return the plan with all simulators in the learner's process. The run's files keep the original."""
     environment = plan.spec.environment
-    kwargs = environment.kwargs | ({MODE_KEY: "sync"} if environment.kwargs.get(MODE_KEY) == "async" else {})
-    environment = environment.model_copy(update={"kwargs": kwargs})
+    kwargs = environment.kwargs | ({MODE_KEY: "sync"} if environment.is_async else {})
+    environment = environment.model_copy(update={"kwargs": kwargs, "independent": False, "processes": None})
     return replace(plan, spec=plan.spec.model_copy(update={"environment": environment}))

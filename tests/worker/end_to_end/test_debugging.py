@@ -32,10 +32,10 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
 
 
-def run_script(*options, typed="", kwargs=None, **fields):
+def run_script(*options, typed="", environment=None, **fields):
     """Run `gala run` on `research_script`, with `typed` as its input."""
     spec = {
-        "environment": {"id": "research_script:Signs", "simulators": 2, "kwargs": kwargs or {}},
+        "environment": {"id": "research_script:Signs", "simulators": 2, **(environment or {})},
         "learners": 1,
         "totalSteps": 200,
         "evaluation": {"episodes": 2},
@@ -61,7 +61,9 @@ def test_pdb_steps_through_an_environment_and_a_network():
     done = run_script(
         "--debug",
         typed=typed,
-        kwargs={"vectorization_mode": "async"},
+        algorithm="GALA-PPO",
+        hyperparameters={"rolloutLength": 32, "epochs": 1, "minibatches": 2},
+        environment={"kwargs": {"vectorization_mode": "async"}, "independent": True, "processes": 2},
         policy={"network": "research_script:network"},
         learners=4,
         topology={"peers": 2},

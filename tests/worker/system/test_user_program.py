@@ -42,6 +42,22 @@ def test_the_exit_keeps_its_code_its_last_line_and_the_files_whatever_the_handle
     assert any(tmp_path.glob("scratch*")) == hangs
 
 
+@pytest.mark.slow
+def test_a_simulators_process_flushes_the_modules_files_and_repeats_nothing_of_its_parent(tmp_path):
+    (tmp_path / "mine.py").write_text(f"{MINE}atexit.register(FILE.write, ', exit')")
+    fork = """import mine, os
+if os.fork() == 0:
+    user_program.host()
+    user_modules.import_user_module("spec.environment.id", "mine:Env")
+    mine.FILE.write(", fork")
+    slow_imports.exit_now(0)
+os.wait()
+"""
+    program = HOST.replace("slow_imports.EXIT_HANDLER_SECONDS = 0.5\n", fork)
+    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=False).returncode == 7
+    assert (tmp_path / "rows.csv").read_text() == "row, fork, exit"
+
+
 def test_the_message_of_argparse_is_part_of_the_error(tmp_path, monkeypatch):
     (tmp_path / "needs_level.py").write_text(
         "import argparse\nparser = argparse.ArgumentParser()\nparser.add_argument('--level', required=True)\n"

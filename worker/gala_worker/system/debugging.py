@@ -45,7 +45,7 @@ def skip_breakpoints() -> None:
     import pdb
 
     global _last_location
-    shared = _last_location = mmap.mmap(-1, MAX_LOCATION_BYTES)
+    shared = _last_location = _last_location or mmap.mmap(-1, MAX_LOCATION_BYTES)
 
     def skip(*arguments: Any, **options: Any) -> None:
         caller = sys._getframe(1)

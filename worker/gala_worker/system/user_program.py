@@ -25,6 +25,8 @@ _COMPRESSORS: Final = ("gzip", "bz2", "lzma")
 _host: int | None = None
 """The process that has called `host`. A fork does not inherit that role."""
 _has_user_code = False
+_inherited_files: list[Any] | None = None
+"""In a fork of a hosting process, the files that the user's code had opened there. None before the first import."""
 
 
 def configure_logging(level: int, layout: str = LOG_FORMAT) -> None:
@@ -53,12 +55,18 @@ def host(*, has_terminal: bool = False) -> None:
 
 def on_import() -> None:
     """Prepare the import of a user's module. Only the first call in a hosting process has an effect."""
-    global _has_user_code
+    global _has_user_code, _inherited_files
     if _host != os.getpid() or _has_user_code:
         return
     _has_user_code = True
     del sys.argv[1:]
-    # The earlier handlers and files are those of a parent process, or of libraries that need no shutdown.
+    if _inherited_files is None:
+        _inherited_files = []
+        # A fork flushes them too, and would repeat what is in their buffers.
+        os.register_at_fork(before=lambda: flush_files(is_last=False))
+    else:
+        _inherited_files = _list_files()
+    # The earlier handlers are those of a parent process, or of libraries that need no shutdown.
     atexit._clear()
     finalize: Any = weakref.finalize
     for finalizer in list(finalize._registry):
@@ -72,13 +80,21 @@ def has_user_code() -> bool:
     return _has_user_code and _host == os.getpid()
 
 
-def flush_files() -> None:
-    """Flush the files that were opened after `on_import`. Compressed ones are closed, which completes them."""
-    base: Any = io.IOBase.__base__  # the abstract class is much slower to test
-    files = [each for each in gc.get_objects() if issubclass(type(each), base)]
+def flush_files(*, is_last: bool = True) -> None:
+    """Flush the files of the user's code. With `is_last`, close this process's compressed ones to complete them."""
+    files = _list_files()
     # From the outermost layer to the innermost.
     files.sort(key=lambda file: (not isinstance(file, io.TextIOBase), type(file).__module__ not in _COMPRESSORS))
     for file in files:
         with contextlib.suppress(Exception):  # it may be closed, or a user's class
-            if file.writable():
-                file.close() if type(file).__module__ in _COMPRESSORS else file.flush()
+            if type(file).__module__ not in _COMPRESSORS:
+                if file.writable():
+                    file.flush()
+            elif is_last and file not in (_inherited_files or ()):
+                file.close()
+
+
+def _list_files() -> list[Any]:
+    """Return the files that were opened after `on_import`, which has hidden all older objects from the collector."""
+    base: Any = io.IOBase.__base__  # the abstract class is much slower to test
+    return [*(_inherited_files or ()), *(each for each in gc.get_objects() if issubclass(type(each), base))]
