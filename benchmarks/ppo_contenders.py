@@ -68,6 +68,7 @@ class Entry(NamedTuple):
     learners: int
     rate: float
     seed: int
+    max_bytes_per_second: int | None = None
 
 
 def write_run(folder: Path, entry: Entry, times: Times) -> Path:
@@ -95,7 +96,8 @@ def write_run(folder: Path, entry: Entry, times: Times) -> Path:
         },
         "policy": {"initialLogStd": task.initial_log_std},
         "topology": {"type": "OnePeerExponential" if name == ONE_PEER else "Ring"},
-        "gossip": {"peerTimeoutSeconds": 180},  # learners wait this long for the other contenders to start
+        # Learners wait for the peer timeout for the other contenders to start.
+        "gossip": {"peerTimeoutSeconds": 180, "maxBytesPerSecond": entry.max_bytes_per_second},
         "worker": {"gpus": 0},
         "evaluation": {"everySteps": 0},
         "code": {"path": "."},

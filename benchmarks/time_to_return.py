@@ -97,10 +97,9 @@ def choosing_cores(name: str, names: list[str]) -> Iterator[None]:
         os.sched_setaffinity(0, cores)
 
 
-def race(
-    task: str, condition: str, seed: int, names: list[str], *, learners: int = LEARNERS, rate: float | None = None
-) -> list[Result]:
-    """Run the contenders side by side until each has reached the threshold. By default each has its tuned `rate`."""
+def race(task: str, condition: str, seed: int, names: list[str], options: argparse.Namespace) -> list[Result]:
+    """Run the contenders side by side until each has reached the threshold. `options` are the command line's."""
+    learners, rate = options.learners, options.rate
     times = cast("Times", "even" if condition == "losses" else condition)
     rates = {name: rate or TASKS[task].choose_rate(name, learners) for name in names}
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:

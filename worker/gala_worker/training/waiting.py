@@ -61,7 +61,7 @@ class WaitingCheck:
         # Time spent queueing for a core is no wait for a simulator, and processes would not shorten it.
         asleep = read_own_seconds() - time.thread_time()
         uneven = 0.0 if self._pool is None else self._pool.uneven_seconds
-        steps = updates * self._spec.hyperparameters.rollout_length
+        steps = float(updates) * self._spec.hyperparameters.rollout_length
         reading = sum(shares.values()), shares[time_shares.SIMULATORS], asleep, uneven, steps
         self._first = self._first or reading
         total, simulating, asleep, uneven, steps = (now - then for now, then in zip(reading, self._first, strict=True))
