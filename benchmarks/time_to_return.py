@@ -106,7 +106,7 @@ def race(task: str, condition: str, seed: int, names: list[str], options: argpar
         running: dict[str, Contender] = {}
         for name in names:
             with choosing_cores(name, names):
-                entry = Entry(task, name, learners, rates[name], seed)
+                entry = Entry(task, name, learners, rates[name], seed, options.max_bytes)
                 running[name] = start_contender(Path(folder, str(len(running))), entry, times)
             stack.callback(running[name].kill)
         began = start_together(list(running.values()), learners)
@@ -145,15 +145,14 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", default=list(CONTENDERS), choices=CONTENDERS)
     parser.add_argument("--learners", type=int, default=LEARNERS, help="7 leaves the slow learner out")
     parser.add_argument("--rate", type=float, help="learning rate in place of the tuned ones; tune with seed 0")
+    parser.add_argument("--max-bytes", type=int, help="gossip.maxBytesPerSecond")
     parser.add_argument("--output", type=Path, help="file to which each run is appended, as a line of JSON")
     options = parser.parse_args()
     if reason := check_dependencies(options.only):
         parser.error(reason)
     for seed in options.seeds:
         for condition in options.conditions:
-            for result in race(
-                options.task, condition, seed, options.only, learners=options.learners, rate=options.rate
-            ):
+            for result in race(options.task, condition, seed, options.only, options):
                 print_result(result._asdict(), options.output)
 
 
