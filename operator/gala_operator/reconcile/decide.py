@@ -14,7 +14,7 @@ late or see a stale cache, and the operator may restart at any point:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -107,68 +107,95 @@ def _decide_suspended(ctx: ReconcileContext) -> Actions:
         delete=ctx.losses.add_deletions(plan_deletions(ctx.pods.values())),
         status=after.to_json(),
         events=events.derive_events(ctx.recorded, after),
-        requeue_at=min((at for at in due if at is not None and at > ctx.now), default=None),
+        requeue_at=_find_next(ctx, due),
     )
 
 
 def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Actions:
-    """Return the actions for a valid run that is neither suspended nor ended."""
-    now, spec = ctx.now, ctx.spec
+    """Return the actions for a valid run that is neither suspended nor ended: assess it, write its status, and plan."""
     assess_learner = shared_pods.assess_learner if ctx.is_shared else learners.assess_learner
-    ranks = [failed_nodes.with_failed_nodes(ctx, assess_learner(ctx, rank, diff)) for rank in range(spec.learners)]
+    ranks = [failed_nodes.with_failed_nodes(ctx, assess_learner(ctx, rank, diff)) for rank in range(ctx.spec.learners)]
     finish = results.assess_finish(ctx, ranks)
     if finish is not None:
         ranks = [learners.disable_replacement(learner) for learner in ranks]
     outcome = _find_outcome(ctx, ranks, finish)
     release = gang.assess_gang(ctx, ranks) if finish is None and outcome is None else gang.GangDecision()
     ranks = release.hold_back(ranks)
+
     ring_condition = ring.assess_ring(ctx, ranks)
     after, numbers_due = status.build_active_status(ctx, ranks, ring_condition, finish, outcome, diff.conflict)
     after |= RunStatus(gang=release.status)
     run_events = events.derive_events(ctx.recorded, after, ranks)
     if outcome is not None:
-        served = results_serving.assess_serving(
-            replace(ctx.run, status=after.to_json()), ctx.observed, now, ctx.settings
-        )
-        after = results_serving.with_availability(after, served, generation=ctx.run.generation, now=now)
-        return Actions(status=after.to_json(), events=run_events, requeue_at=now + timedelta(seconds=1))
-    requeue_at = [numbers_due, _compute_deadline(ctx), pod_diagnosis.next_diagnosis_time(ctx.pods.values(), now)]
-    requeue_at += ctx.losses.due
+        return replace(_plan_end(ctx, after), events=run_events)
+
+    planned = _plan_training(ctx, ranks, release) if finish is None else _plan_finishing(ctx, finish, diff)
+    due = [planned.requeue_at, numbers_due, _compute_deadline(ctx), *ctx.losses.due]
+    due.append(pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now))
     if diff.conflict is not None or diff.claims:
-        requeue_at.append(now + timedelta(seconds=5))
-    group = build_pod_group(ctx.run, ctx.plan, ctx.pods.values(), ctx.settings) if finish is None else None
-    if finish is None:
-        stranded, stranded_at = ring.find_stranded(ctx, ranks)
-        requeue_at += [stranded_at, release.requeue_at, *(learner.requeue_at for learner in ranks)]
-        delete, requests = shared_pods.plan_stops(ctx, stranded)
-        create = tuple(pod if group is None else group.add_to(pod) for pod in _plan_creations(ctx, ranks))
-        delete = (*_plan_deletions(ctx, ranks), *delete, *release.delete)
-        requests += shared_pods.plan_commands(ranks)
-    else:
-        requeue_at.append(finish.requeue_at)
-        conflict = names.results_name(ctx.run.name) in diff.claims
-        create, delete, requests = () if conflict else finish.create, finish.delete, finish.requests
-    # The results claim is created with its pod: until then it would only use quota that a learner may need.
-    results_name = names.results_name(ctx.run.name)
-    needs_claim = any(manifest["metadata"]["name"] == results_name for manifest in create)
-    if (waiting := ctx.pods.get(results_name)) is not None and waiting.claim == results_name:  # the user deleted it
-        needs_claim |= not waiting.deleting
-    return Actions(
+        due.append(ctx.now + timedelta(seconds=5))
+    return replace(
+        planned,
         create_secret=protections.is_secret_due(ctx),
-        apply=tuple(each for each in diff.apply if needs_claim or each["metadata"]["name"] != results_name),
-        pod_group=group.manifest if group is not None and _is_group_due(ctx, group, create) else None,
-        finalize=() if finish is None else finish.finalize,
-        requests=requests,
-        create=create,
-        delete=ctx.losses.add_deletions(delete),
+        apply=_select_children(ctx, diff, planned.create),
+        delete=ctx.losses.add_deletions(planned.delete),
         delete_claims=ctx.losses.delete_claims,
         annotate=(*_plan_epoch_annotations(ctx), *eviction.plan_marks(ctx, ranks, after.results.host)),
         status=after.to_json(),
         events=run_events,
-        requeue_at=min((at for at in requeue_at if at is not None and at > now), default=None),
-        retries_refusal=release.requeue_at is not None,
+        requeue_at=_find_next(ctx, due),
         poll=any(pod.phase == "Running" and not pod.deleting for pod in ctx.pods.values()),
     )
+
+
+def _plan_training(ctx: ReconcileContext, ranks: list[LearnerAssessment], release: gang.GangDecision) -> Actions:
+    """Create, replace and stop the learners."""
+    group = build_pod_group(ctx.run, ctx.plan, ctx.pods.values(), ctx.settings)
+    create = tuple(pod if group is None else group.add_to(pod) for pod in _plan_creations(ctx, ranks))
+    stranded, stranded_at = ring.find_stranded(ctx, ranks)
+    delete, requests = shared_pods.plan_stops(ctx, stranded)
+    return Actions(
+        pod_group=group.manifest if group is not None and _is_group_due(ctx, group, create) else None,
+        create=create,
+        delete=(*_plan_deletions(ctx, ranks), *delete, *release.delete),
+        requests=(*requests, *shared_pods.plan_commands(ranks)),
+        requeue_at=_find_next(ctx, [stranded_at, release.requeue_at, *(learner.requeue_at for learner in ranks)]),
+        retries_refusal=release.requeue_at is not None,
+    )
+
+
+def _plan_finishing(ctx: ReconcileContext, finish: FinishState, diff: children.ChildrenDiff) -> Actions:
+    """Have the final model made."""
+    return Actions(
+        create=() if names.results_name(ctx.run.name) in diff.claims else finish.create,
+        delete=finish.delete,
+        finalize=finish.finalize,
+        requests=finish.requests,
+        requeue_at=finish.requeue_at,
+    )
+
+
+def _plan_end(ctx: ReconcileContext, after: RunStatus) -> Actions:
+    """Write the terminal state, and nothing else: the cleanup follows in the next reconcile."""
+    ended = replace(ctx.run, status=after.to_json())
+    served = results_serving.assess_serving(ended, ctx.observed, ctx.now, ctx.settings)
+    after = results_serving.with_availability(after, served, generation=ctx.run.generation, now=ctx.now)
+    return Actions(status=after.to_json(), requeue_at=ctx.now + timedelta(seconds=1))
+
+
+def _select_children(
+    ctx: ReconcileContext, diff: children.ChildrenDiff, create: Sequence[Manifest]
+) -> tuple[Manifest, ...]:
+    """Return the children to apply. The results claim waits for its pod, or it would use quota that a learner needs."""
+    results_name = names.results_name(ctx.run.name)
+    needs_claim = any(manifest["metadata"]["name"] == results_name for manifest in create)
+    if (waiting := ctx.pods.get(results_name)) is not None and waiting.claim == results_name:  # the user deleted it
+        needs_claim |= not waiting.deleting
+    return tuple(each for each in diff.apply if needs_claim or each["metadata"]["name"] != results_name)
+
+
+def _find_next(ctx: ReconcileContext, due: Iterable[datetime | None]) -> datetime | None:
+    return min((at for at in due if at is not None and at > ctx.now), default=None)
 
 
 def _find_outcome(

@@ -216,3 +216,16 @@ def test_processes_that_trained_under_an_earlier_operator_are_no_rollback(scene:
     answer(run, 0, 400)
     step(run)
     assert (run.status["steps"], run.status.get("rollbacks")) == (400, None)
+
+
+def test_a_successor_that_joins_another_does_not_hide_the_rollback(scene: Any) -> None:
+    run = trained(scene, checkpoint=VOLUME)
+    run.pods.clear()
+    step(run)
+    for rank in (0, 1):
+        replace_pod(run, rank)
+    # Both have passed the lost steps by the time they are polled.
+    answer(run, 0, 6000, Start("checkpoint", 1516))
+    answer(run, 1, 6000, Start("peer", 5900))
+    assert "TrainingRolledBack" in step(run)
+    assert rollback(run) == (5326, 1516, "OldCheckpoint")
