@@ -17,7 +17,7 @@ import torch
 
 from gala import names
 from gala.errors import RunError
-from gala.formats.complaints import CHECKPOINT_FAILED, CONTINUES
+from gala.formats.complaints import CHECKPOINT_FAILED
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.processes import trackers
@@ -119,7 +119,7 @@ class Worker:
         is_done = learner.is_complete or learner.is_removed
         # A launcher does not poll a learner that stops, so only the exit code can tell it.
         if not is_done and (error := learner.monitor.telemetry.errors.get(CHECKPOINT_FAILED)):
-            raise RunError(f"stopped without a checkpoint: {error.removesuffix(CONTINUES)}")
+            raise RunError(f"stopped without a checkpoint: {error}")
         return is_done
 
     def _watch_for_replacement(self) -> AbstractContextManager[None]:

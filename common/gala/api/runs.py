@@ -13,6 +13,7 @@ from gala.api.loading import Model, load
 from gala.errors import RunError, UsageError
 from gala.report import facts, read
 from gala.run_folder.rundir import RunDirectory
+from gala.run_folder.snapshot import read_live_snapshot, read_snapshot
 
 
 class TrainingRun:
@@ -35,12 +36,15 @@ class TrainingRun:
     @property
     def state(self) -> str:
         """`running`, `suspended`, `stopped`, `finished` or `failed`."""
-        return facts.get_run_state(self._read())
+        run = self._read()
+        # The card exists before the final evaluation has ended.
+        is_active = run.state.get("state") == "running" and read_live_snapshot(RunDirectory(self.path)) is not None
+        return "running" if is_active else facts.get_run_state(run)
 
     @property
     def steps(self) -> int:
         """The steps taken so far, summed over all learners."""
-        return self._read().global_steps
+        return read_snapshot(self._read()).global_steps
 
     @property
     def score(self) -> float | None:

@@ -15,6 +15,8 @@ from gala import names
 from gala.errors import MAX_SHOWN_VALUE, UsageError
 
 DEFAULT_TEMPLATE: Final = "cartpole"
+EXPERIMENT: Final = "experiment"
+"""The template of a GalaExperiment. It is kept beside this module, since all examples are GalaRuns."""
 _PACKAGE: Final = Path(__file__).parents[1]
 _FOOTER: Final = f"""
 # gala run {names.SPEC_FILE}        trains; Ctrl-C stops after a checkpoint, and the same command resumes
@@ -25,15 +27,17 @@ _FOOTER: Final = f"""
 
 def init(
     template: Annotated[
-        str, typer.Argument(metavar="[TEMPLATE]", help="An example, or `custom` for a custom environment.")
+        str,
+        typer.Argument(metavar="[TEMPLATE]", help="An example, `custom` for a custom environment, or `experiment`."),
     ] = DEFAULT_TEMPLATE,
     list_templates: Annotated[bool, typer.Option("--list", help="List the templates instead.")] = False,
 ) -> None:
     """Write a commented galarun.yaml into the current folder.
 
-    A template with a custom environment, network or trainer also writes its Python module. No file is overwritten.
+    A template with a custom environment, network or trainer also writes its Python module, and `experiment` writes a
+    sweep as experiment.yaml. No file is overwritten.
     """
-    templates = find_templates()
+    templates = find_templates() | {EXPERIMENT: Path(__file__).with_name(f"{EXPERIMENT}.yaml")}
     if list_templates:
         width = max(map(len, templates))
         for name, file in templates.items():
@@ -41,10 +45,11 @@ def init(
         return
     if template not in templates:
         raise UsageError(f"there is no template {template[:MAX_SHOWN_VALUE]!r}; choose one of {', '.join(templates)}")
-    files = render_template(templates[template])
+    file, is_run = templates[template], template != EXPERIMENT
+    files = render_template(file) if is_run else {file.name: file.read_text(encoding="utf-8")}
     _write_new_files(files)
     typer.echo(f"wrote {' and '.join(files)} from the template {template}; gala init --list shows the others\nNext:")
-    typer.echo(f"  gala run {names.SPEC_FILE}")
+    typer.echo(f"  gala run {names.SPEC_FILE}" if is_run else f"  gala experiment {file.name}")
 
 
 def find_templates() -> dict[str, Path]:

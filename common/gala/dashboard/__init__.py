@@ -1,8 +1,8 @@
 """`gala dashboard`: a live, read-only page about the runs of this machine and of a cluster.
 
     model      the data that the page receives
-    ring       the learners' reports -> their conditions and the edges in use; pure
-    history    metrics.jsonl -> the return curve and the events; pure
+    ring       a run's snapshot -> the learners' conditions and the edges in use; pure
+    history    records -> a run's curve and events, and the comparison of runs; pure
     folders    the runs in local folders
     cluster    the runs in a cluster
     mirror     a temporary copy of a cluster run's metrics and results

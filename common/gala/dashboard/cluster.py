@@ -12,26 +12,29 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala import plan
+from gala.crd.status_schema import FinalModel
 from gala.dashboard.history import MAX_EVENTS, build_history
 from gala.dashboard.mirror import Answer, RunMirror
-from gala.dashboard.model import LOG_LINES, Event, History, RunDetail, RunRow, list_results
-from gala.dashboard.ring import ACTIVE, Report, build_ring
+from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.ring import build_ring
+from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
 from gala.errors import ForbiddenError, GalaError, NotFoundError
-from gala.formats import worker_status
-from gala.formats.notices import read_notices
+from gala.formats.run_events import RunEvent
 from gala.placement import pods
 from gala.remote.client import Pod, RemoteCluster
 from gala.remote.crash_logs import read_crashes
 from gala.remote.logs import show_logs
-from gala.remote.summary import summarise_run
-from gala.remote.view import RunView
+from gala.remote.view import RunView, build_snapshot
 from gala.report.clock import load_run
+from gala.report.comparison import flatten
+from gala.report.events import Event
+from gala.report.metrics import RETURN, STEPS
+from gala.report.read import Run
 from gala.run_folder.logs import show_crashes
-from gala.support.safe_json import count, iso_time, mapping, number, text
+from gala.support.safe_json import iso_time, text
 
 FRESH_SECONDS: Final = 10.0
 """After this, the operator's figures replace those of a learner's own answer."""
-_LOST: Final = ("backing off", "failed", "lost")
 
 
 class ClusterSource:
@@ -53,47 +56,33 @@ class ClusterSource:
 
     def read_run(self, run_id: str) -> RunDetail:
         run, mirror = self._open(run_id)
-        document, ring = run.parse_document(), None
-        warnings = [] if run.ended else list(run.list_warnings(self._cluster.now()).values())
+        snapshot, document, ring = build_snapshot(run, self._cluster.now()), run.parse_document(), None
+        row, warnings = self._build_row(run), list(snapshot.warnings)
         if document is None:
             warnings.append("this version of gala cannot read the run's spec; use the operator's version")
         else:
             run_plan = plan.plan(document, uid=run.uid)
-            entries = {count(entry, worker_status.RANK): entry for entry in run.learner_statuses}
-            running: dict[int, Pod] = {}
-            try:
-                found = [] if run.ended else self._cluster.list_pods(run.name, run.uid)
-            except ForbiddenError as error:
-                mirror.refusal = str(error)
-            else:
-                by_rank = {pod.rank: pod for pod in found if pod.running}
-                for rank in run_plan.ranks:
-                    pod = by_rank.get(pods.first_rank(document.spec, rank))
-                    if pod is not None and text(entries.get(rank), worker_status.STATE) not in _LOST:
-                        running[rank] = pod
-                mirror.ask_learners(run, run_plan, running)
-            reports = {
-                rank: _report(run, entries.get(rank, {}), running.get(rank), mirror.answers.get(rank))
-                for rank in run_plan.ranks
-            }
-            ring = build_ring(run_plan, reports)
+            running = self._list_running(run, run_plan, snapshot, mirror)
+            mirror.ask_learners(run, run_plan, running)
+            rows = [_refine(run, it, running.get(it.rank), mirror.answers.get(it.rank)) for it in snapshot.learners]
+            ring = build_ring(run_plan, replace(snapshot, learners=rows))
         if mirror.refusal and not run.ended:
             warnings.append(f"the learners cannot be asked, so the edges are those of the plan: {mirror.refusal}")
         if run.missing_score:
             warnings.append(f"the final model has no score: {run.missing_score}")
         return RunDetail(
-            row=self._build_row(run),
+            row=row,
             ring=ring,
             message=run.failure if run.state == "Failed" else run.refusal or run.message,
             warnings=warnings,
-            notices=[notice.message for notice in read_notices(run.status)],
+            notices=snapshot.notices,
+            settings=flatten(run.spec if document is None else document.document()["spec"]),
         )
 
-    def read_history(self, run_id: str) -> History:
+    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> History:
         run, mirror = self._open(run_id)
-        mirror.update_files(run)
-        folder = mirror.folder
-        history = build_history(load_run(folder)) if any(folder.glob("learner-*")) else History()
+        records = _load_records(run, mirror)
+        history = History() if records is None else build_history(records, _list_losses(run), metric, x)
         events = list(history.events)
         with contextlib.suppress(ForbiddenError):  # the learners' own events remain
             events += filter(None, map(_convert_event, self._cluster.list_events(run.name, run.uid)))
@@ -102,10 +91,13 @@ class ClusterSource:
         return replace(
             history,
             events=sorted(events, key=lambda event: -event.time)[:MAX_EVENTS],
-            results=list_results(folder),
+            results=list_results(mirror.folder),
             video_command=command if run.final_model and not run.has_trainer else "",
             problem=mirror.problem,
         )
+
+    def read_records(self, run_id: str) -> Run | None:
+        return _load_records(*self._open(run_id))
 
     def read_log(self, run_id: str, rank: int) -> list[str]:
         """Begin with the end of the learner's last failed process, whose pod may be gone."""
@@ -138,53 +130,63 @@ class ClusterSource:
                 self._mirrors[run.uid] = RunMirror(self._cluster, self._scratch / str(len(self._mirrors)))
             return run, self._mirrors[run.uid]
 
+    def _list_running(
+        self, run: RunView, run_plan: plan.RunPlan, shown: RunSnapshot, mirror: RunMirror
+    ) -> dict[int, Pod]:
+        """Return the pod of each learner that may answer, by rank."""
+        try:
+            found = [] if run.ended else self._cluster.list_pods(run.name, run.uid)
+        except ForbiddenError as error:
+            mirror.refusal, found = str(error), []
+        by_rank = {pod.rank: pod for pod in found if pod.running}
+        lost = {row.rank for row in shown.learners if row.state in LOST_STATES}
+        hosts = {rank: by_rank.get(pods.first_rank(run_plan.spec, rank)) for rank in run_plan.ranks if rank not in lost}
+        return {rank: pod for rank, pod in hosts.items() if pod is not None}
+
     def _build_row(self, run: RunView) -> RunRow:
-        now = self._cluster.now()
-        summary = summarise_run(run, now)
-        return RunRow(
+        now, model = self._cluster.now(), FinalModel.read(run.recorded.final_model)
+        snapshot = build_snapshot(run, now)
+        row = RunRow.from_snapshot(
+            snapshot,
             id=run.name,
-            name=run.name,
-            state=f"{run.state} (old)" if run.describe_old_figures(now) else run.state,
-            algorithm=summary.algorithm,
-            environment=summary.environment,
-            learners=summary.learners,
-            steps=summary.steps,
-            total_steps=summary.total_steps,
-            steps_per_second=None if run.ended else number(run.status, worker_status.STEPS_PER_SECOND),
-            mean_return=summary.training_return,
-            score=summary.score,
-            seconds=summary.wall_seconds,
             start_time=run.created.timestamp() if run.created else 0.0,
+            experiment=run.experiment,
+            score=model.mean_return,
+            sampled_score=model.sampled_mean_return,
         )
+        state = f"{run.state} (old)" if run.describe_old_figures(now) else run.state
+        return replace(row, state=state, steps=max(row.steps, model.global_steps or 0))
 
 
-def _report(run: RunView, entry: Mapping[str, Any], pod: Pod | None, answer: Answer | None) -> Report:
-    """Combine a learner's entry in the status with its last answer. `pod` is None unless it is known to be running."""
-    state, status = text(entry, worker_status.STATE) or "pending", entry
-    if text(entry, "stall", "reason") == "NoAnswer":
-        state = "silent"
-    has_trained = answer is not None or any(entry.get(key) for key in ("steps", "lastFailure", "lastDisruption"))
+def _load_records(run: RunView, mirror: RunMirror) -> Run | None:
+    mirror.update_files(run)
+    return load_run(mirror.folder) if any(mirror.folder.glob("learner-*")) else None
+
+
+def _refine(run: RunView, row: LearnerRow, pod: Pod | None, answer: Answer | None) -> LearnerRow:
+    """Add a learner's last answer to the operator's row. `pod` is None unless it is known to be running."""
+    has_trained = answer is not None or bool(row.steps or row.detail)
     if pod is not None and answer is not None and answer.pod_uid == pod.uid:
+        row = replace(row, out_peers=answer.status.out_peers)
         if time.monotonic() - answer.time <= FRESH_SECONDS:
-            state, status = text(answer.status, worker_status.STATE), answer.status
-        else:
-            status = {**entry, "outPeers": answer.status.get("outPeers")}
-    if state in _LOST:
-        state = "lost"
-    elif run.state == "Suspended" or (run.ended and state != "finished"):
-        state = "stopped"
-    elif state not in (*ACTIVE, "silent", "stopping", "finished"):
-        # Until its next pod runs, a learner that has trained is missing from the ring.
-        state = "lost" if pod is None and has_trained and run.state == "Degraded" else "starting"
-    detail = _describe_last_end(entry) if state == "lost" else ""
-    return Report(state=state, status=status, node=text(entry, "node"), detail=detail)
+            row = LearnerRow.from_status(answer.status, node=row.node, restarts=row.restarts)
+    if row.state in LOST_STATES:
+        return row
+    if run.state == "Suspended" or (run.ended and row.state != "finished"):
+        return replace(row, state="stopped", detail="")
+    # Until its next pod runs, a learner that has trained is missing from the ring.
+    is_missing = row.state in ("pending", "starting") and pod is None and has_trained and run.state == "Degraded"
+    return replace(row, state="lost") if is_missing else row
 
 
-def _describe_last_end(entry: Mapping[str, Any]) -> str:
-    """Describe the later of a learner's last failure and its last disruption; empty if it has neither."""
-    ends = {"last failure": mapping(entry, "lastFailure"), "last disruption": mapping(entry, "lastDisruption")}
-    label, end = max(ends.items(), key=lambda each: (text(each[1], "time"), bool(each[1])))
-    return ": ".join(filter(None, (label, text(end, "reason"), text(end, "message")))) if end else ""
+def _list_losses(run: RunView) -> list[RunEvent]:
+    """Return each learner's last failure and disruption, without words: the operator's Events have those."""
+    return [
+        RunEvent(end.time.timestamp(), "crashed", entry.rank, "")
+        for entry in run.recorded.learner_statuses
+        for end in (entry.last_failure, entry.last_disruption)
+        if end is not None and end.time is not None
+    ]
 
 
 def _convert_event(event: Mapping[str, Any]) -> Event | None:

@@ -1,187 +1,119 @@
-"""Turns a run's records into the return curve and the list of events. No I/O.
-
-`gala.report.series` does the same for the report, but needs numpy.
-"""
+"""Turns records into the data of a run's plot and events, and into the comparison of several runs. No I/O."""
 
 from __future__ import annotations
 
-import bisect
-import itertools
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Final
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from statistics import fmean
+from typing import Final, NamedTuple
 
-from gala.dashboard.model import Event, History, Level, Mark, Point
-from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number, get_numbers
-from gala.support.safe_json import text
+from gala.dashboard.model import History, Mark, RunDetail, RunRow
+from gala.display.bottleneck import find_bottleneck
+from gala.formats.run_events import RunEvent
+from gala.report import comparison, metrics
+from gala.report.events import RunEvents
+from gala.report.facts import average_usage
+from gala.report.metrics import Point
+from gala.report.read import Run, get_number
 
 MAX_POINTS: Final = 600
 MAX_EVENTS: Final = 200
-RECORD_SECONDS: Final = 5.0
-"""The interval between a learner's train records."""
-MERGE_SECONDS: Final = 10.0
-"""Equal events of several learners within this time become one line."""
-_SENTENCES: Final[Mapping[str, tuple[Level, str]]] = {
-    "seeded": ("info", "{who} started from the seed"),
-    "pretrained": ("info", "{who} started from the pretrained model"),
-    "resumed": ("good", "{who} resumed from a checkpoint"),
-    "joined": ("good", "{who} joined with a neighbour's parameters"),
-    "caught-up": ("good", "{who} caught up with learner {peer}"),
-    "peer-gone": ("bad", "{who} lost contact with learner {peer}"),
-    "peer-back": ("good", "{who} reconnected to learner {peer}"),
-    "isolated": ("bad", "{who} received from nobody"),
-    "isolation-ended": ("good", "{who} began to receive again"),
-    "refused": ("warning", "{who} had a message or connection refused: {reason}"),
-    "skipped": ("warning", "{who} skipped an update: {cause}"),
-    "assembled": ("info", "{who} formed the all-reduce group"),
-    "parted": ("warning", "{who} left the all-reduce group: {reason}"),
-    "stopped": ("info", "{who} stopped"),
-    "finished": ("good", "{who} finished"),
-}
+MAX_LABEL_FIELDS: Final = 3
+_EVALUATED: Final = {metrics.RETURN: "meanReturn", "successRate": "successRate"}
+"""The key of an evaluation record that measures the same as a train record's."""
 
 
-@dataclass(slots=True)
-class _Occurrence:
-    """An event, and the ranks that have recorded it."""
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Setting:
+    """The runs of a comparison that differ only in their seed."""
 
-    first: Record
-    level: Level
-    sentence: str
-    ranks: set[int] = field(default_factory=set)
-
-
-def build_history(run: Run) -> History:
-    """Return the curves and events of a run that `gala.report.clock.load_run` has read."""
-    curve, occurrences = _build_curve(run), _merge_events(run)
-    losses = [loss for each in occurrences if (loss := _find_loss(run, curve, each.first))]
-    scores = [
-        Mark(get_number(record, "wallSeconds"), get_integer(record, "globalSteps") or 0, score)
-        for record in run.evaluations
-        if text(record, "mode") == "greedy"
-        and math.isfinite((score := get_number(record, "meanReturn")) + get_number(record, "wallSeconds"))
-    ]
-    events = [
-        Event(get_number(each.first, "time"), each.level, each.sentence.replace("{who}", name_ranks(each.ranks), 1))
-        for each in occurrences[-MAX_EVENTS:]
-    ]
-    scores = scores[:: 1 + len(scores) // MAX_POINTS]
-    return History(curve=curve, evaluations=scores, losses=losses[-MAX_EVENTS:], events=events[::-1])
+    label: str
+    fields: Mapping[str, str]
+    """The fields in which the compared settings differ."""
+    runs: Sequence[RunRow]
+    curve: Sequence[Point]
+    """The mean and the range over the runs."""
+    score: float | None
+    sampled_score: float | None
 
 
-def read_return(record: Record) -> float:
-    """Return the training return in a train record, as the report takes it; NaN if there is none."""
-    recent = get_number(record, "recentReturn")
-    return get_number(record, "meanReturn") if math.isnan(recent) else recent
+class Compared(NamedTuple):
+    """A run to compare."""
+
+    detail: RunDetail
+    records: Run | None
 
 
-def name_ranks(ranks: Iterable[int]) -> str:
-    """Return a subject such as `Learner 3` or `Learners 0–5, 7`."""
-    ordered = sorted(ranks)
-    runs = [[rank for _, rank in run] for _, run in itertools.groupby(enumerate(ordered), lambda it: it[1] - it[0])]
-    parts = [f"{run[0]}–{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs]
-    if len(parts) > 6:
-        return f"{len(ordered)} learners"
-    return f"Learner{'s' if len(ordered) > 1 else ''} {', '.join(parts)}"
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Comparison:
+    """Several runs, by setting."""
+
+    settings: Sequence[Setting]
+    metrics: Mapping[str, str]
+    verdicts: Sequence[Sequence[str]]
+    """`comparison.name_best` for each environment that has a choice."""
 
 
-def _build_curve(run: Run) -> list[Point]:
-    """Combine the learners' latest returns at even intervals. A learner that has stopped reporting drops out."""
-    records = sorted(
-        (seconds, learner.rank, get_integer(record, "globalSteps") or 0, value)
-        for learner in run.learners
-        for record in learner.train
-        if math.isfinite((seconds := get_number(record, "wallSeconds")) + (value := read_return(record)))
+def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> History:
+    """Return the curve and the events of a run that `gala.report.clock.load_run` has read."""
+    account = RunEvents(run, reported)
+    losses = account.losses[-MAX_EVENTS:]
+    places = account.locate([loss.time for loss in losses], x)
+    greedy = [record for record in run.evaluations if record.get("mode") == "greedy" and metric in _EVALUATED]
+    scores = [Mark(get_number(record, x), get_number(record, _EVALUATED[metric])) for record in greedy]
+    bottleneck = find_bottleneck(list(filter(None, map(average_usage, run.learners))))
+    return History(
+        curve=_build_curve(run, metric, x),
+        evaluations=sorted(mark for mark in scores if math.isfinite(sum(mark)))[:: 1 + len(scores) // MAX_POINTS],
+        losses=[Mark(at, loss.rank) for at, loss in zip(places, losses, strict=False)],
+        events=account.events[-MAX_EVENTS:][::-1],
+        metrics=metrics.list_metrics(run.learners),
+        time_shares=bottleneck.shares.to_json() if bottleneck else {},
+        bottleneck=str(bottleneck or ""),
     )
-    if not records:
+
+
+def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Comparison:
+    """Group the runs by setting, and average the curves and scores of each over its seeds."""
+    settings = []
+    scores: dict[str, list[comparison.Scores]] = {}
+    for fields, members in comparison.group_seeds((run, run.detail.settings) for run in runs):
+        rows = [run.detail.row for run in members]
+        label = ", ".join(f"{path.rpartition('.')[2]} {value or 'unset'}" for path, value in fields.items())
+        if not 0 < len(fields) <= MAX_LABEL_FIELDS:
+            label = rows[0].name + (f" and {len(rows) - 1} more" if rows[1:] else "")
+        greedy = [row.score for row in rows if row.score is not None]
+        sampled = [row.sampled_score for row in rows if row.sampled_score is not None]
+        scores.setdefault(rows[0].environment, []).append(comparison.Scores(label, greedy, sampled))
+        settings.append(
+            Setting(
+                label=label,
+                fields=fields,
+                runs=rows,
+                curve=_average([_build_curve(run.records, metric, x) for run in members if run.records]),
+                score=fmean(greedy) if greedy else None,
+                sampled_score=fmean(sampled) if sampled else None,
+            )
+        )
+    return Comparison(
+        settings=settings,
+        metrics=metrics.list_metrics(learner for run in runs if run.records for learner in run.records.learners),
+        verdicts=list(filter(None, map(comparison.name_best, scores.values()))),
+    )
+
+
+def _build_curve(run: Run, metric: str, x: str) -> list[Point]:
+    return [it for it in metrics.combine_learners(run.learners, x, metric, MAX_POINTS) if not math.isnan(it.mean)]
+
+
+def _average(seeds: Sequence[Sequence[Point]]) -> list[Point]:
+    """Return the mean and range of the curves as far as all of them reach. It would jump where one begins or ends."""
+    seeds = [curve for curve in seeds if curve]
+    if not seeds:
         return []
-    spacing = RECORD_SECONDS * max(learner.stride for learner in run.learners)
-    width = max(spacing / 2, records[-1][0] / MAX_POINTS)
-    latest: dict[int, tuple[float, float]] = {}
-    curve = []
-    for _, group in itertools.groupby(records, key=lambda record: record[0] // width):
-        found = list(group)
-        latest |= {rank: (seconds, value) for seconds, rank, _, value in found}
-        now = found[-1][0]
-        hold = max(2 * spacing, 2 * width, now / 20)  # a long update delays a learner's record
-        values = [value for seconds, value in latest.values() if seconds >= now - hold]
-        steps = max(steps for _, _, steps, _ in found)
-        curve.append(Point(now, steps, math.fsum(values) / len(values), min(values), max(values)))
-    return curve
-
-
-def _find_loss(run: Run, curve: Sequence[Point], event: Record) -> Mark | None:
-    """Return the place on the curve at which an event reports a lost learner; None for any other event."""
-    peer, seconds = get_integer(event, "peer"), get_number(event, "wallSeconds")
-    is_fault = text(event, "event") == "peer-gone" and text(event, "reason") != "stopped"
-    if not is_fault or peer is None or math.isnan(seconds) or not curve:
-        return None
-    # A learner that wakes from a freeze reports its peers as gone, though they have kept training.
-    for learner in (each for each in run.learners if each.rank == peer):
-        index = bisect.bisect(learner.train, seconds, key=lambda record: get_number(record, "wallSeconds"))
-        if 0 < index < len(learner.train):
-            last, following = learner.train[index - 1 : index + 1]
-            pause = get_number(following, "wallSeconds") - get_number(last, "wallSeconds")
-            if last.get("incarnation") == following.get("incarnation") and pause < 2 * RECORD_SECONDS * learner.stride:
-                return None
-    index = bisect.bisect(curve, seconds, key=lambda point: point.seconds)
-    before, after = curve[max(0, index - 1)], curve[min(index, len(curve) - 1)]
-    share = 0.0 if before is after else (seconds - before.seconds) / (after.seconds - before.seconds)
-    return Mark(seconds, round(before.steps + share * (after.steps - before.steps)), peer)
-
-
-def _merge_events(run: Run) -> Sequence[_Occurrence]:
-    """Return the events that the page shows, oldest first."""
-    records = [(learner.rank, record) for learner in run.learners for record in _select_events(learner)]
-    merged: list[_Occurrence] = []
-    latest: dict[str, _Occurrence] = {}
-    for rank, record in sorted(records, key=lambda pair: get_number(pair[1], "time")):
-        level, sentence = _describe(record)
-        if not sentence:
-            continue
-        known = latest.get(sentence)
-        if known is None or get_number(record, "time") - get_number(known.first, "time") > MERGE_SECONDS:
-            latest[sentence] = known = _Occurrence(record, level, sentence)
-            merged.append(known)
-        known.ranks.add(rank)
-    return merged
-
-
-def _select_events(learner: LearnerRecords) -> Iterator[Record]:
-    """Leave out the reconnecting with which every run begins and ends, and out-peers that last only a moment."""
-    changes = [record for record in learner.events if "outPeers" in record]
-    passing = {
-        id(record)
-        for record, following in itertools.pairwise(changes)
-        if get_number(following, "time") - get_number(record, "time") < 1.0
-    }
-    ends = {get_integer(record, "incarnation"): get_number(record, "time") for record in learner.train}
-    has_lost_peer = False
-    for record in learner.events:
-        name, reason, moment = text(record, "event"), text(record, "reason"), get_number(record, "time")
-        if name == "peer-gone":
-            has_gone_on = ends.get(get_integer(record, "incarnation"), moment) > moment + MERGE_SECONDS
-            has_lost_peer = reason != "finished" and (reason != "stopped" or has_gone_on)
-        elif name == "started":
-            has_lost_peer = False
-        if id(record) in passing or math.isnan(moment):
-            continue
-        if has_lost_peer or not (name == "peer-gone" or "outPeers" in record):
-            yield record
-
-
-def _describe(record: Record) -> tuple[Level, str]:
-    """Return an event's sentence, with `{who}` for its subject; empty if the page does not show the event."""
-    name, reason = text(record, "event"), text(record, "reason")
-    if name == "ring" and (peers := [int(peer) for peer in get_numbers(record, "outPeers")]):
-        return "info", f"{{who}} now sends to {name_ranks(peers).lower()}"
-    if name == "ring" and (size := get_integer(record, "learners")):
-        return "info", f"{{who}} read a new plan for {size} learners"
-    if name == "peer-gone" and reason == "stopped":
-        return "warning", f"{{who}} saw learner {get_integer(record, 'peer')} stop"
-    if name not in _SENTENCES:
-        return "info", ""
-    level, sentence = _SENTENCES[name]
-    return level, sentence.format(
-        who="{who}", peer=get_integer(record, "peer"), reason=reason, cause=text(record, "cause")
-    )
+    first = max(curve[0].x for curve in seeds)
+    last = max(first, min(curve[-1].x for curve in seeds))
+    places = sorted({point.x for curve in seeds for point in curve if first <= point.x <= last})
+    series = [metrics.Series([it.x for it in each], [it.mean for it in each], [last] * len(each)) for each in seeds]
+    return metrics.combine(series, metrics.thin(places, MAX_POINTS))

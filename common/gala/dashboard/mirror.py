@@ -11,11 +11,12 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from gala import names, storage
 from gala.errors import GalaError, NotFoundError, UsageError
-from gala.formats import live_files, worker_status
+from gala.formats import live_files
+from gala.formats.worker_status import WorkerStatus
 from gala.local.status import MAX_STATUS_BYTES
 from gala.placement import pods
 from gala.plan import RunPlan
@@ -42,7 +43,7 @@ _report_lock: Final = threading.Lock()
 class Answer(NamedTuple):
     """A learner's /status."""
 
-    status: Mapping[str, Any]
+    status: WorkerStatus
     pod_uid: str
     time: float
     """A `time.monotonic` value."""
@@ -80,7 +81,7 @@ class RunMirror:
 
         def priority(rank: int) -> tuple[bool, float]:
             planned, answer = plan.learners[rank].out_peers, self.answers.get(rank)
-            is_regular = answer is None or answer.status.get("outPeers") == list(planned)
+            is_regular = answer is None or answer.status.out_peers == tuple(planned)
             return is_regular and all(peer in running for peer in planned), self._asked.get(rank, -math.inf)
 
         if time.monotonic() < self._next_request:
@@ -141,8 +142,8 @@ class RunMirror:
             with connect_to_pod(self._cluster, pod.name, pods.http_port(plan.spec, rank)) as connection:
                 body = io.BytesIO()
                 connection.download("/status", body, max_bytes=MAX_STATUS_BYTES)
-                status = json_object(body.getvalue()) or {}
-                if (text(status, worker_status.UID), count(status, worker_status.RANK)) == (plan.run_uid, rank):
+                status = WorkerStatus.read(json_object(body.getvalue()) or {})
+                if (status.uid, status.rank) == (plan.run_uid, rank):
                     self.answers[rank], self.refusal = Answer(status, pod.uid, time.monotonic()), ""
                     self._copy_metrics(connection, run, rank)
         except (GalaError, OSError) as error:

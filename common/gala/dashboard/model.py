@@ -6,24 +6,22 @@ import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from gala import names
+from gala.display.table import RunSnapshot
+from gala.report.events import Event
+from gala.report.metrics import RETURN, STEPS, Point
+from gala.report.read import Run
 
 LOG_LINES: Final = 500
 RESULT_TYPES: Final = {".html": "text/html; charset=utf-8", ".gif": "image/gif", ".mp4": "video/mp4"}
 """The media types of a run's report and videos."""
 
-Condition = Literal[
-    "training", "slow", "waiting", "stalled", "isolated", "silent", "lost",
-    "starting", "catching up", "stopped", "finished",
-]  # fmt: skip
-Level = Literal["info", "good", "warning", "bad"]
-
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RunRow:
-    """A run in the list of runs."""
+    """A run in the list of runs: the figures of its `RunSnapshot`, and what its source knows besides."""
 
     id: str
     """Identifies it within its source."""
@@ -35,28 +33,52 @@ class RunRow:
     steps: int
     total_steps: int
     steps_per_second: float | None
+    sent_bytes_per_second: float | None
     mean_return: float | None
-    score: float | None
-    """The final model's."""
     seconds: float
     """The time for which it has been active."""
     start_time: float
     """Unix time."""
+    experiment: str
+    score: float | None = None
+    """The final model's, with greedy actions."""
+    sampled_score: float | None = None
+
+    @classmethod
+    def from_snapshot(cls, snapshot: RunSnapshot, **known: Any) -> RunRow:
+        """Return the row. `known` are `id`, and the fields from `start_time` on."""
+        is_training = snapshot.state in ("Running", "Degraded")
+        sent = [row.sent_bytes_per_second for row in snapshot.learners if row.sent_bytes_per_second]
+        return cls(
+            name=snapshot.name,
+            state=snapshot.state,
+            algorithm=snapshot.algorithm,
+            environment=snapshot.environment,
+            learners=len(snapshot.learners),
+            steps=snapshot.global_steps,
+            total_steps=snapshot.total_steps,
+            steps_per_second=snapshot.steps_per_second if is_training else None,
+            sent_bytes_per_second=sum(sent) if sent and is_training and not snapshot.blockers else None,
+            mean_return=snapshot.mean_return,
+            seconds=snapshot.wall_seconds,
+            **known,
+        )
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Learner:
-    """A learner in the picture of the ring."""
+    """A learner in the picture of the ring: its `LearnerRow`, in the light of its neighbours' edges."""
 
     rank: int
     role: str
     node: str
-    condition: Condition
+    condition: str
+    """One of the labels in docs/dashboard.md; or training, starting, stopped or finished."""
     is_bypassed: bool
     detail: str
-    """The cause of its condition, or its latest complaint; may be empty."""
     steps: int | None
     steps_per_second: float | None
+    sent_bytes_per_second: float | None
     mean_return: float | None
 
 
@@ -80,15 +102,6 @@ class Ring:
     omitted_edges: int = 0
 
 
-class Event(NamedTuple):
-    """A line in the list of events."""
-
-    time: float
-    """Unix time."""
-    level: Level
-    text: str
-
-
 @dataclass(frozen=True, kw_only=True, slots=True)
 class RunDetail:
     """The present state of one run."""
@@ -99,35 +112,31 @@ class RunDetail:
     message: str = ""
     warnings: Sequence[str] = ()
     notices: Sequence[str] = ()
-
-
-class Point(NamedTuple):
-    """The training return at one moment: the mean, the lowest and the highest of the learners'."""
-
-    seconds: float
-    steps: int
-    mean: float
-    low: float
-    high: float
+    settings: Mapping[str, str] = field(default_factory=dict)
+    """The fields of its spec, by dotted path."""
 
 
 class Mark(NamedTuple):
     """An evaluation's score, or the rank of a learner that was lost."""
 
-    seconds: float
-    steps: int
+    x: float
     value: float
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class History:
-    """The past of one run, and its results."""
+    """The past of one run, and its results. The curve and the marks are those of the metric and axis in the request."""
 
     curve: Sequence[Point] = ()
     evaluations: Sequence[Mark] = ()
     losses: Sequence[Mark] = ()
     events: Sequence[Event] = ()
     """Newest first."""
+    metrics: Mapping[str, str] = field(default_factory=dict)
+    """The titles of the run's metrics, by key."""
+    time_shares: Mapping[str, float] = field(default_factory=dict)
+    """The means over the learners and the run, each 0 to 1."""
+    bottleneck: str = ""
     results: Mapping[str, str] = field(default_factory=dict)
     """See `list_results`."""
     video_command: str = ""
@@ -147,7 +156,11 @@ class Source(Protocol):
 
     def read_run(self, run_id: str) -> RunDetail: ...
 
-    def read_history(self, run_id: str) -> History: ...
+    def read_history(self, run_id: str, metric: str = RETURN, x: str = STEPS) -> History:
+        """`metric` and `x` are keys of train records; see `gala.report.metrics`."""
+
+    def read_records(self, run_id: str) -> Run | None:
+        """Return the learners' records; None if there are none yet."""
 
     def read_log(self, run_id: str, rank: int) -> list[str]:
         """Return the last `LOG_LINES` lines of a learner's log."""

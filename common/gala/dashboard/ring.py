@@ -1,79 +1,62 @@
-"""Derives each learner's condition, and the edges in use, from the plan and the learners' reports. No I/O."""
+"""Derives the edges in use, and what they say about each learner, from a run's plan and snapshot. No I/O."""
 
 from __future__ import annotations
 
 import statistics
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from gala.algorithms import ALGORITHMS
-from gala.dashboard.model import Condition, Edge, Learner, Ring
-from gala.formats import worker_status
+from gala.dashboard.model import Edge, Learner, Ring
+from gala.display.table import ACTIVE_STATES, LOST_STATES, LearnerRow, RunSnapshot
 from gala.plan import RunPlan
-from gala.support.safe_json import count, number, text
 
 SLOW_SHARE: Final = 0.5
 """A learner is slow below this share of the median speed of the others."""
 MAX_EDGES: Final = 2048
 """The edge count above which only each learner's nearest are drawn. A complete graph of 256 has 65,280."""
-ACTIVE: Final = ("training", "waiting")
-_CONDITIONS: Final[Mapping[str, Condition]] = {
-    "starting": "starting",
-    "stopping": "stopped",
-    "stopped": "stopped",
-    "finished": "finished",
-    "lost": "lost",
-}
+_CONDITIONS: Final = {"pending": "starting", "stopping": "stopped", "leaving": "stopped"} | dict.fromkeys(
+    LOST_STATES, "lost"
+)
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
-class Report:
-    """One learner's state, as read from a run folder or a cluster."""
-
-    state: str
-    """The state in its /status; or `stopped`, `lost`, or `silent` if it does not answer and the cause is unknown."""
-    status: Mapping[str, Any] = field(default_factory=dict)
-    """Its figures, and its out-peers if it was asked, under the keys of /status."""
-    node: str = ""
-    detail: str = ""
-
-
-def build_ring(plan: RunPlan, reports: Mapping[int, Report]) -> Ring:
-    """Return the ring. `reports` has every rank of the plan."""
-    traits = ALGORITHMS[plan.spec.algorithm]
-    edges = _find_edges(plan, reports)
+def build_ring(plan: RunPlan, snapshot: RunSnapshot) -> Ring:
+    """Return the ring of the plan's learners."""
+    traits, known = ALGORITHMS[plan.spec.algorithm], {row.rank: row for row in snapshot.learners}
+    rows = [known.get(rank) or LearnerRow(rank=rank, state="starting") for rank in plan.ranks]
+    states = [_CONDITIONS.get(row.state, row.state) for row in rows]
+    edges = _find_edges(plan, rows, states)
     receivers = {edge.receiver for edge in edges}
-    bypassed = _find_bypassed(edges, receivers, len(plan.learners))
-    active = [rank for rank in plan.ranks if reports[rank].state in ACTIVE]
+    # Learners that start or end at different times pass each other by, which is no fault.
+    bypassed = _find_bypassed(edges, receivers, len(rows)) if snapshot.state != "Finishing" else set()
+    is_blocked = bool(snapshot.blockers)
     # The centre of a star has no simulators, so its speed is not comparable.
     speeds = {
-        rank: speed
-        for rank in active
-        if traits.role(rank) != traits.server_role
-        and (speed := number(reports[rank].status, worker_status.STEPS_PER_SECOND)) is not None
+        row.rank: row.steps_per_second
+        for row in rows
+        if row.state in ACTIVE_STATES and row.steps_per_second and traits.role(row.rank) != traits.server_role
     }
     learners = []
-    for rank in plan.ranks:
-        report = reports[rank]
-        condition = _CONDITIONS.get(report.state, "training")
-        if report.state == "silent":
-            condition = "silent" if rank in receivers else "lost"
-        elif report.state == "starting" and active:
+    for row, condition in zip(rows, states, strict=True):
+        rank, is_working = row.rank, condition in ACTIVE_STATES and not is_blocked
+        if condition == "silent" and rank not in receivers and traits.gossips:
+            condition = "lost"
+        elif condition == "starting" and row.restarts and snapshot.num_active:
             condition = "catching up"
-        elif report.state in ACTIVE:
-            condition = _judge_active(rank, report, speeds, is_bypassed=rank in bypassed)
+        elif condition in ACTIVE_STATES:
+            condition = "waiting" if is_blocked else _judge_active(row, speeds, is_bypassed=rank in bypassed)
         learners.append(
             Learner(
                 rank=rank,
                 role=traits.role(rank),
-                node=report.node,
+                node=row.node,
                 condition=condition,
-                is_bypassed=rank in bypassed,
-                detail=report.detail or text(report.status, worker_status.COMPLAINT),
-                steps=count(report.status, worker_status.STEPS),
-                steps_per_second=number(report.status, worker_status.STEPS_PER_SECOND) if rank in active else None,
-                mean_return=number(report.status, worker_status.MEAN_RETURN),
+                is_bypassed=rank in bypassed and condition != "starting",
+                detail=row.detail,
+                steps=row.steps,
+                steps_per_second=row.steps_per_second if is_working else None,
+                sent_bytes_per_second=row.sent_bytes_per_second if is_working else None,
+                mean_return=row.mean_return,
             )
         )
     shape = plan.spec.topology.type if traits.gossips else "Star" if traits.server_role else "All-reduce"
@@ -81,33 +64,28 @@ def build_ring(plan: RunPlan, reports: Mapping[int, Report]) -> Ring:
     return Ring(shape=shape, learners=learners, edges=shown, omitted_edges=len(edges) - len(shown))
 
 
-def _judge_active(rank: int, report: Report, speeds: Mapping[int, float], *, is_bypassed: bool) -> Condition:
-    if number(report.status, "isolatedSeconds") or report.status.get("isolated") is True:
+def _judge_active(row: LearnerRow, speeds: Mapping[int, float], *, is_bypassed: bool) -> str:
+    if row.is_isolated:
         return "isolated"
-    if is_bypassed:  # it is back, and its in-peers have not found it yet
+    if is_bypassed:  # its in-peers have not found it yet
         return "catching up"
-    if report.state == "waiting":
+    if row.state == "waiting":
         return "waiting"
-    if number(report.status, worker_status.STALLED_SECONDS) or report.status.get("stall"):
-        return "stalled"
-    others = [speed for other, speed in speeds.items() if other != rank]
-    # A speed of 0 has not been measured yet.
-    is_slow = bool(others) and 0 < speeds.get(rank, 0) < SLOW_SHARE * statistics.median(others)
+    others = [speed for rank, speed in speeds.items() if rank != row.rank]
+    is_slow = bool(others) and row.rank in speeds and speeds[row.rank] < SLOW_SHARE * statistics.median(others)
     return "slow" if is_slow else "training"
 
 
-def _find_edges(plan: RunPlan, reports: Mapping[int, Report]) -> list[Edge]:
+def _find_edges(plan: RunPlan, rows: Sequence[LearnerRow], states: Sequence[str]) -> list[Edge]:
     """Return the edges that senders report, and the planned ones of those that were not asked or have ended."""
     edges: list[Edge] = []
-    present = {rank for rank in plan.ranks if reports[rank].state not in ("lost", "starting")}
-    for learner in plan.learners:
-        report, planned = reports[learner.rank], set(learner.out_peers)
-        reported = report.status.get("outPeers")
-        if report.state in ACTIVE and isinstance(reported, list):
-            peers = sorted(present.intersection(map(count, reported)))
+    present = {rank for rank, state in enumerate(states) if state not in ("lost", "starting")}
+    for learner, row, state in zip(plan.learners, rows, states, strict=True):
+        if state in (*ACTIVE_STATES, "stalled") and row.out_peers is not None:
+            peers, planned = sorted(present.intersection(row.out_peers)), set(learner.out_peers)
             edges += (Edge(learner.rank, peer, "used" if peer in planned else "bypass") for peer in peers)
-        elif learner.rank in present and report.state != "silent":
-            peers = [peer for peer in learner.out_peers if peer in present and reports[peer].state != "silent"]
+        elif learner.rank in present and state != "silent":
+            peers = [peer for peer in learner.out_peers if peer in present and states[peer] != "silent"]
             edges += (Edge(learner.rank, peer, "planned") for peer in peers)
     return edges
 

@@ -2,9 +2,10 @@
 
     /, /static/NAME                            the page
     /api/sources                               the sources, and the reason why there is no cluster
-    /api/runs?source=S                         these four answer {value, error}; see `Reading`
+    /api/runs?source=S                         these five answer {value, error}; see `Reading`
     /api/run?source=S&run=ID
-    /api/history?source=S&run=ID
+    /api/history?source=S&run=ID&metric=M&axis=A
+    /api/compare?runs=S:ID&runs=S:ID&metric=M&axis=A
     /api/log?source=S&run=ID&rank=N
     /result?source=S&run=ID&name=NAME          the report or a video
 
@@ -20,7 +21,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -28,10 +29,12 @@ from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from gala import names
+from gala.dashboard.history import Compared, Comparison, build_comparison
 from gala.dashboard.model import RESULT_TYPES, Source, list_results
 from gala.dashboard.refresher import Refresher
 from gala.errors import GalaError, NotFoundError, UnreachableError, UsageError
 from gala.processes.ports import LOOPBACK
+from gala.report import metrics
 
 DEFAULT_PORTS: Final = range(7080, 7180)
 STATIC: Final = Path(__file__).with_name("static")
@@ -42,6 +45,8 @@ _RANGE: Final = re.compile(r"bytes=(\d{1,15})-(\d{0,15})", re.ASCII)
 _PAGE_POLICY: Final = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 _RESULT_POLICY: Final = "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'"
 """A report may come from a storage that others write to. It runs no script, and does not get the page's origin."""
+_ESCAPES: Final = re.compile(r"\x1b(\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(\x07|\x1b\\))")
+"""The colours and other commands to a terminal in a log."""
 _CHUNK_BYTES: Final = 1 << 20
 
 
@@ -105,18 +110,24 @@ class _Handler(BaseHTTPRequestHandler):
             self._send_json({"value": {"sources": sources, "note": self.server.note}})
         else:
             try:
-                self._answer(path, dict(parse_qsl(query)))
+                self._answer(path, query)
             except GalaError as error:
                 self._send_text(HTTPStatus.NOT_FOUND, str(error))
 
-    def _answer(self, path: str, query: Mapping[str, str]) -> None:
-        source, run, rank = (
-            self.server.sources.get(query.get("source", "")),
-            query.get("run", ""),
-            query.get("rank", ""),
+    def _answer(self, path: str, encoded: str) -> None:
+        pairs = parse_qsl(encoded)
+        query = dict(pairs)
+        metric, x = (
+            query.get("metric", metrics.RETURN),
+            metrics.SECONDS if query.get("axis") == "time" else metrics.STEPS,
         )
-        if source is None:
-            raise NotFoundError("there is no such page or source")
+        if path == "/api/compare":
+            ids = [value.partition(":") for name, value in dict.fromkeys(pairs) if name == "runs"]
+            runs = [(self._find_source(source), run) for source, _, run in ids]
+            seconds = max((source.refresh_seconds for source, _ in runs), default=0.0)
+            self._send_reading(lambda: _compare(runs, metric, x), seconds)
+            return
+        source, run, rank = self._find_source(query.get("source", "")), query.get("run", ""), query.get("rank", "")
         if path == "/result":
             folder, name = source.find_folder(run), query.get("name", "")
             if name not in list_results(folder):
@@ -126,13 +137,21 @@ class _Handler(BaseHTTPRequestHandler):
         reads: dict[str, Callable[[], object]] = {
             "/api/runs": source.list_runs,
             "/api/run": lambda: source.read_run(run),
-            "/api/history": lambda: source.read_history(run),
+            "/api/history": lambda: source.read_history(run, metric, x),
         }
         if re.fullmatch(r"[0-9]{1,4}", rank) and int(rank) < names.MAX_LEARNERS:
-            reads["/api/log"] = lambda: source.read_log(run, int(rank))
+            reads["/api/log"] = lambda: [_ESCAPES.sub("", line) for line in source.read_log(run, int(rank))]
         if path not in reads:
             raise NotFoundError("there is no such page")
-        value, error = self.server.refresher.get((path, source.title, run, rank), reads[path], source.refresh_seconds)
+        self._send_reading(reads[path], source.refresh_seconds)
+
+    def _find_source(self, name: str) -> Source:
+        if name not in self.server.sources:
+            raise NotFoundError("there is no such page or source")
+        return self.server.sources[name]
+
+    def _send_reading(self, read: Callable[[], object], seconds: float) -> None:
+        value, error = self.server.refresher.get(self.path, read, seconds)
         problem = error and {"message": str(error), "is_unreachable": isinstance(error, UnreachableError)}
         self._send_json({"value": value, "error": problem})
 
@@ -169,6 +188,14 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Security-Policy", policy)
         self.send_header("X-Content-Type-Options", "nosniff")
         self.send_header("Cache-Control", "no-store")
+
+
+def _compare(runs: Sequence[tuple[Source, str]], metric: str, x: str) -> Comparison:
+    compared = []
+    for source, run in runs:
+        with contextlib.suppress(NotFoundError):  # it was deleted after the user had selected it
+            compared.append(Compared(source.read_run(run), source.read_records(run)))
+    return build_comparison(compared, metric, x)
 
 
 def _list_fields(record: Any) -> dict[str, Any]:

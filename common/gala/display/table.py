@@ -128,7 +128,9 @@ class RunSnapshot:
     @property
     def steps_per_second(self) -> float:
         """The throughput of all learners together."""
-        return 0.0 if self.blockers else math.fsum(row.steps_per_second or 0.0 for row in self.learners)
+        # A learner measures its speed after an update, so that of one which keeps waiting is out of date.
+        is_idle = self.blockers or all(row.state != "training" for row in self.learners)
+        return 0.0 if is_idle else math.fsum(row.steps_per_second or 0.0 for row in self.learners)
 
     @property
     def mean_return(self) -> float | None:

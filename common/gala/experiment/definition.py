@@ -147,7 +147,9 @@ class ExperimentSpec(Section):
     """The experiment's runs and figures."""
 
     description: str = Field(default="", max_length=4000, description="A description for the report.")
-    figures: Annotated[tuple[Figure, ...], Field(min_length=1)] = Field(description="The figures in the report.")
+    figures: Annotated[tuple[Figure, ...], Field(min_length=1)] = Field(
+        default=("curves", "scores"), description="The figures in the report."
+    )
     base: FreeObject = Field(description="The GalaRun spec fields that all runs share.")
     matrix: Annotated[Matrix, Field(min_length=1)] = Field(
         description="Factor -> levels. A level is a value, or a mapping of label and set; 1..10 stands for ten seeds."

@@ -6,6 +6,7 @@ the same command resumes after a stop, a crash or a reboot.
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import deque
 from collections.abc import Iterable
@@ -32,6 +33,8 @@ from gala.experiment.matrix import Expansion, PlannedRun
 from gala.experiment.table import build_live_view, format_progress_line
 from gala.formats.experiment_index import RunEntry
 from gala.processes.signals import Interrupts
+from gala.report.experiment import read_experiment
+from gala.report.read import read_latest
 from gala.run_folder import summaries
 from gala.support.safe_json import count, json_file, text
 
@@ -313,6 +316,7 @@ class _Runner:
         page, reason = summaries.write_report(self._folder.path)
         report = f"  {'report':<15} {summaries.format_path(page) if page else reason}"
         if any(entry.state != "finished" for entry in entries):
+            self._print_best()
             print_line(self._console, report)
         if failed:
             head = f"{len(failed)} of {len(entries)} runs have failed, {done} are done; the same command tries again"
@@ -324,9 +328,16 @@ class _Runner:
                 "the same command resumes"
             )
         print_line(self._console, f"{self._index.name}: all {len(entries)} runs are done.")
+        self._print_best()
         print_line(self._console, report)
         print_line(self._console, f"  {'figures':<15} {', '.join(self._index.figures)}")
         return 0
+
+    def _print_best(self) -> None:
+        with contextlib.suppress(UsageError):  # the disk was too full for the index
+            for best, doubt in read_experiment(self._folder.path, read_latest).name_best():
+                print_line(self._console, f"  {'best':<15} {best}")
+                print_line(self._console, f"  {'':<15} {doubt}")
 
     def _write_index(self) -> None:
         self._last_write = time.monotonic()

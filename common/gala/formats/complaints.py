@@ -6,7 +6,7 @@ show complaints of any kind, so a new kind needs no change in them. A worker's /
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from gala.formats.notices import GENERAL, Notice, parse_notice
@@ -25,7 +25,7 @@ UNSAVED: Final = (CHECKPOINT_FAILED, METRICS_NOT_SAVED)
 """The kinds which show that training is not being saved. A full disk hits the metrics before a checkpoint is due."""
 MAX_COMPLAINTS: Final = 8
 CONTINUES: Final = "; training continues"
-"""The end of most messages, which is left out once the learner has ended."""
+"""Follows a message in a log or a terminal while the learner trains."""
 
 
 def write_complaints(messages: Mapping[str, str]) -> dict[str, Any]:
@@ -42,3 +42,9 @@ def read_complaints(answer: Mapping[str, Any]) -> tuple[Notice, ...]:
     pairs = [(each.get("kind"), each.get("message")) for each in found]
     parsed = (parse_notice(*pair) for pair in pairs or [(GENERAL, at(answer, COMPLAINT))])
     return tuple(filter(None, parsed))
+
+
+def find_unsaved(complaints: Iterable[tuple[str, str]]) -> str:
+    """Return the message that best explains a rollback, among (kind, message) pairs; empty if none does."""
+    messages = dict(complaints)
+    return next((messages[kind] for kind in UNSAVED if kind in messages), "")

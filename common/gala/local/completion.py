@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from gala import names
-from gala.display import remarks
 from gala.display.console import print_line
 from gala.errors import RunError, UsageError
 from gala.local.process import WorkerProcess
@@ -49,7 +48,7 @@ def _report_stop(session: Session) -> int:
     how = "killed" if session.interrupts.is_repeated else "stopped"
     steps = session.directory.saved_steps()  # may be fewer than were taken, after a kill or on a full disk
     rest = f"; {session.resume_command} resumes"
-    if (lost := session.rollbacks.current) is not None:
+    if (lost := session.monitor.rollbacks.current) is not None:
         rest = f", but nothing is saved; {session.resume_command} starts over"
         if steps:
             rest = f", but only {steps:,} are saved; {session.resume_command} resumes from there"
@@ -60,7 +59,7 @@ def _report_stop(session: Session) -> int:
 
 
 def _finish(session: Session) -> int:
-    session.global_steps = max(session.global_steps, session.ends_at or session.run.spec.total_steps)
+    session.monitor.global_steps = max(session.monitor.global_steps, session.ends_at or session.run.spec.total_steps)
     session.note = "the learners have finished; averaging and evaluating the final model"
     session.display.log(session.note)
     trained_seconds = session.record.wall_seconds
@@ -68,15 +67,15 @@ def _finish(session: Session) -> int:
     environment = {names.ENV_THREADS: str(session.cores), names.ENV_OUTPUT_DIR: str(session.directory.path)}
     completed = finalize(
         session.directory,
-        session.commands.finalize,
-        {**session.environment, **environment},
+        session.options.commands.finalize,
+        {**session.options.environment, **environment},
         session.interrupts,
         on_progress=partial(_on_evaluation_progress, session),
         resume_command=session.resume_command,
     )
     if not completed:
         return _report_stop(session)
-    session.show_remarks(remarks.list_remarks(json_file(session.directory.card_file), session.notices))
+    session.monitor.show_remarks_of(json_file(session.directory.card_file))
     session.note = ""
     session.refresh_display(time.monotonic(), always=True)
     missed = summaries.check_min_return(
@@ -89,9 +88,14 @@ def _finish(session: Session) -> int:
     session.close_trackers(trackers.RESULT_SECONDS, lambda: bool(session.interrupts.received))
     session.display.close()
     for line in summaries.format_summary(
-        session.directory, session.run, session.source, trained_seconds, report, next_steps=session.next_steps
+        session.directory,
+        session.run,
+        session.options.source,
+        trained_seconds,
+        report,
+        next_steps=session.options.next_steps,
     ):
-        print_line(session.console, line)
+        print_line(session.options.console, line)
     if missed:
         raise RunError(missed)
     return 0
@@ -134,10 +138,10 @@ def _on_evaluation_progress(session: Session, progress: str) -> None:
 def shut_down(session: Session) -> None:
     """Stop all workers after an error, giving each time to write a checkpoint. None may outlive the launcher."""
     try:
-        until = time.monotonic() + session.timeouts.stop
+        until = time.monotonic() + session.options.timeouts.stop
         session.supervisor.stop(time.monotonic())
         while session.supervisor.pids and time.monotonic() < until and not session.interrupts.is_repeated:
-            session.interrupts.wait(session.intervals.tick)
+            session.interrupts.wait(session.options.intervals.tick)
             session.supervisor.poll(time.monotonic())
     finally:
         session.supervisor.kill()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -19,11 +20,11 @@ from gala import code, names
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
-from gala.errors import RunError, UsageError, describe_io_error, require_training, translate_read_errors
+from gala.errors import GalaError, RunError, UsageError, describe_io_error, require_training, translate_read_errors
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
-from gala.local.session_state import CallbackError, Commands, LauncherIntervals, Session
+from gala.local.session_state import CallbackError, Commands, LauncherIntervals, LaunchOptions, Session
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
@@ -90,23 +91,26 @@ def start(
         return 0
     stored = None
     try:
-        if run.spec.run_policy.suspend:
-            raise UsageError(
-                "spec.runPolicy.suspend: is true, so there is nothing to start; add --set spec.runPolicy.suspend=false"
-            )
         with _remove_if_unused(directory):
+            if run.spec.run_policy.suspend:
+                raise UsageError(
+                    "spec.runPolicy.suspend: is true, so there is nothing to start; "
+                    "add --set spec.runPolicy.suspend=false"
+                )
             packed = code.prepare_local(run, relative_to, files=files, echo=partial(print_line, console))
             run = packed.run
             if run.spec.storage is not None:
                 stored = StoredRun(directory, run, force=force, report=Display(console, live=False).log)
-        if not force and directory.has_results():
-            run = with_defaults_of_plan(directory, run)
-        run = shrink(run) if debug else run
+            if not force and directory.has_results():
+                run = with_defaults_of_plan(directory, run)
+            run = shrink(run) if debug else run
         uid = "" if stored is None else stored.uid
+        with _remove_if_unused(directory):  # a run that has just been restored from its storage stays
+            admission = admit(directory, run, force=force, grace_seconds=timeouts.leave, asked=asked, uid=uid)
         launcher = Launcher(
             run=run,
             directory=directory,
-            admission=admit(directory, run, force=force, grace_seconds=timeouts.leave, asked=asked, uid=uid),
+            admission=admission,
             console=console,
             source=source,
             commands=commands or Commands(),
@@ -152,26 +156,29 @@ def _merge_environments(first: Mapping[str, str], second: Mapping[str, str]) -> 
     return {**second, **first} | ({"PYTHONPATH": os.pathsep.join(paths)} if paths else {})
 
 
-class Launcher(Session):
-    """A session and the order of its phases."""
+class Launcher(LaunchOptions):
+    """A session's options and the order of its phases."""
 
     def run_to_end(self) -> int:
         """Start the workers, wait until they have exited and return the exit code. Call it once; raises as `start`."""
-        with contextlib.closing(self), self.interrupts, self.display:
-            warnings = preparation.prepare(self)
+        with contextlib.closing(Session(self)) as session, session.interrupts, session.display:
+            session.take_snapshot(time.monotonic())
+            warnings = preparation.prepare(session)
             if warnings is None:
-                return self.interrupts.exit_code
+                return session.interrupts.exit_code
             try:
-                preparation.announce_start(self)
-                self.show_remarks(map(remarks.format_notice, warnings))
-                return completion.conclude(self, WatchLoop(self).run())
+                preparation.announce_start(session)
+                session.monitor.show_remarks(map(remarks.format_notice, warnings))
+                return completion.conclude(session, WatchLoop(session).run())
             except OSError as error:
-                completion.shut_down(self)
-                raise RunError(describe_io_error("the launcher", error) + self.restore_replaced_run()) from error
-            except BaseException:
-                completion.shut_down(self)
+                completion.shut_down(session)
+                raise RunError(describe_io_error("the launcher", error) + session.restore_replaced_run()) from error
+            except BaseException as error:
+                if isinstance(error, GalaError):
+                    session.record_failure(error)
+                completion.shut_down(session)
                 raise
             finally:
-                self.close_trackers(trackers.STOP_SECONDS, lambda: self.interrupts.is_repeated)
+                session.close_trackers(trackers.STOP_SECONDS, lambda: session.interrupts.is_repeated)
                 if self.stored is not None:
-                    self.stored.store_rest(lambda: self.interrupts.is_repeated)
+                    self.stored.store_rest(lambda: session.interrupts.is_repeated)

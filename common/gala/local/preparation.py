@@ -25,18 +25,18 @@ def prepare(session: Session) -> list[str] | None:
     """
     previous: dict[Path, bytes | None] = {}
     try:
-        if not session.admission.resumed:
+        if not session.options.admission.resumed:
             session.write_record("running")  # first, so that the folder is recognised as a run after a kill
             conventions.mark_new_run(session.directory.path)
         elif session.record.state in ("running", "suspended"):
             session.write_record("stopped")  # its launcher was killed; `amend` must not pass changes to this one yet
-        for name, content in session.files.items():
+        for name, content in session.options.files.items():
             path = session.directory.path / name
             previous[path] = path.read_bytes() if path.exists() else None
             atomic.make_folder(path.parent)
             atomic.replace(path, content)
         # The fork server imports torch while the environment is checked.
-        if session.commands.worker == Commands().worker and not session.debug:
+        if session.options.commands.worker == Commands().worker and not session.options.debug:
             environment = session.build_environment(0)
             del environment[names.ENV_RANK], environment[names.ENV_INCARNATION]  # /proc would show them for all forks
             session.fork_server = start_fork_server(environment, choose_directory(environment, session.directory.path))
@@ -52,14 +52,14 @@ def prepare(session: Session) -> list[str] | None:
 
 
 def _check_environment(session: Session) -> list[str]:
-    if session.run.spec.trainer is not None or session.debug or not session.commands.check:
+    if session.run.spec.trainer is not None or session.options.debug or not session.options.commands.check:
         return []
     return check_environment(
         session.run.spec,
-        [*session.commands.check, "--conventions", str(conventions.read(session.directory.path))],
-        {**session.environment, names.ENV_OUTPUT_DIR: str(session.directory.path)},
+        [*session.options.commands.check, "--conventions", str(conventions.read(session.directory.path))],
+        {**session.options.environment, names.ENV_OUTPUT_DIR: str(session.directory.path)},
         session.interrupts,
-        timeout_seconds=session.timeouts.check,
+        timeout_seconds=session.options.timeouts.check,
         report=session.display.log,
     )
 
@@ -68,7 +68,7 @@ def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -
     """Restore the files of a resumed or replaced run, or remove a new one. Return a message suffix, or ""."""
     if session.directory.is_lock_lost():
         return ""
-    if session.admission.resumed:
+    if session.options.admission.resumed:
         for path, content in previous.items():
             if content is None:
                 path.unlink(missing_ok=True)
@@ -84,7 +84,7 @@ def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -
 def announce_start(session: Session) -> None:
     """Show what is about to train, and what has changed since the last session."""
     spec = session.run.spec
-    verb = "resumes" if session.admission.resumed else "starts"
+    verb = "resumes" if session.options.admission.resumed else "starts"
     size = f"{spec.learners} learners"
     if spec.trainer is None:
         size += f" x {spec.environment.simulators} simulators"
@@ -94,5 +94,5 @@ def announce_start(session: Session) -> None:
         f"output goes to {summaries.format_path(session.directory.path)}"
         + ("" if session.stored is None else f" and {session.stored.uri}")
     )
-    if session.admission.changes:
-        session.display.log("changed: " + describe_changes(session.admission.changes))
+    if session.options.admission.changes:
+        session.display.log("changed: " + describe_changes(session.options.admission.changes))

@@ -44,9 +44,8 @@ class RollbackWatch:
         steps, rank = max((each.parsed.global_steps, rank) for rank, each in before.items())
         if (saved := saved_steps()) < steps:
             # On a full disk the log has no last line, but the learner has complained.
-            said = dict(before[rank].parsed.complaints)
             cause = f"learner {rank} {supervisor.unsaved_exits[rank]}"
-            if complaint := next(filter(None, map(said.get, complaints.UNSAVED)), None):
-                cause = f"learner {rank} ended unsaved: {complaint.removesuffix(complaints.CONTINUES)}"
+            if complaint := complaints.find_unsaved(before[rank].parsed.complaints):
+                cause = f"learner {rank} ended unsaved: {complaint}"
             self.current = Rollback(steps, saved, cause)
         return self.current

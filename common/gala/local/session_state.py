@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import queue
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from rich.console import Console
 
 from gala import names
-from gala.display import remarks
 from gala.display.console import Display
 from gala.display.table import RunSnapshot
 from gala.errors import RunError
+from gala.formats.run_events import record_crash, record_event
 from gala.local import status
 from gala.local.admission import Admission
 from gala.local.debug import InProcessWorker, find_rank
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
+from gala.local.monitor import Monitor
 from gala.local.process import WorkerProcess
-from gala.local.rollbacks import RollbackWatch
-from gala.local.status import StatusPoller
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Supervisor
 from gala.plan import LearnerPlan
@@ -33,7 +32,6 @@ from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
 from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
 from gala.run_folder import summaries
-from gala.run_folder.logs import record_crash
 from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
 from gala.support.cores import available_cores, threads_per_learner
@@ -68,9 +66,9 @@ class LauncherIntervals:
     """Between plain progress lines."""
 
 
-@dataclass(kw_only=True)
-class Session:
-    """One session of a run, from admission until the launcher exits."""
+@dataclass(frozen=True, kw_only=True)
+class LaunchOptions:
+    """All that is settled when a session begins. `gala.local.start` describes most fields."""
 
     run: GalaRun
     directory: RunDirectory
@@ -81,72 +79,65 @@ class Session:
     timeouts: SupervisorTimeouts
     intervals: LauncherIntervals
     force: bool = False
-    """Whether the command had --force, so that repeating it would delete this session's results."""
     generated_name: bool = False
-    """Whether the run's name is random, so that repeating the command would start another run."""
     environment: Mapping[str, str] = field(default_factory=dict)
     on_progress: Callable[[RunSnapshot], None] | None = None
     next_steps: bool = True
     files: Mapping[str, bytes] = field(default_factory=dict)
     stored: StoredRun | None = None
     debug: bool = False
-    """Whether one learner runs in this process."""
-    ports: PortReservation = field(default_factory=PortReservation)
-    poller: StatusPoller = field(default_factory=StatusPoller)
-    rollbacks: RollbackWatch = field(default_factory=RollbackWatch)
-    interrupts: Interrupts = field(default_factory=Interrupts)
-    fork_server: ForkServer | None = None
-    _trackers: trackers.Trackers | None = None
-    _tracker_lines: queue.SimpleQueue[str] = field(default_factory=queue.SimpleQueue)
-    note: str = ""
-    failure: str = ""
-    _incarnation: int = 0
-    _warnings: set[str] = field(default_factory=set)
-    """The warnings in the workers' latest statuses."""
-    _remarks: set[str] = field(default_factory=set)
-    """The lines about the network and the notices that have been shown."""
-    notices: dict[str, str] = field(default_factory=dict)
-    suspended: bool = False
-    """Whether the run is suspended or its workers are stopping for a suspension."""
-    directory_released: bool = False
-    """Whether the directory is gone or holds the replaced run again. Nothing more may be written to it."""
-    was_changed: bool = False
-    """Whether the document changed during this session, through an edit or another `gala run`."""
 
-    def __post_init__(self) -> None:
-        self.record = self.admission.record
+
+class Session:
+    """The changing state of one session of a run, from admission until the launcher exits."""
+
+    def __init__(self, options: LaunchOptions) -> None:
+        self.options, self.directory, self.stored = options, options.directory, options.stored
+        self.run = options.run
+        """The document, with the changes since the start."""
+        self.record = options.admission.record
         self.record.is_ending = False
         self.ends_at: int | None = None
-        self.global_steps = self.directory.saved_steps()
+        self.note = ""
+        self.failure = ""
+        """The reason why the launcher itself has stopped the workers; see `fail`."""
+        self.suspended = False
+        """Whether the run is suspended or its workers are stopping for a suspension."""
+        self.was_changed = False
+        """Whether the document changed during this session, through an edit or another `gala run`."""
         self.cores = available_cores()
-        self.display = Display(self.console, line_seconds=self.intervals.line, live=not self.debug)
+        self.ports = PortReservation()
+        self.interrupts = Interrupts()
+        self.fork_server: ForkServer | None = None
+        self.display = Display(options.console, line_seconds=options.intervals.line, live=not options.debug)
+        self.monitor = Monitor(self.directory, self.display)
         self.supervisor = Supervisor(
             spawn=self._spawn,
             report=self.display.log,
             record_crash=lambda rank, cause, log: record_crash(self.directory.learner(rank), cause, log),
-            has_joined=lambda learner: status.has_joined(learner, self.poller.statuses),
-            reported_total_steps=lambda learner: status.reported_total_steps(learner, self.poller.statuses),
-            timeouts=self.timeouts,
+            has_joined=lambda learner: status.has_joined(learner, self.monitor.poller.statuses),
+            reported_total_steps=lambda learner: status.reported_total_steps(learner, self.monitor.poller.statuses),
+            timeouts=options.timeouts,
         )
-        self.counted_until = time.monotonic()
-        self._next_poll = self.next_record = float("-inf")
         self.energy = EnergyMeter(
             file=self.directory.path / names.ENERGY_FILE,
             gpus=self.run.spec.worker.gpus > 0,
             wall_seconds=self.record.wall_seconds,
         )
+        self.counted_until = time.monotonic()
+        self._next_poll = self.next_record = float("-inf")
+        self._incarnation = 0
+        self._is_released = False
+        """Whether the directory is gone or holds the replaced run again. Nothing more may be written to it."""
+        self._trackers: trackers.Trackers | None = None
+        self._tracker_lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def close(self) -> None:
-        """End the fork server and the polling, and free the ports."""
+        """End the fork server and the monitor, and free the ports."""
         if self.fork_server is not None:
             self.fork_server.close()
-        self.poller.close()
+        self.monitor.close()
         self.ports.close()
-
-    def show_remarks(self, lines: Iterable[str]) -> None:
-        """Show those of the lines that have not been shown yet."""
-        for line in remarks.take_new(lines, self._remarks):
-            self.display.log(line)
 
     def start_trackers(self) -> None:
         """Start the processes of `spec.tracking`."""
@@ -154,15 +145,15 @@ class Session:
             self.run.spec.tracking,
             [self.directory.path],
             on_message=lambda line, is_problem: self._tracker_lines.put(line),
-            environment=self.environment,
+            environment=self.options.environment,
             log=self.directory.path / trackers.LOG_FILE,
         )
 
     def close_trackers(self, seconds: float, give_up: Callable[[], bool]) -> None:
         """Let the trackers receive the rest of the run, and its state in run.json."""
-        unsent = self._trackers.close(0 if self.directory_released else seconds, give_up) if self._trackers else []
+        unsent = self._trackers.close(0 if self._is_released else seconds, give_up) if self._trackers else []
         self._show_tracker_lines()
-        for name in () if self.directory_released else unsent:
+        for name in () if self._is_released else unsent:
             self.display.log(
                 f"{trackers.TITLES[name]} lacks a part of the run; send it later with: "
                 f"python -m gala_worker.tracking {name} {summaries.format_path(self.directory.path)}"
@@ -182,7 +173,7 @@ class Session:
         """End the run if its directory was removed or renamed, since the next run of this name would share the path."""
         if not self.directory.is_lock_lost():
             return
-        self.directory_released = True
+        self._is_released = True
         if self.stored is not None:
             self.stored.stop_mirroring()
         if not self.directory.plan_file.exists():
@@ -197,69 +188,64 @@ class Session:
         """Stop the workers if the run has used up `activeDeadlineSeconds`."""
         deadline = self.run.spec.run_policy.active_deadline_seconds
         if deadline is not None and self.record.wall_seconds >= deadline:
-            self.failure = (
+            failure = (
                 f"spec.runPolicy.activeDeadlineSeconds: the run has used up its {deadline:,} s; raise it to resume"
             )
-            self.note = "stopping: the deadline has passed"
-            self.supervisor.stop(now)
+            self.fail(failure, "the deadline has passed", now)
+
+    def fail(self, failure: str, note: str, now: float) -> None:
+        """Stop the workers. `note` is shown meanwhile, and `failure` is the error with which the session ends."""
+        self.failure, self.note = failure, f"stopping: {note}"
+        self.supervisor.stop(now)
+
+    def record_failure(self, error: Exception) -> None:
+        """Keep the error that ends the session, for those who open the run later."""
+        if not self._is_released:
+            record_event(self.directory.path, "failed", str(error))
 
     def _spawn(self, learner: LearnerPlan) -> GuardedProcess:
         # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.
         self._incarnation = max(self._incarnation + 1, time.time_ns() // 1_000_000)
         environment = self.build_environment(learner.rank)
-        environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.environment))
+        environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.options.environment))
         log = self.directory.learner(learner.rank) / names.LOG_FILE
-        if self.debug and learner.rank == find_rank(self.run.spec):
+        if self.options.debug and learner.rank == find_rank(self.run.spec):
             return InProcessWorker(environment, log)
-        return WorkerProcess(self.commands.worker, environment, log, fork_server=self.fork_server)
+        return WorkerProcess(self.options.commands.worker, environment, log, fork_server=self.fork_server)
 
     def build_environment(self, rank: int) -> dict[str, str]:
         """Return the variables that are added for a rank's worker."""
         threads = threads_per_learner(self.run.spec.learners, self.cores)
         return {
-            **self.environment,
+            **self.options.environment,
             **build_worker_environment(rank, threads, self._incarnation),
             names.ENV_PLAN_FILE: str(self.directory.plan_file),
             names.ENV_OUTPUT_DIR: str(self.directory.path),
         }
 
+    def take_snapshot(self, now: float, evaluation: str = "") -> RunSnapshot:
+        """Poll the workers, and publish and return the run's state."""
+        note = "; ".join(filter(None, (self.note, self.stored.describe_outage() if self.stored else "")))
+        snapshot = self.monitor.observe(self.run, self.supervisor, self.ends_at, self.record.wall_seconds, note, now)
+        state = "Stopping" if self.is_stopping else "Finishing" if self.record.is_ending else snapshot.state
+        snapshot = replace(snapshot, state=state, evaluation=evaluation)
+        self.monitor.publish(snapshot)
+        return snapshot
+
     def refresh_display(self, now: float, *, always: bool = False, evaluation: str = "") -> None:
-        """Poll the workers and show the run's state, if that is due."""
+        """Take a snapshot, and give it to the terminal and `on_progress`, if that is due."""
         if now < self._next_poll and not always:
             return
-        self._next_poll = now + self.intervals.poll
-        learners = self.supervisor.learners.values()
-        self.poller.poll(learner.plan for learner in learners if learner.process is not None)
-        outage = "" if self.stored is None else self.stored.describe_outage()
-        snapshot = status.build_snapshot(
-            self.run,
-            list(learners),
-            self.poller.statuses,
-            self.global_steps,
-            self.ends_at,
-            self.record.wall_seconds,
-            "; ".join(filter(None, (self.note, outage))),
-            now,
-            self.directory.saved_steps,
-        )
-        for polled in self.poller.statuses.values():
-            self.show_remarks(remarks.list_remarks(polled.status, self.notices))
-        self._show_tracker_lines()
-        self.global_steps = snapshot.global_steps
-        warnings = status.collect_warnings(self.poller.statuses)
-        for warning in warnings - self._warnings:
-            self.display.log(warning)
-        self._warnings = warnings
-        if rollback := self.rollbacks.check(self.supervisor, self.poller.statuses, self.directory.saved_steps, now):
-            self.display.log(str(rollback))
+        self._next_poll = now + self.options.intervals.poll
+        snapshot = self.take_snapshot(now, evaluation)
         if training := [row for row in snapshot.learners if row.state == "training"]:
             self.directory.discard_replaced()
             self.supervisor.has_trained |= any(row.steps for row in training)
-        snapshot = replace(snapshot, evaluation=evaluation)
+        self._show_tracker_lines()
         self.display.show(snapshot, now=now)
-        if self.on_progress is not None:
+        if self.options.on_progress is not None:
             try:
-                self.on_progress(snapshot)
+                self.options.on_progress(snapshot)
             except BaseException as error:
                 self.record.state = "stopped"  # the caller's way to end a run early, which is not a failure
                 if isinstance(error, OSError):
@@ -274,13 +260,13 @@ class Session:
 
     def write_record(self, state: State) -> None:
         """Write run.json."""
-        if self.directory_released:
+        if self._is_released:
             return
         self.record.state = state
         self.record.worker_pids = self.supervisor.pids
         self.record.is_stopping = self.is_stopping
         self.record.energy = self.energy.describe_sources()
-        self.next_record = time.monotonic() + self.intervals.record
+        self.next_record = time.monotonic() + self.options.intervals.record
         try:
             self.directory.write_record(self.record)
         except OSError as error:
@@ -290,12 +276,12 @@ class Session:
     @property
     def resume_command(self) -> str:
         """The command that resumes the run, for messages."""
-        is_same = not (self.force or self.generated_name or self.was_changed)
+        is_same = not (self.options.force or self.options.generated_name or self.was_changed)
         return summaries.build_resume_command(self.directory, self.run, is_same=is_same)
 
     def restore_replaced_run(self) -> str:
         """Restore the run that --force set aside, if this one never trained. Return a message suffix, or ""."""
         if self.stored is not None and self.directory.has_replaced():
             self.stored.stop_mirroring()
-        self.directory_released = self.directory.restore_replaced()
-        return "; the previous run has been restored" if self.directory_released else ""
+        self._is_released = self.directory.restore_replaced()
+        return "; the previous run has been restored" if self._is_released else ""

@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final
 
+from gala.algorithms import ALGORITHMS
 from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, FAULTY_STATES, LearnerRow, RunSnapshot, describe_topology
-from gala.formats.worker_status import WorkerStatus, run_mean_return
+from gala.formats.complaints import CONTINUES
+from gala.formats.worker_status import STATE, WorkerStatus, run_mean_return
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
 from gala.spec import GalaRun
@@ -51,19 +53,27 @@ class StatusPoller:
         self._pool = ThreadPoolExecutor(max_workers=8, thread_name_prefix="status")
         self._pending: dict[int, Future[dict[str, Any] | None]] = {}
         self.statuses: dict[int, PolledStatus] = {}
+        self.unanswered_seconds: dict[int, float] = {}
+        """By rank: the timeouts of its last failed requests. Unlike a status's age, it omits the launcher's pauses."""
 
     def poll(self, learners: Iterable[LearnerPlan]) -> None:
         """Collect completed responses, then send a request to every learner that has none pending."""
-        for rank, pending in list(self._pending.items()):
-            if pending.done():
-                del self._pending[rank]
-                status = pending.result()
-                if status is not None:
-                    self.statuses[rank] = PolledStatus(status, time.monotonic())
+        for rank in [rank for rank, pending in self._pending.items() if pending.done()]:
+            try:
+                status = self._pending.pop(rank).result()
+            except ConnectionRefusedError:
+                # A worker closes its port when it has ended, and may then take seconds to exit.
+                if (last := self.statuses.get(rank)) and last.parsed.state in ACTIVE_STATES:
+                    self.statuses[rank] = PolledStatus({**last.status, STATE: "stopping"}, last.time)
+                continue
+            if status is None:
+                self.unanswered_seconds[rank] = self.unanswered_seconds.get(rank, 0.0) + TIMEOUT_SECONDS
+            else:
+                self.statuses[rank], self.unanswered_seconds[rank] = PolledStatus(status, time.monotonic()), 0.0
         for learner in learners:
             if learner.rank not in self._pending:
                 with contextlib.suppress(RuntimeError):  # the thread limit may be reached only temporarily
-                    self._pending[learner.rank] = self._pool.submit(fetch_status, learner.address.http)
+                    self._pending[learner.rank] = self._pool.submit(_request, learner.address.http, TIMEOUT_SECONDS)
 
     def close(self) -> None:
         """Cancel queued requests. Those in flight end by their timeout."""
@@ -72,11 +82,19 @@ class StatusPoller:
 
 def fetch_status(address: str, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any] | None:
     """GET a worker's /status. Return None unless it responds with a JSON object in time."""
+    with contextlib.suppress(ConnectionRefusedError):
+        return _request(address, timeout_seconds)
+    return None
+
+
+def _request(address: str, timeout_seconds: float) -> dict[str, Any] | None:
     # Unlike urllib, http.client ignores proxy environment variables, which must not apply to loopback requests.
     connection, body = http.client.HTTPConnection(address, timeout=timeout_seconds), bytearray()
     try:
         http_client.get_blocking(connection, "/status", body.extend, max_bytes=MAX_STATUS_BYTES)
         return json_object(bytes(body))
+    except ConnectionRefusedError:
+        raise
     except (OSError, http.client.HTTPException, ValueError, http_client.ResponseError):
         return None
     finally:
@@ -105,12 +123,13 @@ def build_snapshot(
         build_row(learner, statuses.get(learner.plan.rank), now)
         for learner in sorted(learners, key=lambda it: it.plan.rank)
     ]
-    known = [statuses[row.rank].parsed.global_steps for row in rows if row.state in (*ACTIVE_STATES, "stalled")]
-    spec = run.spec
-    # The count drops if all learners restart from a checkpoint. An actor reports 0 until the server first replies.
+    spec, traits = run.spec, ALGORITHMS[run.spec.algorithm]
+    # The count drops if all learners restart from a checkpoint. Actors know nothing of that until they reconnect.
+    counting = [row for row in rows if traits.server_role is None or row.rank == 0]
+    known = [statuses[row.rank].parsed.global_steps for row in counting if row.state in (*ACTIVE_STATES, "stalled")]
     if all(row.state in DOWN_STATES for row in rows):
         global_steps = saved_steps() or global_steps
-    global_steps = max(known, default=0) or global_steps
+    global_steps = max(known, default=global_steps)
     answers = [statuses[row.rank].parsed for row in rows if row.rank in statuses and row.state not in EXCLUDED_STATES]
     rates = [answer.success_rate for answer in answers if answer.success_rate is not None]
     return RunSnapshot(
@@ -136,12 +155,16 @@ def _find_state(rows: Sequence[LearnerRow]) -> str:
         return "Finishing"
     if any(row.state in FAULTY_STATES or row.is_isolated or (row.state == "starting" and row.restarts) for row in rows):
         return "Degraded"
-    return "Starting" if states.isdisjoint(ACTIVE_STATES) else "Running"
+    return "Starting" if states <= {"starting"} else "Running"
 
 
 def collect_warnings(statuses: Mapping[int, PolledStatus]) -> set[str]:
     """Return the workers' warnings about failed writes. They must be displayed, since a full disk also stops logs."""
-    return {f"learner {rank}: {each.message}" for rank, polled in statuses.items() for each in polled.parsed.complaints}
+    return {
+        f"learner {rank}: {each.message}{CONTINUES}"
+        for rank, polled in statuses.items()
+        for each in polled.parsed.complaints
+    }
 
 
 def has_joined(learner: SupervisedLearner, statuses: Mapping[int, PolledStatus]) -> bool:

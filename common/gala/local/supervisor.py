@@ -107,7 +107,9 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             self.unsaved_exits.pop(rank, None)
         else:
             self.unsaved_exits[rank] = describe_crash(process, code)
-            self.record_crash(rank, self.unsaved_exits[rank], process.log_tail())
+            # A process that is stopped while it starts has no signal handler yet.
+            if learner.terminated_at is None or code != -signal.SIGTERM:
+                self.record_crash(rank, self.unsaved_exits[rank], process.log_tail())
         if self._count_failure(learner, code, now).is_misconfigured and self.usage_error is None and not is_over:
             self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"

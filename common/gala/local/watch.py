@@ -19,7 +19,7 @@ class WatchLoop:
     def __init__(self, session: Session) -> None:
         self._session = session
         self._document = LiveDocument(session.directory, session.display.log)
-        self._epoch = session.admission.epoch
+        self._epoch = session.options.admission.epoch
         self._next_energy = float("-inf")
         self._is_interrupted = False
 
@@ -33,11 +33,11 @@ class WatchLoop:
         if session.stored is not None:
             session.stored.start_mirroring()
         if session.fork_server is not None:
-            session.fork_server.wait_until_ready(session.interrupts, session.timeouts.check)
+            session.fork_server.wait_until_ready(session.interrupts, session.options.timeouts.check)
         self._apply_plan(first_plan)
         session.start_trackers()
         while True:
-            session.interrupts.wait(session.intervals.tick)
+            session.interrupts.wait(session.options.intervals.tick)
             self._run_debugged_learner()
             if (outcome := self._tick()) is not None:
                 return outcome
@@ -71,7 +71,7 @@ class WatchLoop:
             return None
         session.refresh_display(now, always=outcome is not None)
         if now >= self._next_energy or outcome is not None:
-            self._next_energy = now + session.intervals.record
+            self._next_energy = now + session.options.intervals.record
             session.energy.record(session.record.wall_seconds, counts=not session.suspended)
         known = (session.supervisor.pids, session.is_stopping)
         if now >= session.next_record or known != (session.record.worker_pids, session.record.is_stopping):
@@ -131,10 +131,8 @@ class WatchLoop:
     def _check_lease(self, now: float) -> None:
         session = self._session
         if session.stored is not None and session.stored.failure:
-            session.failure = session.stored.failure
             session.stored.stop_mirroring()
-            session.note = "stopping: another writer has the run's storage"
-            session.supervisor.stop(now)
+            session.fail(session.stored.failure, "another writer has the run's storage", now)
 
     def _check_early_end(self) -> None:
         """End the run once the learners' scores or a callback call for that."""
@@ -142,7 +140,9 @@ class WatchLoop:
         spec = session.run.spec
         if session.suspended or session.ends_at not in (None, spec.run_policy.finish_at_steps):
             return
-        end = early_end.find_signalled_end(spec, [each.parsed.end_signals for each in session.poller.statuses.values()])
+        end = early_end.find_signalled_end(
+            spec, [each.parsed.end_signals for each in session.monitor.poller.statuses.values()]
+        )
         if end is None or (session.ends_at is not None and session.ends_at <= end.steps):
             return
         try:

@@ -116,7 +116,8 @@ def check_fit(needs: Sequence[Need], limit: int | None, place: str) -> str | Non
     if limit is None or total <= limit / 2:
         return None
     if total > limit:
-        raise UsageError(_describe(needs, f"but {place} has {_format_bytes(limit)}"))
+        has = _format_bytes(limit) if _format_bytes(limit) != _format_bytes(total) else "slightly less"
+        raise UsageError(_describe(needs, f"but {place} has {has}"))
     return _describe(needs, f"so the {_format_bytes(limit)} of {place} may not suffice")
 
 

@@ -54,6 +54,8 @@ class RunView:
     """Whether the run was deleted and remains only until its pods are gone."""
     spec: Mapping[str, Any]
     status: Mapping[str, Any]
+    experiment: str = ""
+    """The experiment that it belongs to, if any."""
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> RunView:
@@ -68,6 +70,7 @@ class RunView:
             deleting="deletionTimestamp" in metadata,
             spec=mapping(document, "spec"),
             status=mapping(document, "status"),
+            experiment=_text(metadata, "labels", names.LABEL_EXPERIMENT),
         )
 
     @cached_property

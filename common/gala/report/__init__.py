@@ -1,7 +1,8 @@
 """`gala report`: writes a self-contained HTML page about one run, several runs or an experiment.
 
     read, thinning, clock, experiment  run and experiment directories -> records on a shared wall-clock
-    series, facts, energy, hardware    records -> curves and summary numbers
+    metrics, events, comparison, facts records -> the account that the dashboard shares; no numpy
+    series, energy, hardware           records -> drawable curves and further numbers
     analysis/                          bootstrap statistics, the epsilon-ball, gradient correlation
     render/                            building blocks for SVG, HTML and formatted numbers
     run_figures/                       plots and tables of runs

@@ -6,14 +6,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from gala.errors import UsageError
 from gala.formats.experiment_index import INDEX_FILE
 from gala.report.clock import load_run
+from gala.report.comparison import Scores, flatten, group_seeds, name_best
+from gala.report.facts import get_final_evaluation
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.support.safe_json import items, json_file, mapping, text
 
@@ -93,9 +96,28 @@ class Experiment:
         """Return the runs of one environment."""
         return tuple(entry for entry in self.entries if entry.environment == environment)
 
+    def name_best(self) -> list[list[str]]:
+        """Return `comparison.name_best` of the finished runs, for each environment that has several settings."""
+        verdicts = []
+        for environment in self.environments:
+            finished = [(it, it.run) for it in self.get_entries(environment) if it.run and it.state == "finished"]
+            settings = []
+            for _, members in group_seeds((each, flatten(each[1].spec)) for each in finished):
+                levels = members[0][0].factors.items()
+                shared = [level for level in levels if all(level in entry.factors.items() for entry, _ in members)]
+                finals = [get_final_evaluation(run) for _, run in members]
+                greedy, sampled = (
+                    [get_number(final, mode, "meanReturn") for final in finals if mode in final]
+                    for mode in ("greedy", "sampled")
+                )
+                label = ", ".join(f"{factor} {level}" for factor, level in shared if factor != "seed")
+                settings.append(Scores(label or members[0][0].name, greedy, sampled))
+            verdicts.append(name_best(settings))
+        return list(filter(None, verdicts))
 
-def read_experiment(directory: Path) -> Experiment:
-    """Read an experiment directory with all its runs.
+
+def read_experiment(directory: Path, read: Callable[[Path], Run] = load_run) -> Experiment:
+    """Read an experiment directory, and each of its runs with `read`.
 
     Raises:
         UsageError: experiment.json is missing or unreadable.
@@ -103,7 +125,7 @@ def read_experiment(directory: Path) -> Experiment:
     index = json_file(directory / INDEX_FILE)
     if not index:
         raise UsageError(f"{directory}: not an experiment: {INDEX_FILE} is missing, or cannot be read as a JSON object")
-    entries = (_read_entry(directory, record) for record in items(index, "runs"))
+    entries = (_read_entry(directory, record, read) for record in items(index, "runs"))
     thresholds = {
         environment: ConvergenceThreshold(
             value=get_number(record, "return"), measure=text(record, "measure") or "training"
@@ -122,13 +144,15 @@ def read_experiment(directory: Path) -> Experiment:
     )
 
 
-def _read_entry(directory: Path, record: Record) -> RunEntry | None:
+def _read_entry(directory: Path, record: Record, read: Callable[[Path], Run]) -> RunEntry | None:
     name = text(record, "name")
     # The name is used as a path, so it must not lead outside the experiment directory.
     if not name or name != Path(name).name or name == "..":
         return None
     state = text(record, "state")
-    run = _try_load_run(directory / name) if state != WAITING else None
+    run = None
+    with contextlib.suppress(UsageError, OSError):
+        run = read(directory / name) if state != WAITING else None
     if run is not None:
         state = _STATE_FROM_RUN_FILE.get(text(run.state, "state"), state)
     return RunEntry(
@@ -145,10 +169,3 @@ def _read_entry(directory: Path, record: Record) -> RunEntry | None:
         side_by_side=get_integer(record, "sideBySide") or 0,
         run=run,
     )
-
-
-def _try_load_run(directory: Path) -> Run | None:
-    try:
-        return load_run(directory)
-    except (UsageError, OSError):
-        return None

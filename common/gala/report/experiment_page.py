@@ -50,6 +50,7 @@ def _render_header(experiment: Experiment) -> str:
     scale = {"full": "", "small": "small-scale version", "toy": "toy size: a smoke test, not a result"}
     what += [text] if (text := scale.get(experiment.scale, f"scale {experiment.scale}")) else []
     description = f'<p class="when">{escape(experiment.description)}</p>' if experiment.description else ""
+    description += "".join(f'<p class="when">Best: {escape("; ".join(it))}.</p>' for it in experiment.name_best())
     done = sum(entry.has_ended for entry in experiment.entries)
     share = done / len(experiment.entries) if experiment.entries else 0.0
     label = f"{done} of {format_plural(len(experiment.entries), 'run')} have ended"

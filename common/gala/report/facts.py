@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from gala.formats import notices, worker_status
 from gala.formats.worker_status import TimeShares, read_fraction
+from gala.report.metrics import RETURN, STEPS, combine_learners
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
 from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
@@ -59,7 +60,7 @@ class RunFacts:
     steps_per_second: float
     """The total over all learners, averaged over the running time."""
     mean_return: float
-    """The mean of the last 100 training episodes, averaged over the learners that are still active at the end."""
+    """The mean of the recent training episodes, averaged over the learners that are still active at the end."""
     updated: float
     """Unix seconds of the newest record."""
     scores: dict[str, Record]
@@ -68,8 +69,6 @@ class RunFacts:
 
 def compute_run_facts(run: Run) -> RunFacts:
     """Compute the numbers for a run's header and tables."""
-    from gala.report.series import build_mean_return  # it needs NumPy, and `gala.TrainingRun` must work without
-
     total = sum(get_integer(learner.last, "steps") or 0 for learner in run.learners)
     learners = tuple(_compute_learner_facts(learner, run.role(learner.rank), total) for learner in run.learners)
     wall = run.wall_seconds  # run.json's value also includes start-up and the final evaluation
@@ -84,11 +83,16 @@ def compute_run_facts(run: Run) -> RunFacts:
         total_steps=get_integer(run.spec, "totalSteps") if run.ends_at is None else None,
         wall_seconds=wall,
         steps_per_second=run.global_steps / wall if wall > 0 and run.global_steps else math.nan,
-        mean_return=build_mean_return(run.learners, "globalSteps").at_end,
+        mean_return=get_training_return(run),
         updated=max((time for time in times if not math.isnan(time)), default=math.nan),
         scores=get_latest_scores(run),
         learners=learners,
     )
+
+
+def get_training_return(run: Run) -> float:
+    """Return the end of the training return's curve; NaN if there is none. `read_latest` has all that it needs."""
+    return next((point.mean for point in combine_learners(run.learners, STEPS, RETURN, 1)), math.nan)
 
 
 def get_run_state(run: Run) -> str:

@@ -33,6 +33,8 @@ MAX_TRAIN_RECORDS: Final = 32_768
 """The train records that a thinned run keeps, of all learners together. Each takes about 8 kB of memory."""
 MIN_LEARNER_RECORDS: Final = 512
 """A learner's least share of them, so that its curves stay detailed in a run with very many learners."""
+RECENT_GAPS: Final = 4
+"""The intervals between a learner's last train records that show how often it reports."""
 RUN_FILES = (names.SPEC_FILE, names.PLAN_FILE, names.RUN_FILE)
 
 
@@ -188,7 +190,7 @@ def read_thinned_run(directory: Path) -> Run:
 
 
 def read_latest(directory: Path) -> Run:
-    """Like `read_run`, but read only from each learner's last train record on. This costs the same at any length."""
+    """Like `read_run`, but read only from each learner's last few train records on, at any length of the run."""
     return _read_run(directory, lambda rank, path, _: _collect(rank, _read_end(path)))
 
 
@@ -245,12 +247,14 @@ def _read_thinned(rank: int, path: Path, num_learners: int) -> LearnerRecords:
 
 
 def _read_end(path: Path) -> list[Record]:
-    """Return the last train record and the records after it."""
+    """Return the train records that span `RECENT_GAPS`, and the records among and after them."""
     records: list[Record] = []
+    num_train = 0
     with contextlib.suppress(OSError), path.open("rb") as file:
         for record in filter(None, map(json_object, thinning.iter_lines_backwards(file))):
             records.append(record)
-            if text(record, "kind") == "train":
+            num_train += text(record, "kind") == "train"
+            if num_train > RECENT_GAPS:
                 break
     return records[::-1]
 

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
+from gala.report.metrics import RETURN, combine_learners, select_current
+from gala.report.metrics import get_recent_return as get_recent_return
 from gala.report.read import LearnerRecords, Record, get_number
 
 Array = npt.NDArray[np.float64]
@@ -22,6 +24,8 @@ MAX_POINTS = 400
 """The largest number of points in a drawn curve: about one per pixel."""
 
 GRID_POINTS = 300
+MAX_MEAN_POINTS = 2048
+"""More than are drawn, since figures also look for the first crossing of a threshold."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,25 +69,9 @@ def build_return_curve(learner: LearnerRecords, x: str) -> Curve:
 
 
 def build_mean_return(learners: Sequence[LearnerRecords], x: str) -> Curve:
-    """Return the run's training return over `x`: the mean of the learners' latest values at each point.
-
-    Learners that report no returns (they have no simulators) are ignored. So are learners that have stopped reporting
-    them, because they failed, left the run or receive non-finite rewards. y is NaN where no learner counts.
-    """
-    each = [one for learner in learners if (one := build_return_curve(learner, x))]
-    if not each:
-        return EMPTY
-    moments = np.unique(np.concatenate([one.x for one in each]))
-    together = np.stack([sample_step_function(one, moments, _find_hold_limit(one, moments[-1])) for one in each])
-    known = np.isfinite(together)
-    count = np.where(known.any(axis=0), known.sum(axis=0), math.nan)
-    return Curve(moments, np.where(known, together, 0.0).sum(axis=0) / count)
-
-
-def _find_hold_limit(one: Curve, end: float) -> float:
-    """Return the x up to which a learner's last value counts. Learners report at different times, even at the end."""
-    usual = float(np.median(np.diff(one.x))) if one.x.size > 1 else 0.0
-    return float(one.known.x[-1]) + max(2 * usual, end / 20)
+    """Return the run's training return over `x`; see `combine_learners`."""
+    points = combine_learners(learners, x, RETURN, MAX_MEAN_POINTS)
+    return Curve(np.array([point.x for point in points]), np.array([point.mean for point in points]))
 
 
 def sample_step_function(one: Curve, grid: Array, until: float = math.inf) -> Array:
@@ -98,34 +86,10 @@ def sample_step_function(one: Curve, grid: Array, until: float = math.inf) -> Ar
     return np.where((index >= 0) & (grid <= max(until, known.x[-1])), known.y[np.maximum(index, 0)], math.nan)
 
 
-def get_recent_return(record: Record) -> float:
-    """Return the mean return of the learner's share of the run's last 100 training episodes.
-
-    Older runs lack `recentReturn`; the learner's own last 100 episodes are used instead. Such curves are smoother and
-    lag more, the more learners the run has.
-    """
-    value = get_number(record, "recentReturn")
-    return get_number(record, "meanReturn") if math.isnan(value) else value
-
-
 def _build_curve(records: Sequence[Record], x: str, y: Callable[[Record], float]) -> Curve:
-    xs = np.array([get_number(record, x) for record in records], dtype=float)
-    ys = np.array([y(record) for record in records], dtype=float)
-    walls = np.array([get_number(record, "wallSeconds") for record in records], dtype=float)
-    # In older runs, a restarted actor logged 0 steps until it received the global count.
-    kept = np.flatnonzero(np.isfinite(xs) & ((xs != 0) | (np.arange(xs.size) == 0)))
-    kept = kept[_find_current_indices(xs[kept])]
-    return _insert_gaps(xs[kept], ys[kept], walls[kept]) if np.isfinite(ys[kept]).any() else EMPTY
-
-
-def _find_current_indices(x: Array) -> npt.NDArray[np.intp]:
-    """Return the indices of the records that later ones do not supersede.
-
-    A learner that resumes from a checkpoint repeats x values. Keeping the records of the lost progress would make the
-    curve run backwards, so the later records win.
-    """
-    following = np.minimum.accumulate(x[::-1])[::-1]
-    return np.flatnonzero(x < np.append(following[1:], np.inf))
+    rows = [(at, y(record), get_number(record, "wallSeconds")) for at, record in select_current(records, x)]
+    xs, ys, walls = np.array(rows, dtype=float).reshape(-1, 3).T
+    return _insert_gaps(xs, ys, walls) if np.isfinite(ys).any() else EMPTY
 
 
 def _insert_gaps(x: Array, y: Array, wall: Array) -> Curve:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
-import json
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -15,11 +13,10 @@ from typing import Final
 
 from gala import names
 from gala.errors import UsageError, translate_read_errors
+from gala.formats.run_events import CRASHES_FILE
 from gala.run_folder.rundir import RunDirectory
 from gala.support.safe_json import iso_time, json_object, text
 
-CRASHES_FILE: Final = "crashes.log"
-"""In a learner's folder: one JSON object a line, with the `time`, `cause` and `log` of a process that crashed."""
 POLL_SECONDS: Final = 0.5
 _LAST_RECORD_BYTES: Final = 1 << 18
 """More than a line of `CRASHES_FILE` can have."""
@@ -37,13 +34,6 @@ class Crash:
     cause: str
     lines: Sequence[str]
     """The end of its log; the first line may be cut off."""
-
-
-def record_crash(learner_folder: Path, cause: str, log: str) -> None:
-    """Append a crash to the learner's `CRASHES_FILE`, unless the disk is full, which may be the cause."""
-    record = {"time": datetime.now(UTC).isoformat(timespec="seconds"), "cause": cause, "log": log}
-    with contextlib.suppress(OSError), (learner_folder / CRASHES_FILE).open("a", encoding="utf-8") as file:
-        file.write(f"\n{json.dumps(record)}")  # an earlier write may have been cut off
 
 
 def read_crashes(folder: Path) -> list[Crash]:

@@ -33,6 +33,7 @@ _MOVING: Final = f"{_REPLACED}.moving"
 """That folder's name while entries move in or out. If a launcher finds it, its predecessor was killed mid-move."""
 _DISCARDED: Final = f"{_REPLACED}.forgotten"
 """That folder's name while it is being deleted."""
+_SNAPSHOT: Final = ".snapshot"
 MAX_RECORD_BYTES: Final = 1 << 19
 """An upper bound on a line of metrics.jsonl, even for a hub with edges to and from 1,023 other learners."""
 MAX_PID: Final = 2**22
@@ -120,6 +121,11 @@ class RunDirectory:
         """The final model's card. It exists once the run has finished."""
         return self.path / names.FINAL_DIRECTORY / names.CARD_FILE
 
+    @property
+    def snapshot_file(self) -> Path:
+        """The state that an active launcher publishes; see `gala.run_folder.snapshot`."""
+        return self.path / _SNAPSHOT
+
     def learner(self, rank: int) -> Path:
         return self.path / names.learner_directory(rank)
 
@@ -144,6 +150,8 @@ class RunDirectory:
                 "with --output"
             ) from error
         self._lock = lock
+        with contextlib.suppress(OSError):
+            self.snapshot_file.unlink()  # that of a killed launcher
         return True
 
     def read_token(self) -> str:

@@ -94,7 +94,8 @@ def suggest_evaluation(directory: RunDirectory, environment_id: str, *, has_trai
         return [f"  gala evaluate {path} --best", "      score the best intermediate model"] if has_best else []
     if ":" in environment_id:  # a custom environment may not support rendering
         return [f"  gala evaluate {path} --episodes 100", "      score the final policy in more episodes"]
-    return [f"  gala evaluate {path} --video {directory.path.name}.gif", "      watch the final policy play"]
+    video = shlex.quote(format_path(directory.path / "video.gif"))  # the dashboard shows it from there
+    return [f"  gala evaluate {path} --video {video}", "      watch the final policy play"]
 
 
 def build_run_command(directory: RunDirectory, *options: str, source: Path | None = None) -> str:

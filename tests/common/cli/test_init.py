@@ -8,6 +8,7 @@ import pytest
 from gala import spec
 from gala.cli.init import find_templates, init
 from gala.errors import UsageError
+from gala.experiment import definition, matrix
 from gala.spec.parsing import loader
 
 EXAMPLES = sorted(file.stem for file in (Path(__file__).parents[3] / "examples").glob("*.yaml"))
@@ -39,6 +40,13 @@ def test_nothing_is_written_if_a_file_exists(existing, tmp_path):
     assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {existing: "mine"}
 
 
+def test_the_experiment_is_a_sweep_with_the_default_figures(capsys):
+    init("experiment")
+    assert "gala experiment experiment.yaml" in capsys.readouterr().out
+    index = matrix.expand(definition.parse(loader.read("experiment.yaml")), "full").index
+    assert (len(index.runs), index.figures) == (9, ("curves", "scores"))
+
+
 def test_an_unknown_template_is_refused_with_the_known_ones():
     with pytest.raises(UsageError, match=r"'\.\./pong'.*cartpole.*custom"):
         init("../pong")
@@ -46,5 +54,6 @@ def test_an_unknown_template_is_refused_with_the_known_ones():
 
 def test_the_list_names_every_example_and_writes_nothing(capsys, tmp_path):
     init(list_templates=True)
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == EXAMPLES == list(find_templates())
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == [*EXAMPLES, "experiment"]
+    assert list(find_templates()) == EXAMPLES
     assert list(tmp_path.iterdir()) == []

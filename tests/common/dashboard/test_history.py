@@ -1,75 +1,61 @@
-"""The return curve and the events, from the learners' metrics."""
+"""The curves of one run and of several, which are the report's."""
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from gala.dashboard import history
+from gala.dashboard.folders import FolderSource
 from gala.dashboard.model import History
+from gala.report import facts
 from gala.report.clock import load_run
+from gala.report.metrics import RETURN, SECONDS, STEPS
+from gala.report.read import read_latest
+from gala.report.series import build_mean_return
+from metric_records import event, train, write_learners
+from synthetic_run import SyntheticRun
 
 
-def build(folder: Path, *learners: list[dict[str, Any]]) -> History:
-    for rank, records in enumerate(learners):
-        (folder / f"learner-{rank}").mkdir()
-        (folder / f"learner-{rank}/metrics.jsonl").write_text("".join(json.dumps(each) + "\n" for each in records))
-    return history.build_history(load_run(folder))
+def build(folder: Path, *learners: list[dict[str, Any]], metric: str = RETURN, x: str = SECONDS) -> History:
+    return history.build_history(load_run(write_learners(folder, *learners)), [], metric, x)
 
 
-def train(second: float, value: float | None) -> dict[str, Any]:
-    return {"kind": "train", "time": 1000 + second, "globalSteps": 10 * second, "recentReturn": value}
+def test_the_curve_is_the_learners_mean_and_a_lost_one_drops_out_in_every_view(tmp_path: Path) -> None:
+    survivor, lost = ([train(second, value) for second in range(0, end, 5)] for value, end in ((10, 100), (20, 40)))
+    curve = build(tmp_path, survivor, lost, [train(0, None)], x=STEPS).curve
+    assert (curve[1], curve[-1]) == ((50, 15, 10, 20), (950, 10, 10, 10))
+    assert build_mean_return(load_run(tmp_path).learners, STEPS).y.tolist() == [point.mean for point in curve]
+    assert facts.get_training_return(read_latest(tmp_path)) == 10
 
 
-def event(second: float, name: str, **details: Any) -> dict[str, Any]:
-    return {"kind": "event", "time": 1000 + second, "event": name, **details}
-
-
-def test_the_curve_is_the_learners_mean_and_a_lost_one_drops_out(tmp_path: Path) -> None:
-    survivor = [train(second, 10) for second in range(0, 60, 5)]
-    survivor.insert(4, event(16, "peer-gone", peer=1, reason="closed"))
-    frozen = [*(train(second, 20) for second in range(0, 20, 5)), event(42, "peer-gone", peer=0, reason="timeout")]
-    found = build(tmp_path, survivor, frozen, [train(0, None)])
-    assert (found.curve[1], found.curve[-1]) == ((5, 50, 15, 10, 20), (55, 550, 10, 10, 10))
-    assert found.losses == [(16, 160, 1)], "learner 0 has kept training, whatever learner 1 saw when it woke"
+@pytest.mark.parametrize("times", [(20, 40, 60, 80), (20,), (5, 10, 15, 20, 25, 200)], ids=str)
+def test_slow_simulators_do_not_make_the_curve_one_learners(tmp_path: Path, times: tuple[int, ...]) -> None:
+    learners = [[event(0, "started"), *(train(at * (1 + rank / 3), 100 * rank) for at in times)] for rank in range(3)]
+    curve = build(tmp_path, *learners).curve
+    assert {point.mean for point in curve if point.x >= learners[2][1]["time"] - 1000} == {100}
 
 
 def test_a_long_curve_is_thinned_and_keeps_its_end(tmp_path: Path) -> None:
     curve = build(tmp_path, [train(second, second) for second in range(0, 10_000, 5)]).curve
-    assert len(curve) <= history.MAX_POINTS + 1
-    assert curve[-1].mean == 9995
+    assert (len(curve) <= history.MAX_POINTS, curve[-1].mean) == (True, 9995)
 
 
-def test_equal_events_are_merged_and_an_orderly_end_is_no_loss(tmp_path: Path) -> None:
-    start = [event(0, "seeded"), train(1, 1)]
-    found = build(
-        tmp_path,
-        [*start, event(20, "peer-gone", peer=1), event(50, "peer-gone", peer=2, reason="finished")],
-        [*start, event(40, "joined"), event(41, "refused", reason="{peer} {who}")],
-        [*start, event(21, "peer-gone", peer=1), event(45, "peer-gone", peer=1)],
-    )
-    assert [each.text for each in reversed(found.events)] == [
-        "Learners 0–2 started from the seed",
-        "Learners 0, 2 lost contact with learner 1",
-        "Learner 1 joined with a neighbour's parameters",
-        "Learner 1 had a message or connection refused: {peer} {who}",
-        "Learner 2 lost contact with learner 1",
-    ]
-    assert [mark.value for mark in found.losses] == [1, 1]
+def test_any_recorded_metric_has_a_curve(tmp_path: Path) -> None:
+    records = [train(0, None, entropy=0.7, measures={"a.b": 3, "text": "x"}, info={"gap": 1}), {"kind": "train"}]
+    found = build(tmp_path, records, metric="measures.a.b")
+    assert (list(found.metrics), found.curve) == ([RETURN, "entropy", "measures.a.b", "info.gap"], [(0, 3, 3, 3)])
 
 
-def test_new_out_peers_are_shown_only_after_a_peer_has_left_a_run_that_goes_on(tmp_path: Path) -> None:
-    records = [event(0, "ring", outPeers=[1]), event(1, "peer-gone", peer=1, reason="stopped")]
-    records += [event(1.9, "ring", outPeers=[5]), event(2, "ring", outPeers=[2])]
-    records += [event(50, "peer-gone", peer=2, reason="stopped")]
-    found = build(tmp_path, [*records, event(50, "ring", outPeers=[3]), train(51, 1)])
-    assert [each.text for each in found.events] == ["Learner 0 now sends to learner 2", "Learner 0 saw learner 1 stop"]
-    assert found.losses == []
-
-
-def test_damaged_records_are_skipped(tmp_path: Path) -> None:
-    records = [{"kind": "train"}, {"kind": "event", "event": "seeded"}, {"kind": "evaluation", "mode": "greedy"}]
-    assert build(tmp_path, [*records, train(1, float("nan")), event(2, "ring", outPeers="x")]) == History(
-        curve=[], evaluations=[], losses=[], events=[]
-    )
+def test_seeds_are_averaged_as_far_as_all_have_come(tmp_path: Path) -> None:
+    for name, seed, rate, end in (("a1", 1, 0.1, 30), ("a2", 2, 0.1, 20), ("b1", 1, 0.2, 20)):
+        run = SyntheticRun(tmp_path, name, learners=0, seed=seed, finished=False)
+        run.write("galarun.yaml", f"spec: {{seed: {seed}, hyperparameters: {{learningRate: {rate}, discount: 0.9}}}}")
+        write_learners(run.directory, [train(second, 10 * seed) for second in range(10, end + 1, 10)])
+    source = FolderSource([tmp_path])
+    runs = [history.Compared(source.read_run(row.id), source.read_records(row.id)) for row in source.list_runs()]
+    first, second = history.build_comparison(runs, RETURN, STEPS).settings
+    assert (first.fields, second.label) == ({"hyperparameters.learningRate": "0.1"}, "learningRate 0.2")
+    assert first.curve == [(100, 15, 10, 20), (200, 15, 10, 20)]

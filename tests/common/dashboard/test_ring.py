@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from gala.dashboard.model import Ring
-from gala.dashboard.ring import MAX_EDGES, Report, build_ring
+from gala.dashboard.ring import MAX_EDGES, build_ring
+from gala.display.table import LearnerRow, RunSnapshot
+from gala.formats.worker_status import WorkerStatus
 from gala.plan import plan
 from local_run import a_run
 
 
-def sending(*peers: int, speed: float = 100.0, **status: Any) -> Report:
-    return Report(state="training", status={"outPeers": list(peers), "stepsPerSecond": speed, **status})
+def row(state: str, **fields: Any) -> LearnerRow:
+    return LearnerRow(rank=0, state=state, **fields)
 
 
-def build(*reports: Report, **spec: Any) -> Ring:
-    return build_ring(plan(a_run(learners=len(reports), **spec)), dict(enumerate(reports)))
+def sending(*peers: Any, speed: float = 100.0, **status: Any) -> LearnerRow:
+    return LearnerRow.from_status(WorkerStatus.read({"outPeers": list(peers), "stepsPerSecond": speed, **status}))
+
+
+def build(*rows: LearnerRow, **spec: Any) -> Ring:
+    run, learners = a_run(learners=len(rows), **spec), [replace(each, rank=rank) for rank, each in enumerate(rows)]
+    figures = {"global_steps": 0, "total_steps": 1, "wall_seconds": 0, "algorithm": run.spec.algorithm}
+    return build_ring(plan(run), RunSnapshot(name="", environment="", topology="", learners=learners, **figures))
 
 
 def conditions(ring: Ring) -> list[str]:
@@ -23,7 +32,7 @@ def conditions(ring: Ring) -> list[str]:
 
 
 def test_a_learner_that_does_not_answer_is_silent_while_others_send_to_it_and_then_lost() -> None:
-    silent = Report(state="silent", status={"stepsPerSecond": 100.0})
+    silent = row("silent", steps_per_second=100.0)
     before = build(sending(1), silent, sending(0))
     assert conditions(before) == ["training", "silent", "training"]
     after = build(sending(2), silent, sending(0))
@@ -33,7 +42,7 @@ def test_a_learner_that_does_not_answer_is_silent_while_others_send_to_it_and_th
 
 
 def test_one_bypass_skips_several_learners_across_rank_0() -> None:
-    ring = build(Report(state="starting"), sending(2), sending(1), Report(state="lost"))
+    ring = build(row("starting", restarts=1), sending(2), sending(1), row("lost"))
     assert conditions(ring) == ["catching up, bypassed", "training", "training", "lost, bypassed"]
 
 
@@ -42,17 +51,22 @@ def test_a_learner_that_trains_again_catches_up_until_its_in_peer_returns() -> N
 
 
 def test_an_old_answer_draws_no_edge_to_a_lost_learner_and_invents_no_bypass() -> None:
-    ring = build(sending(1), Report(state="lost"), sending(0, 99, "x"))
+    ring = build(sending(1), row("lost"), sending(0, 99, "x"))
     assert (ring.edges, conditions(ring)[1]) == ([(2, 0, "used")], "lost")
 
 
 def test_the_edges_of_learners_that_were_not_asked_are_marked_as_planned() -> None:
-    ring = build(sending(1), Report(state="training"), Report(state="training"), Report(state="lost"))
+    ring = build(sending(1), row("training"), row("training"), row("lost"))
     assert ring.edges == [(0, 1, "used"), (1, 2, "planned")]
 
 
-def test_nobody_catches_up_while_all_start() -> None:
-    assert conditions(build(Report(state="starting"), Report(state="starting"))) == ["starting", "starting"]
+def test_a_learner_that_starts_later_than_the_others_is_only_starting() -> None:
+    assert conditions(build(sending(2), row("starting"), sending(0))) == ["training", "starting", "training"]
+
+
+def test_nobody_trains_while_an_essential_learner_is_silent() -> None:
+    ring = build(sending(), row("silent"), sending(state="waiting"), algorithm="PPO")
+    assert (conditions(ring), ring.learners[0].steps_per_second) == (["waiting", "silent", "waiting"], None)
 
 
 def test_slow_means_under_half_the_speed_of_the_others() -> None:
@@ -62,12 +76,12 @@ def test_slow_means_under_half_the_speed_of_the_others() -> None:
 
 
 def test_isolation_comes_from_the_learner_or_from_the_operator() -> None:
-    ring = build(sending(isolatedSeconds=31.0), Report(state="training", status={"isolated": True}))
+    ring = build(sending(isolatedSeconds=31.0), row("training", is_isolated=True))
     assert conditions(ring) == ["isolated", "isolated"]
 
 
 def test_a_stall_comes_from_the_learner_or_from_the_operator() -> None:
-    ring = build(sending(1, stalledSeconds=31.0), Report(state="training", status={"stall": {"reason": "NoSteps"}}))
+    ring = build(sending(1, stalledSeconds=31.0), row("stalled"))
     assert conditions(ring) == ["stalled", "stalled"]
 
 

@@ -136,6 +136,15 @@ def test_a_learner_that_does_not_answer_the_operator_is_not_shown_training(sourc
     assert [each.condition for each in source.read_run("pole").ring.learners] == ["training", "lost"]
 
 
+def test_the_learners_of_a_lost_node_are_lost_at_once(source: ClusterSource, cluster: Any) -> None:
+    entries = [{"rank": rank, "state": "stopping" if rank else "training"} for rank in range(3)]
+    lost = [{"name": f"pole-{rank}", "podUID": "uid", "node": "gpu-7"} for rank in (1, 2)]
+    cluster.add_run("pole", {**SPEC, "learners": 3}, cluster.status("Degraded", learnerStatuses=entries, lostPods=lost))
+    ring = source.read_run("pole").ring
+    assert ([each.condition for each in ring.learners], ring.edges) == (["training", "lost", "lost"], [])
+    assert "gpu-7" in ring.learners[1].detail
+
+
 @pytest.mark.slow
 def test_an_ended_run_gets_its_curve_and_a_report_from_the_results_pod(
     source: ClusterSource, cluster: Any, tmp_path: Path

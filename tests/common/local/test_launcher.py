@@ -27,7 +27,7 @@ def test_a_run_that_reaches_its_steps_ends_with_scores_and_hints(machine: Machin
     assert "pole has reached 1,234,567 steps" in text
     assert "mean return 19.5 ± 0.5 over 10 episodes (114% of human)" in text
     assert "skipped" not in text
-    assert "  gala evaluate runs/pole --video pole.gif\n" in text
+    assert "  gala evaluate runs/pole --video runs/pole/video.gif\n" in text
     assert "  gala run pole.yaml --name pole-more --learners 4\n" in text
     assert "  gala report runs/pole runs/pole-more\n" in text
 
@@ -312,7 +312,9 @@ def test_a_worker_warning_is_printed_once(machine: Machine) -> None:
     machine.wait_for_start(0, 1)
     machine.script(1, "complain cannot write the checkpoint")
     assert launcher.stdout is not None
-    assert next(line for line in launcher.stdout if "learner 1: cannot write the checkpoint\n" in line)
+    assert next(
+        line for line in launcher.stdout if "learner 1: cannot write the checkpoint; training continues\n" in line
+    )
     machine.script("all", "finish")
     machine.script(1, "finish")
     assert "cannot write" not in machine.wait_for_exit(launcher, 0)

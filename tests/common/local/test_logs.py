@@ -4,6 +4,7 @@ import threading
 
 import pytest
 
+from gala.formats.run_events import record_crash
 from gala.run_folder import logs
 from gala.run_folder.rundir import RunDirectory
 from waiting import eventually
@@ -43,11 +44,11 @@ def test_a_log_that_does_not_exist_is_a_usage_error(gala, arguments, parts):
 
 
 def test_previous_shows_the_last_complete_record_of_each_learner(gala, folder):
-    logs.record_crash(folder / "learner-2", "was killed", "older\n")
+    record_crash(folder / "learner-2", "was killed", "older\n")
     with (folder / "learner-2" / logs.CRASHES_FILE).open("a") as file:
         file.write('\n{"time": "the disk is fu')
     assert gala("logs", "runs/pole", "-p")[1] == "[2] older\n"
-    logs.record_crash(folder / "learner-2", "crashed with exit code 1", "Traceback\nValueError: größe\n")
+    record_crash(folder / "learner-2", "crashed with exit code 1", "Traceback\nValueError: größe\n")
     code, out, err = gala("logs", "runs/pole", "2", "--previous")
     assert (code, out, "exit code 1" in err) == (0, "Traceback\nValueError: größe\n", True)
     code, _, err = gala("logs", "runs/pole", "10", "--previous")

@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import shlex
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from gala.display.table import RunSnapshot, format_progress_line
-from gala.local.status import PolledStatus, build_snapshot
+from gala.local import admission
+from gala.local.status import PolledStatus, StatusPoller, build_row, build_snapshot
+from gala.placement import memory
 from gala.plan import plan
+from gala.processes.ports import PortReservation
 from gala.processes.supervisor import Phase, SupervisedLearner
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
+from gala.run_folder.snapshot import SnapshotFile, read_live_snapshot
+from gala.spec import parse
+from gala.spec.parsing import loader
 from local_machine import Machine
 from local_run import a_run
+from waiting import eventually
+
+SHARES = ("simulators", "acting", "learning", "gossip")
 
 
 def snapshot(*learners: tuple[Phase, dict[str, Any] | None], previous: int = 0, saved: int = 0) -> RunSnapshot:
@@ -45,6 +57,46 @@ def test_the_saved_steps_are_shown_while_every_learner_is_down(phase: Phase, pre
 def test_the_steps_of_a_learner_that_trains_or_has_finished_precede_the_saved_ones() -> None:
     assert snapshot(("backing off", None), ("running", {"globalSteps": 900}), saved=500).global_steps == 900
     assert snapshot(("finished", None), previous=900, saved=500).global_steps == 900
+
+
+def test_learners_that_have_finished_are_not_counted_as_missing() -> None:
+    shown = snapshot(("finished", {"state": "finished"}), ("running", {"state": "finished"}))
+    assert (shown.state, "2 of 2 learners finished" in format_progress_line(shown)) == ("Finishing", True)
+
+
+def test_a_worker_that_has_closed_its_port_is_stopping_and_not_silent() -> None:
+    with contextlib.closing(PortReservation()) as ports, contextlib.closing(StatusPoller()) as poller:
+        entry = plan(a_run(), address=ports.address).learners[0]
+        poller.statuses[0] = PolledStatus({"state": "training"}, 1.0)
+        eventually(lambda: poller.poll([entry]) or poller.statuses[0].parsed.state != "training")
+        assert build_row(SupervisedLearner(plan=entry), poller.statuses[0], 100.0).state == "stopping"
+
+
+def test_other_processes_read_the_launchers_snapshot_only_while_it_is_whole_and_live(tmp_path: Path) -> None:
+    directory, shown = RunDirectory(tmp_path), snapshot(("running", {"timeShares": dict.fromkeys(SHARES, 0.25)}))
+    shown = replace(shown, warnings=[], notices=["one"])
+    assert directory.acquire()
+    with contextlib.closing(SnapshotFile(directory)) as file:
+        file.write(replace(shown, note="a longer one, with a lone surrogate: \ud800"))
+        file.write(shown)
+        assert read_live_snapshot(directory) == shown
+        os.utime(directory.snapshot_file, (0, 0))
+        assert "old" in read_live_snapshot(directory).warnings[0]
+        directory.snapshot_file.write_bytes(directory.snapshot_file.read_bytes().replace(b"0.25", b"0.75"))
+        assert read_live_snapshot(directory) is None
+        file.write(shown)
+        directory.release()
+        assert read_live_snapshot(directory) is None
+    assert not directory.snapshot_file.exists()
+
+
+def test_a_run_that_just_exceeds_the_memory_is_refused_and_leaves_no_folder(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    needed = sum(need.size for need in memory.estimate_machine(parse(loader.read(machine.folder / "pole.yaml")).spec))
+    monkeypatch.setattr(admission, "find_memory_limit", lambda: needed - 1)
+    code, _, error = machine.call()
+    assert (code, "slightly less" in error, machine.run.exists()) == (2, True, False)
 
 
 def test_the_return_is_that_of_the_runs_last_100_episodes() -> None:

@@ -269,14 +269,14 @@ def test_processes_separated_by_a_stop_do_not_overlap_in_the_timeline() -> None:
     assert timeline.find_running_intervals(train) == [(0, 10), (10, 15.5), (25, 30)]
 
 
-@pytest.mark.parametrize(("reason", "is_missed"), [("silent", True), ("finished", False)])
-def test_the_timeline_marks_a_peer_as_gone_unless_it_has_finished(tmp_path: Path, reason: str, is_missed: bool) -> None:
+@pytest.mark.parametrize(("reason", "is_missed"), [("silent", True), ("finished", False), ("cancelled", False)])
+def test_the_timeline_marks_a_timeout_as_a_loss(tmp_path: Path, reason: str, is_missed: bool) -> None:
     run = SyntheticRun(tmp_path, learners=2, seconds=50)
-    gone = {"kind": "event", "event": "peer-gone", "peer": 1, "reason": reason, "wallSeconds": 50}
+    gone = {"kind": "event", "event": "peer-gone", "peer": 1, "reason": reason, "time": 1_750_000_050}
     run.append(0, json.dumps(gone) + "\n")
     drawn = timeline.plot_timeline(read.read_run(run.directory))
     assert drawn is not None
-    assert (("mark-peer-gone", "peer lost") in drawn.legend) == is_missed
+    assert ("mark-lost" in dict(drawn.legend)) == is_missed
 
 
 @pytest.mark.slow

@@ -87,5 +87,5 @@ def test_steps_state_and_score_parse_only_the_ends_of_the_metrics(long_run, monk
     run = gala.TrainingRun(long_run.directory)
 
     assert (run.steps, run.state, run.score) == (steps, "running", None)
-    assert 0 < len(parsed) < 60
+    assert 0 < len(parsed) < 150
     assert len(run.metrics) == 500

@@ -28,6 +28,7 @@ import torch
 
 from gala import names
 from gala.formats import worker_status
+from gala.formats.complaints import CONTINUES
 from gala.formats.notices import EVENT_KIND, Notice, read_event
 from gala.support import safe_json
 from gala_worker.observability.prometheus import LatestValues
@@ -241,8 +242,8 @@ class _GuardedSink:
             self._sink.write(record)
         except Exception as error:  # no error may end the thread, which the other sinks share
             if not self.error:
-                self.error = f"cannot write the {self._name} ({error}); training continues"
-                log.warning("%s", self.error)
+                self.error = f"cannot write the {self._name} ({error})"
+                log.warning("%s%s", self.error, CONTINUES)
             self.close()
             return
         if self.error:

@@ -88,9 +88,7 @@ class CheckpointManager:
             # All ranks evaluate on the same episodes, so that scores compare. The final evaluation uses other ones.
             seed=evaluation_seed(plan) + MAX_PARALLEL_EPISODES,
             on_result=self._on_evaluation,
-            on_failure=lambda reason: self._report_error(
-                complaints.EVALUATION_FAILED, f"evaluation failed: {reason}; training continues"
-            ),
+            on_failure=lambda reason: self._report_error(complaints.EVALUATION_FAILED, f"evaluation failed: {reason}"),
             device=flat.vector.device,
             on_notice=self._notices.add,
             directory=directory,
@@ -201,7 +199,7 @@ class CheckpointManager:
                     f"{error}; exiting to free file descriptors; check whether the environment leaks open files"
                 ) from error
             # A full disk must not stop an otherwise healthy learner.
-            self._report_error(complaints.CHECKPOINT_FAILED, f"{error}{complaints.CONTINUES}")
+            self._report_error(complaints.CHECKPOINT_FAILED, str(error))
             return False
         self._clear_error(complaints.CHECKPOINT_FAILED)
         self._metrics.event("checkpoint", globalSteps=counters.global_steps, path=path.name)
@@ -254,7 +252,7 @@ class CheckpointManager:
 
     def _report_error(self, kind: str, message: str) -> None:
         """Log an error and show it in /status until the same operation succeeds; other operations do not clear it."""
-        log.error("%s", message)
+        log.error("%s%s", message, complaints.CONTINUES)
         self._telemetry.set_complaint(kind, message)
 
     def _clear_error(self, kind: str) -> None:
@@ -297,9 +295,7 @@ class CheckpointManager:
             self._clear_error(complaints.BEST_MODEL_NOT_SAVED)
             self._on_saved()
         except OSError as error:
-            self._report_error(
-                complaints.BEST_MODEL_NOT_SAVED, f"cannot write the best model: {error}; training continues"
-            )
+            self._report_error(complaints.BEST_MODEL_NOT_SAVED, f"cannot write the best model: {error}")
 
     def _on_evaluation(self, result: EvaluationResult, global_steps: int, vector: Tensor) -> None:
         """Record a finished evaluation. Runs on the evaluation thread."""

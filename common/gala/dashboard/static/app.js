@@ -1,5 +1,6 @@
 // Follows the address, polls the server, and handles the user's input.
-import { Curve } from "./curve.js";
+import { showComparison } from "./compare.js";
+import { Curve, RETURN } from "./curve.js";
 import { banner, html, render } from "./dom.js";
 import { showRun } from "./run.js";
 import { showList } from "./runs.js";
@@ -12,35 +13,48 @@ const answers = new Map();
 const pending = new Set();
 let isOffline = false;
 
+const readFields = () => new URLSearchParams(location.hash.slice(1));
+
 function readRoute() {
-  const { source, run, rank, axis } = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
+  const { source, run, view, rank, axis, metric = RETURN, sort = "", filter = "", group } = Object.fromEntries(readFields());
+  const runs = readFields().getAll("runs");
   return {
-    source,
-    run,
+    ...{ source, run, runs, metric, sort, filter },
+    isComparison: view === "compare" && runs.length > 0,
+    isGrouped: group !== "no",
     rank: /^\d{1,4}$/.test(rank) ? Number(rank) : null,
     axis: axis === "time" ? axis : "steps",
   };
 }
 
+/** Returns the address with other values for one field. */
+function changeField(name, ...values) {
+  const fields = readFields();
+  fields.delete(name);
+  for (const value of values) fields.append(name, value);
+  return `#${fields}`;
+}
+
 /** Changes the address without a new entry in the browser's history. */
-function changeRoute(name, value) {
-  const fields = new URLSearchParams(location.hash.slice(1));
-  fields.set(name, value);
-  history.replaceState(null, "", `#${fields}`);
+function changeRoute(name, ...values) {
+  history.replaceState(null, "", changeField(name, ...values));
   refresh();
 }
 
 /** Returns the URLs that the present view needs, by name. */
-function listUrls({ source, run, rank }) {
+function listUrls({ source, run, runs, isComparison, rank, metric, axis }) {
   const url = (name, query) => `/api/${name}?${new URLSearchParams(query)}`;
   const sources = answers.get("/api/sources")?.value?.sources ?? [];
+  const compared = [...runs.toSorted().map((key) => ["runs", key]), ...Object.entries({ metric, axis })];
   const urls = run
     ? {
         run: url("run", { source, run }),
-        history: url("history", { source, run }),
+        history: url("history", { source, run, metric, axis }),
         log: url("log", { source, run, rank: rank ?? 0 }),
       }
-    : Object.fromEntries(sources.map(({ id }) => [id, url("runs", { source: id })]));
+    : isComparison
+      ? { comparison: url("compare", compared) }
+      : Object.fromEntries(sources.map(({ id }) => [id, url("runs", { source: id })]));
   return { ...urls, sources: "/api/sources" };
 }
 
@@ -92,28 +106,47 @@ function draw() {
   render(
     main,
     html("div", { class: "banners" }, offline),
-    route.run ? showRun(readings, route) : showList(sources, readings, note),
+    route.run
+      ? showRun(readings, route)
+      : route.isComparison
+        ? showComparison(readings.comparison, route)
+        : showList(sources, readings, note, route),
   );
-  const place = sources.find(({ id }) => id === route.source)?.title;
+  // Once the user has touched a control, its attributes no longer set its state.
+  for (const box of main.querySelectorAll("[type=checkbox]")) box.checked = box.hasAttribute("checked");
+  for (const field of main.querySelectorAll("#filter, #metric")) {
+    if (field.value !== route[field.id]) field.value = route[field.id];
+  }
+  const path = route.run
+    ? [sources.find(({ id }) => id === route.source)?.title, row?.name ?? route.run]
+    : route.isComparison && ["Comparison"];
   render(
     document.getElementById("path"),
-    route.run && [
-      html("a", { href: "#" }, "Runs"),
-      html("span", null, place),
-      html("span", null, row?.name ?? route.run),
-    ],
+    path && [html("a", { href: route.run ? "#" : changeField("view") }, "Runs"), path.map((it) => html("span", null, it))],
   );
-  document.title = row ? `${row.name}: ${row.state} · GALA` : "Runs · GALA";
+  document.title = `${row ? `${row.name}: ${row.state}` : route.isComparison ? "Comparison" : "Runs"} · GALA`;
   const newLog = main.querySelector("#log pre");
   if (newLog && (isAtEnd || newLog !== log)) newLog.scrollTop = newLog.scrollHeight;
   const plot = document.getElementById("plot");
-  if (plot) curve.update(plot, readings.history.value, route.axis);
+  if (!plot) return;
+  const { curve: points, evaluations, losses } = readings.history?.value ?? {};
+  const lines = readings.comparison?.value.settings ?? [{ label: "Training", curve: points }];
+  curve.update(plot, { lines, evaluations, losses }, route.axis);
 }
 
 main.addEventListener("click", ({ target }) => {
-  const { rank, axis } = target.closest("[data-rank], [data-axis]")?.dataset ?? {};
-  if (rank) changeRoute("rank", rank);
-  if (axis) changeRoute("axis", axis);
+  const { rank, axis, sort } = target.closest("[data-rank], [data-axis], [data-sort]")?.dataset ?? {};
+  for (const [name, value] of Object.entries({ rank, axis, sort })) if (value) changeRoute(name, value);
+  if (target.id === "compare") location.hash = changeField("view", "compare");
+});
+
+main.addEventListener("input", ({ target }) => {
+  if (target.dataset.runs) {
+    const keys = JSON.parse(target.dataset.runs);
+    const others = readRoute().runs.filter((key) => !keys.includes(key));
+    changeRoute("runs", ...others, ...(target.checked ? keys : []));
+  } else if (target.id === "group") changeRoute("group", target.checked ? "yes" : "no");
+  else changeRoute(target.id, target.value);
 });
 
 // The ring and the table are each one stop of the Tab key, and the arrow keys move among their learners.

@@ -1,6 +1,8 @@
-// The return against steps or time, drawn with uPlot.
-import { compact, duration, score, whole } from "./dom.js";
+// A metric against steps or time, drawn with uPlot, and the card that holds it.
+import { card, compact, duration, empty, html, score, sentence, whole } from "./dom.js";
 
+export const RETURN = "recentReturn";
+export const COLOURS = 8;
 const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21600, 43200, 86400, 604800];
 
 /** Returns a colour of the style sheet as the canvas needs it, with light-dark() resolved. */
@@ -11,13 +13,25 @@ function colour(element, name) {
   return resolved;
 }
 
-/** Drops the points of training that was lost and repeated, so that x ascends. */
-function ascending(points, column) {
-  let least = Infinity;
-  return points
-    .toReversed()
-    .filter((each) => each[column] < least && ((least = each[column]), true))
-    .reverse();
+/** Returns the card of the plot. `metrics` are titles by key, and undefined while they load. */
+export function showPlot(metrics, hasPoints, route, caption) {
+  const button = (name) =>
+    html("button", { type: "button", "data-axis": name, "aria-pressed": String(name === route.axis) }, sentence(name));
+  const titles = { [route.metric]: route.metric === RETURN ? "Training return" : route.metric, ...metrics };
+  const options = Object.keys({ ...metrics, ...titles }).map((key) => html("option", { value: key }, titles[key]));
+  const hint = route.metric === RETURN ? "The curve begins with the first finished episodes." : "";
+  const plot = { id: "plot", "data-keep": true, role: "img", "aria-label": `${titles[route.metric]}: ${caption}` };
+  const result = card(
+    "curve",
+    "Curve",
+    [
+      html("small", null, caption),
+      html("div", { class: "switch", role: "group", "aria-label": "Horizontal axis" }, button("steps"), button("time")),
+    ],
+    hasPoints ? html("div", plot) : metrics ? empty("No values yet", hint) : empty("Loading…"),
+  );
+  result.querySelector("h2").replaceChildren(html("select", { id: "metric", "aria-label": "Metric" }, options));
+  return result;
 }
 
 export class Curve {
@@ -26,29 +40,31 @@ export class Curve {
   #data = "";
   #losses = [];
 
-  /** Draws `history` into `element`. `axis` is "steps" or "time". */
-  update(element, history, axis) {
-    const column = axis === "time" ? 0 : 1;
-    const style = [axis, colour(element, "ink"), element.clientWidth, element.clientHeight].join();
+  /**
+   * Draws into `element`. Each of `lines` has a `label` and a `curve` of [x, mean, low, high]. `evaluations` are
+   * [x, score], `losses` are [x, rank], and `axis` is "steps" or "time".
+   */
+  update(element, { lines, evaluations = [], losses = [] }, axis) {
+    const labels = lines.map(({ label }) => label);
+    const height = element.closest("#run") ? element.clientHeight - 28 : 380; // the legend is below
+    const style = JSON.stringify([axis, labels, colour(element, "ink"), element.clientWidth, height]);
     if (style !== this.#style || !element.contains(this.#plot.root)) {
       this.#plot?.destroy();
-      this.#plot = new uPlot(this.#options(element, axis), [[], [], [], [], []], element);
+      const options = { ...this.#options(element, labels, axis), width: element.clientWidth, height };
+      this.#plot = new uPlot(options, options.series.map(() => []), element);
       [this.#style, this.#data] = [style, ""];
     }
-    const data = JSON.stringify([history.curve, history.evaluations, history.losses]);
+    const data = JSON.stringify([lines, evaluations, losses]);
     if (data === this.#data) return;
-    this.#data = data;
-    element.classList.toggle("unevaluated", !history.evaluations.length);
-    this.#losses = history.losses.map((loss) => [loss[column], loss[2]]);
-    const columns = (points, ...indices) => [column, ...indices].map((index) => points.map((each) => each[index]));
-    const evaluations = history.evaluations.toSorted((a, b) => a[column] - b[column]);
-    this.#plot.setData(uPlot.join([columns(ascending(history.curve, column), 2, 3, 4), columns(evaluations, 2)]));
+    [this.#data, this.#losses] = [data, losses];
+    element.classList.toggle("unevaluated", !evaluations.length);
+    const columns = (points, count) => Array.from({ length: count }, (_, index) => points.map((each) => each[index]));
+    this.#plot.setData(uPlot.join([...lines.map(({ curve }) => columns(curve, 4)), columns(evaluations, 2)]));
   }
 
-  #options(element, axis) {
-    const [ink, muted, grid, live, band, bad] = ["ink", "muted", "line", "live", "band", "bad"].map((name) =>
-      colour(element, name),
-    );
+  #options(element, labels, axis) {
+    const [ink, muted, grid, bad] = ["ink", "muted", "line", "bad"].map((name) => colour(element, name));
+    const strokes = labels.map((_, index) => colour(element, `series-${index % COLOURS}`));
     const { fontFamily } = getComputedStyle(element);
     const ticks = {
       stroke: muted,
@@ -60,8 +76,6 @@ export class Curve {
     const limit = { width: 0, points: { show: false }, class: "hidden" };
     const x = axis === "time" ? duration : compact;
     return {
-      width: element.clientWidth,
-      height: element.clientHeight - 28, // the legend is below
       padding: [12, 20, 0, 0],
       cursor: { y: false, drag: { x: false }, points: { show: false } },
       scales: { x: { time: false, range: (_, low, high) => [0, high || 1] } },
@@ -76,7 +90,7 @@ export class Curve {
         },
         {
           ...ticks,
-          size: 52,
+          size: 62,
           space: 40,
           values: (_, all) =>
             all.map((y) => (Math.abs(y) < 1e4 ? y.toLocaleString("en", { maximumSignificantDigits: 6 }) : compact(y))),
@@ -87,12 +101,24 @@ export class Curve {
           label: axis === "time" ? "Time" : "Steps",
           value: (_, at) => (at == null ? "" : (axis === "time" ? duration : whole)(at)),
         },
-        { label: "Training", stroke: live, width: 2.25, value, points: { show: (plot) => plot.data[0].length < 3 } },
-        limit,
-        limit,
-        { label: "Evaluation", stroke: ink, paths: () => null, value, points: { show: true, size: 7, fill: ink } },
+        ...labels.flatMap((label, index) => [
+          {
+            label,
+            stroke: strokes[index],
+            dash: index < COLOURS ? [] : [8, 6],
+            width: 2.25,
+            value,
+            points: { show: (plot, at) => plot.data[at].filter((y) => y != null).length < 3 },
+          },
+          limit,
+          limit,
+        ]),
+        { label: "Greedy evaluation", stroke: ink, paths: () => null, value, points: { show: true, size: 7, fill: ink } },
       ],
-      bands: [{ series: [3, 2], fill: band }],
+      bands: strokes.map((stroke, index) => ({
+        series: [3 * index + 3, 3 * index + 2],
+        fill: stroke.replace("rgb(", "rgba(").replace(")", ", 0.14)"),
+      })),
       hooks: { draw: [(plot) => this.#drawLosses(plot, bad, fontFamily)] },
     };
   }

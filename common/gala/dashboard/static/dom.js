@@ -41,6 +41,10 @@ const significant = format({ maximumSignificantDigits: 3 });
 export const whole = format({ maximumFractionDigits: 0 });
 export const compact = format({ notation: "compact", maximumSignificantDigits: 3 });
 export const score = (value) => (Math.abs(value) >= 100 ? whole : significant)(value);
+export function traffic(bytes) {
+  const power = Math.min(3, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
+  return bytes == null ? UNKNOWN : `${significant(bytes / 1000 ** power)} ${["", "k", "M", "G"][power]}B/s`;
+}
 export const plural = (number, noun) => `${whole(number)} ${noun}${number === 1 ? "" : "s"}`;
 export const sentence = (words) => words.charAt(0).toUpperCase() + words.slice(1);
 
@@ -73,12 +77,20 @@ export const chip = (state, label = state) => html("span", { class: `chip ${tone
 export const banner = (level, title, message) =>
   html("p", { class: `banner ${level}`, role: "status" }, html("b", null, title), " ", message);
 export const empty = (title, ...hint) => html("div", { class: "empty" }, html("b", null, title), html("p", null, hint));
+export const card = (id, title, tools, ...content) =>
+  html(
+    "section",
+    { id, class: "card", "aria-label": title },
+    html("header", null, html("h2", null, title), tools),
+    content,
+  );
+export const numbers = (...figures) => figures.map((figure) => html("td", { class: "number" }, figure));
 export const progress = (run) =>
   html("progress", { value: run.steps, max: run.total_steps || 1, "aria-label": "Progress" });
 export const percent = (run) => `${Math.floor(Math.min(1, run.steps / (run.total_steps || Infinity)) * 100)}%`;
 
-/** `columns` are [heading, class]; the class `number` aligns a column to the right. */
+/** `columns` are [heading, class, more attributes]; the class `number` aligns a column to the right. */
 export function table(columns, ...bodies) {
-  const headings = columns.map(([heading, style]) => html("th", { scope: "col", class: style }, heading));
+  const headings = columns.map(([heading, style, more]) => html("th", { scope: "col", class: style, ...more }, heading));
   return html("table", null, html("thead", null, html("tr", null, headings)), bodies);
 }

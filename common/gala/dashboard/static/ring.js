@@ -204,7 +204,7 @@ function drawLabels(layout, selected) {
     .filter(({ key }) => key)
     .map(({ key, first, last }) => {
       const ranks = first === last ? `learner ${first}` : `${first}–${last}`;
-      const lines = [...(isSmall || first < last ? [ranks] : []), ...key.replace(", ", ",\n").split("\n")];
+      const lines = [...(isSmall || first < last ? [ranks] : []), ...key.split(" ")];
       return { rank: (first + last) / 2, lines, style: tone(layout.learners[first].condition) };
     })
     .sort((a, b) => (b.style === "bad") - (a.style === "bad"));
@@ -216,7 +216,7 @@ function drawLabels(layout, selected) {
   if (isSmall) labels.push(...ticks.map(({ rank }) => ({ rank, lines: [String(rank)], style: "tick" })));
   const taken = [];
   return labels.map(({ rank, lines, style }) => {
-    const [width, height] = [8 * Math.max(...lines.map((line) => line.length)), 17 * lines.length];
+    const [width, height] = [9 * Math.max(...lines.map((line) => line.length)), 17 * lines.length];
     const [dx, dy] = polar(layout.angle(rank), 1);
     const reach = distance + (Math.abs(dx) * width + Math.abs(dy) * height) / 2;
     const [x, y] = [dx * reach, dy * reach];
@@ -231,17 +231,19 @@ function drawLabels(layout, selected) {
 
 function drawSummary(ring) {
   const count = (...conditions) => ring.learners.filter(({ condition }) => conditions.includes(condition)).length;
-  const working = count("training", "slow", "waiting", "isolated");
-  const state = working ? "training" : (["finished", "starting", "stopped"].find((each) => count(each)) ?? "training");
+  const working = count("training", "slow", "isolated");
+  const waiting = count("waiting");
+  const state = working || waiting ? "training" : (["finished", "starting", "stopped"].find((each) => count(each)) ?? "training");
   const bypassed = ring.learners.filter((learner) => learner.is_bypassed);
   const gap = bypassed.length === 1 ? `learner ${bypassed[0].rank}` : plural(bypassed.length, "learner");
+  const note = bypassed.length ? `closed around ${gap}` : waiting > 0 && `${waiting} waiting`;
   return svg(
     "g",
     { class: "summary" },
     ring.shape !== "Ring" && svg("ellipse", { rx: 104, ry: 66, cy: 8 }),
     svg("text", { class: "large", y: -14 }, `${working || count(state)} of ${ring.learners.length}`),
     svg("text", { y: 22 }, `${ring.learners.length === 1 ? "learner" : "learners"} ${state}`),
-    bypassed.length > 0 && svg("text", { class: "label warning", y: 46 }, `closed around ${gap}`),
+    note && svg("text", { class: "label warning", y: 46 }, note),
   );
 }
 
@@ -249,7 +251,7 @@ function drawSummary(ring) {
 export function drawRing(ring, selected) {
   const layout = new Layout(ring);
   const hasNodes = ring.learners.some(({ node }) => node);
-  const [width, height] = hasNodes ? [720, 640] : [660, 570];
+  const [width, height] = hasNodes ? [730, 640] : [680, 590];
   return svg(
     "svg",
     {

@@ -1,34 +1,32 @@
 // The page of one run.
+import { showPlot } from "./curve.js";
 import {
   banner,
+  card,
   chip,
   compact,
   duration,
   empty,
   html,
   moment,
+  numbers,
   percent,
   plural,
   progress,
   score,
   sentence,
+  svg,
   table,
   tone,
+  traffic,
   whole,
 } from "./dom.js";
 import { describe, drawRing } from "./ring.js";
 import { showError } from "./runs.js";
 
-const LEARNER_COLUMNS = [["Learner"], ["Condition"], ["Steps", "number"], ["Steps/s", "number"], ["Return", "number"]];
+const LEARNER_FIGURES = ["Steps", "Steps/s", "Sent", "Own return"];
+const LEARNER_COLUMNS = [["Learner"], ["Condition"], ...LEARNER_FIGURES.map((heading) => [heading, "number"])];
 const EDGE_NAMES = { used: "edge in use", bypass: "bypass", planned: "planned edge" };
-
-const card = (id, title, tools, ...content) =>
-  html(
-    "section",
-    { id, class: "card", "aria-label": title },
-    html("header", null, html("h2", null, title), tools),
-    content,
-  );
 
 function showFigures(run) {
   const tile = (label, value, unit, ...more) =>
@@ -38,15 +36,16 @@ function showFigures(run) {
       html("dt", null, label),
       html("dd", null, html("b", null, value), " ", html("small", null, unit), more),
     );
+  const sent = run.sent_bytes_per_second ? `, ${traffic(run.sent_bytes_per_second)} sent` : "";
   const left = run.steps_per_second > 0 && (run.total_steps - run.steps) / run.steps_per_second;
   return html(
     "dl",
     { class: "tiles" },
     tile("Progress", percent(run), `${compact(run.steps)} of ${compact(run.total_steps)} steps`, progress(run)),
-    tile("Return", score(run.mean_return), "in training"),
+    tile("Training return", score(run.mean_return), "of recent episodes"),
     run.score == null
-      ? tile("Speed", whole(run.steps_per_second), "steps/s")
-      : tile("Final score", score(run.score), "in evaluation"),
+      ? tile("Speed", whole(run.steps_per_second), `steps/s${sent}`)
+      : tile("Final score", score(run.score), run.sampled_score == null ? "" : `greedy, ${score(run.sampled_score)} sampled`),
     tile(
       "Time",
       duration(run.seconds),
@@ -80,23 +79,30 @@ function showRing(ring, selected) {
   );
 }
 
-function showCurve(history, axis) {
-  const button = (name) =>
-    html("button", { type: "button", "data-axis": name, "aria-pressed": String(name === axis) }, sentence(name));
-  const hasPoints = history && history.curve.length + history.evaluations.length > 0;
+function showTime(history) {
+  const shares = Object.entries(history?.time_shares ?? {});
+  const row = ([name, share], index) =>
+    html(
+      "tr",
+      null,
+      html("td", null, sentence(name)),
+      html("td", { class: `bar series-${index}` }, svg("svg", null, svg("rect", { width: `${100 * share}%`, height: 10, rx: 3 }))),
+      numbers(`${Math.round(100 * share)}%`),
+    );
   return card(
-    "curve",
-    "Return",
-    html("div", { class: "switch", role: "group", "aria-label": "Horizontal axis" }, button("steps"), button("time")),
-    hasPoints
-      ? html("div", {
-          id: "plot",
-          "data-keep": true,
-          role: "img",
-          "aria-label": "The return over the course of the run",
-        })
-      : empty(history ? "No returns yet" : "Loading…", history && "The curve begins with the first finished episodes."),
+    "time",
+    "Where the time goes",
+    html("small", null, "mean of the learners over the run"),
+    shares.length
+      ? [html("table", null, html("tbody", null, shares.map(row))), html("p", null, `Bottleneck: ${history.bottleneck}.`)]
+      : empty(history ? "Not measured yet" : "Loading…"),
   );
+}
+
+function showSettings(settings) {
+  const rows = Object.entries(settings).map((cells) => html("tr", null, cells.map((cell) => html("td", null, cell))));
+  const content = html("div", { class: "scroll", tabindex: 0 }, html("table", null, html("tbody", null, rows)));
+  return card("settings", "Settings", null, rows.length ? content : empty("Not written yet"));
 }
 
 function showEvents(notices, events) {
@@ -104,7 +110,7 @@ function showEvents(notices, events) {
     html("li", { class: level }, html("time", null, when), html("span", null, words));
   const lines = [
     ...notices.map((notice) => line("warning", "Notice", sentence(notice))),
-    ...events.map(([time, level, words]) => line(level, moment(time), words)),
+    ...(events ?? []).map(([time, level, words]) => line(level, moment(time), words)),
   ];
   return card(
     "events",
@@ -112,7 +118,7 @@ function showEvents(notices, events) {
     null,
     lines.length
       ? html("ol", { class: "scroll", tabindex: 0, "aria-label": "Events, newest first" }, lines)
-      : empty("No events yet"),
+      : empty(events ? "No events yet" : "Loading…"),
   );
 }
 
@@ -140,9 +146,8 @@ function showLearners(ring, selected) {
         chip(learner.condition, describe(learner)),
         learner.detail && html("small", null, learner.detail),
       ),
-      [whole(learner.steps), whole(learner.steps_per_second), score(learner.mean_return)].map((figure) =>
-        html("td", { class: "number" }, figure),
-      ),
+      numbers(whole(learner.steps), whole(learner.steps_per_second)),
+      numbers(traffic(learner.sent_bytes_per_second), score(learner.mean_return)),
     );
   const byNode = Map.groupBy(ring?.learners ?? [], (learner) => learner.node);
   const hasNodes = [...byNode.keys()].some(Boolean);
@@ -207,12 +212,12 @@ function showResults(history, route) {
   ];
 }
 
-/** `readings` has `run`, `history` and `log`. `route` has `source`, `run`, `axis`, and the selected `rank` or null. */
+/** `readings` has `run`, `history` and `log`. `route` has `source`, `run`, `metric`, `axis`, and the selected `rank` or null. */
 export function showRun(readings, route) {
   const { run: reading = {}, history: past = {}, log = {} } = readings;
   if (!reading.value)
     return html("div", { class: "page" }, html("h1", null, route.run), showError(reading) ?? empty("Loading…"));
-  const { row, ring, message, warnings, notices } = reading.value;
+  const { row, ring, message, warnings, notices, settings } = reading.value;
   const history = past.value;
   const problem = history?.problem || (!reading.error && past.error?.message);
   return html(
@@ -242,10 +247,12 @@ export function showRun(readings, route) {
       "div",
       { class: "panels" },
       showRing(ring, route.rank),
-      showCurve(history, route.axis),
-      showEvents(notices, history?.events ?? []),
+      showPlot(history?.metrics, history?.curve.length || history?.evaluations.length, route, "mean and range of the learners"),
+      showEvents(notices, history?.events),
       showLearners(ring, route.rank),
       showLog(log, route.rank ?? 0),
+      showTime(history),
+      showSettings(settings),
     ),
     html("div", { class: "results" }, history && showResults(history, route)),
   );

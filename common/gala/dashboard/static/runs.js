@@ -1,13 +1,16 @@
-// The list of all runs.
+// The list of all runs, in which they are sorted, filtered, grouped and selected.
 import {
   banner,
+  card,
   chip,
   compact,
   duration,
   empty,
   html,
   moment,
+  numbers,
   percent,
+  plural,
   progress,
   score,
   sentence,
@@ -15,16 +18,18 @@ import {
   whole,
 } from "./dom.js";
 
+/** [the field that sorts it, heading, class] */
 const COLUMNS = [
-  ["Run"],
-  ["State"],
-  ["Progress"],
-  ["Learners", "number"],
-  ["Return", "number"],
-  ["Final score", "number"],
-  ["Steps/s", "number"],
-  ["Time", "number"],
-  ["Started", "number"],
+  ["name", "Run"],
+  ["state", "State"],
+  ["steps", "Progress"],
+  ["learners", "Learners", "number"],
+  ["mean_return", "Training return", "number"],
+  ["score", "Greedy score", "number"],
+  ["sampled_score", "Sampled score", "number"],
+  ["steps_per_second", "Steps/s", "number"],
+  ["seconds", "Time", "number"],
+  ["start_time", "Started", "number"],
 ];
 const ACTIVE = ["Pending", "Starting", "Running", "Degraded", "Finishing"];
 
@@ -35,64 +40,92 @@ export function showError({ error, value }) {
   return banner("bad", error.is_unreachable ? "Cluster unreachable." : "Cannot be read.", message);
 }
 
-function showRow(source, run, isAmbiguous) {
-  const figures = [
-    whole(run.learners),
-    score(run.mean_return),
-    score(run.score),
-    whole(run.steps_per_second),
-    duration(run.seconds),
-    moment(run.start_time),
-  ];
-  const link = html(
-    "a",
-    { href: `#${new URLSearchParams({ source: source.id, run: run.id })}` },
-    isAmbiguous ? run.id : run.name,
-  );
-  return html(
-    "tr",
-    null,
-    html("td", { class: "name" }, link, html("small", null, `${run.algorithm} · ${run.environment}`)),
-    html("td", null, chip(run.state)),
-    html(
-      "td",
-      { class: `progress ${ACTIVE.includes(run.state) ? "live" : "idle"}` },
-      progress(run),
-      html("small", null, `${percent(run)} · ${compact(run.steps)} of ${compact(run.total_steps)} steps`),
-    ),
-    figures.map((figure) => html("td", { class: "number" }, figure)),
+/** `sort` is a field, after a minus if it descends. Unknown values come last; without a field, active runs first. */
+function order(runs, sort) {
+  const [sign, field] = sort.startsWith("-") ? [-1, sort.slice(1)] : [1, sort];
+  const compare = (a, b) => (typeof a === "string" ? a.localeCompare(b, "en", { numeric: true }) : a - b);
+  return runs.toSorted(
+    (a, b) =>
+      (a[field] == null) - (b[field] == null) ||
+      (a[field] != null && sign * compare(a[field], b[field])) ||
+      ACTIVE.includes(b.state) - ACTIVE.includes(a.state) ||
+      b.start_time - a.start_time,
   );
 }
 
-function showRuns(source, runs) {
+function showHeading([field, heading, style], sort) {
+  const direction = { [field]: "ascending", [`-${field}`]: "descending" }[sort];
+  const next = direction === "ascending" || (!direction && style) ? `-${field}` : field;
+  return [html("button", { type: "button", "data-sort": next }, heading), style, { "aria-sort": direction }];
+}
+
+function showRuns(source, runs, route) {
   if (!runs.length) {
     const commands = source.id === "local" ? "gala init && gala run" : "gala submit galarun.yaml";
     return empty("No runs yet", "A run appears here as soon as it starts: ", html("code", null, commands));
   }
-  const ordered = runs.toSorted(
-    (a, b) => ACTIVE.includes(b.state) - ACTIVE.includes(a.state) || b.start_time - a.start_time,
-  );
+  const words = route.filter.toLowerCase().split(/\s+/);
+  const describe = (run) => [run.name, run.experiment, run.state, run.algorithm, run.environment].join(" ");
+  const shown = runs.filter((run) => words.every((word) => describe(run).toLowerCase().includes(word)));
+  if (!shown.length) return empty("No run matches", `The filter hides ${plural(runs.length, "run")}.`);
   const byName = Map.groupBy(runs, (run) => run.name);
-  const rows = ordered.map((run) => showRow(source, run, byName.get(run.name).length > 1));
-  return html("div", { class: "scroll" }, table(COLUMNS, html("tbody", null, rows)));
+  const checkbox = (label, members) => {
+    const keys = members.map((run) => `${source.id}:${run.id}`);
+    const checked = keys.every((key) => route.runs.includes(key));
+    return html("input", { type: "checkbox", "aria-label": `Select ${label}`, "data-runs": JSON.stringify(keys), checked });
+  };
+  const showRow = (run) => {
+    const name = byName.get(run.name).length > 1 ? run.id : run.name;
+    const link = html("a", { href: `#${new URLSearchParams({ source: source.id, run: run.id })}` }, name);
+    return html(
+      "tr",
+      null,
+      html("td", { class: "pick" }, html("label", null, checkbox(name, [run]))),
+      html("td", { class: "name" }, link, html("small", null, `${run.algorithm} · ${run.environment}`)),
+      html("td", null, chip(run.state)),
+      html(
+        "td",
+        { class: `progress ${ACTIVE.includes(run.state) ? "live" : "idle"}` },
+        progress(run),
+        html("small", null, `${percent(run)} · ${compact(run.steps)} of ${compact(run.total_steps)} steps`),
+      ),
+      numbers(whole(run.learners), ...[run.mean_return, run.score, run.sampled_score].map(score)),
+      numbers(whole(run.steps_per_second), duration(run.seconds), moment(run.start_time)),
+    );
+  };
+  const groups = Map.groupBy(order(shown, route.sort), (run) => (route.isGrouped ? run.experiment : ""));
+  const bodies = [...groups].map(([experiment, members]) => {
+    const title = experiment ? `experiment ${experiment}` : "single runs";
+    const heading = html(
+      "tr",
+      null,
+      html("th", { class: "pick" }, html("label", null, checkbox(title, members))),
+      html("th", { colspan: COLUMNS.length, scope: "rowgroup" }, sentence(title), " ", html("small", null, plural(members.length, "run"))),
+    );
+    return html("tbody", null, (experiment || groups.size > 1) && heading, members.map(showRow));
+  });
+  const all = [html("label", null, checkbox("all", shown)), "pick"];
+  return html("div", { class: "scroll" }, table([all, ...COLUMNS.map((it) => showHeading(it, route.sort))], bodies));
 }
 
 /** `readings` has the list of each source, by its id. `note` is the reason why no source is a cluster. */
-export function showList(sources, readings, note) {
-  const section = (title, place, ...content) =>
-    html(
-      "section",
-      { class: "card", "aria-label": title },
-      html("header", null, html("h2", null, title), html("small", null, place)),
-      content,
-    );
+export function showList(sources, readings, note, route) {
+  const section = (title, place, ...content) => card(null, title, html("small", null, place), content);
+  const count = route.runs.length;
   return html(
     "div",
     { id: "list", class: "page" },
-    html("h1", null, "Runs"),
+    html(
+      "header",
+      { class: "tools" },
+      html("h1", null, "Runs"),
+      html("input", { id: "filter", type: "search", placeholder: "Filter", "aria-label": "Filter" }),
+      html("label", null, html("input", { id: "group", type: "checkbox", checked: route.isGrouped }), " By experiment"),
+      html("button", { id: "compare", type: "button", disabled: !count }, count ? `Compare ${plural(count, "run")}` : "Select runs to compare"),
+    ),
     sources.map((source) => {
       const reading = readings[source.id] ?? {};
-      const content = reading.value ? showRuns(source, reading.value) : !reading.error && empty("Loading…");
+      const content = reading.value ? showRuns(source, reading.value, route) : !reading.error && empty("Loading…");
       return section(source.title, source.place, html("div", null, showError(reading)), content);
     }),
     note && section("Cluster", "", empty("Not connected", `${sentence(note)}.`)),

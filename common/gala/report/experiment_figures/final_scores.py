@@ -6,6 +6,7 @@ for few runs.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 
 from gala.report.analysis import statistics
@@ -25,6 +26,7 @@ from gala.report.read import get_integer
 from gala.report.render.canvas import DOTTED, Canvas
 from gala.report.render.formats import DASH, format_interval, format_score, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
+from gala.report.series import Array
 
 
 def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
@@ -41,11 +43,12 @@ def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:
 def _draw_raw_scores(
     experiment: Experiment, environment: str, scored: Sequence[LineScores], omitted: str
 ) -> FigureSection:
-    figure = Canvas("mean raw return of the final model, greedy", panel_height=compute_panel_height(len(scored)))
-    estimates = [statistics.estimate_statistic(statistics.iqm, [one.get_raw(environment)]) for one in scored]
-    draw_interval_rows(
-        figure.panels[0], [one.line for one in scored], estimates, [one.get_raw(environment) for one in scored]
-    )
+    modes = [mode for mode in MODES if all(one.get_raw(environment, mode).size for one in scored)]
+    titles = (f"mean raw return of the final model, {mode}" for mode in modes)
+    figure = Canvas(*titles, panel_height=compute_panel_height(len(scored)))
+    for panel, mode in zip(figure.panels, modes, strict=True):
+        runs = [one.get_raw(environment, mode) for one in scored]
+        draw_interval_rows(panel, [one.line for one in scored], list(map(_estimate_iqm, runs)), runs)
     threshold = experiment.thresholds.get(environment)
     if threshold is not None:
         figure.panels[0].axvline(threshold.value, **DOTTED)
@@ -53,8 +56,8 @@ def _draw_raw_scores(
     title = f"Final scores, {environment}"
     drawn = [one.line for one in scored]
     caption = (
-        f"Greedy return of each run's final model{_describe_episodes(experiment.get_entries(environment))}. "
-        "Dots: single runs; mark and bar: interquartile mean and 95 % bootstrap interval. "
+        f"Return of each run's final model{_describe_episodes(experiment.get_entries(environment))}. "
+        "Dots: single runs; mark and bar: interquartile mean and, from three runs on, 95 % bootstrap interval. "
         f"{describe_seeds(drawn)}"
     )
     caption += f" {omitted}" if omitted else ""
@@ -86,6 +89,12 @@ def _draw_raw_scores(
     )
 
 
+def _estimate_iqm(scores: Array) -> statistics.Estimate:
+    """Return the interquartile mean. Two runs get no interval, since it would be just their two scores."""
+    estimate = statistics.estimate_statistic(statistics.iqm, [scores])
+    return estimate if scores.size > 2 else estimate._replace(low=math.nan, high=math.nan)
+
+
 def _build_table(environment: str, scored: Sequence[LineScores], omitted: str) -> Table:
     head = ["Final score", "Runs"]
     for mode in MODES:
@@ -98,7 +107,7 @@ def _build_table(environment: str, scored: Sequence[LineScores], omitted: str) -
             if not values.size:
                 row += [DASH] * 4
                 continue
-            iqm = statistics.estimate_statistic(statistics.iqm, [values])
+            iqm = _estimate_iqm(values)
             row += [
                 format_score(iqm.value),
                 format_interval(iqm.low, iqm.high),

@@ -94,10 +94,13 @@ def collect_edges(run: Run) -> list[Edge]:
 
 
 def find_silent_ranks(run: Run) -> set[int]:
-    """Return the ranks that have no train record, or whose last one is over a minute older than the run's newest."""
-    last = {learner.rank: get_number(learner.last, "wallSeconds") for learner in run.learners}
-    newest = max((wall for wall in last.values() if not math.isnan(wall)), default=0.0)
-    return {rank for rank, wall in last.items() if math.isnan(wall) or wall < newest - 60}
+    """Return the ranks that have no train record, or none for a minute and three of their intervals without an end."""
+    walls = {one.rank: [get_number(it, "wallSeconds") for it in one.train[-2:]] or [math.nan] for one in run.learners}
+    newest = max((each[-1] for each in walls.values() if not math.isnan(each[-1])), default=0.0)
+    finished = {
+        one.rank for one in run.learners if one.train and one.events and one.events[-1].get("event") == "finished"
+    }
+    return {rank for rank, it in walls.items() if not it[-1] >= newest - max(60, 3 * (it[-1] - it[0]))} - finished
 
 
 def draw_topology(run: Run) -> str | None:

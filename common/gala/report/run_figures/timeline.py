@@ -9,6 +9,8 @@ from typing import NamedTuple
 
 import numpy as np
 
+from gala.formats.run_events import read_events
+from gala.report.events import RunEvents
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.report.render.canvas import BAD, GOOD, INK, MUTED, SERIES, Canvas, Plot, get_colour
 from gala.support.safe_json import text
@@ -24,10 +26,12 @@ def plot_timeline(run: Run) -> Plot | None:
     axes = figure.panels[0]
     bars: list[tuple[float, float, int]] = []
     marks: dict[str, list[tuple[float, int]]] = {name: [] for name in EVENT_MARKS}
+    history = RunEvents(run, read_events(run.directory))
+    lost_at = history.locate([loss.time for loss in history.losses], "wallSeconds")
     for row, learner in enumerate(run.learners):
         bars += [(start, stop, row) for start, stop in find_running_intervals(learner.train)]
-        # A peer that left because it finished is not a loss, and its own row shows the event.
-        events = [event for event in learner.events if text(event, "reason") != "finished"]
+        losses = [at for at, loss in zip(lost_at, history.losses, strict=False) if loss.rank == learner.rank]
+        events = [*learner.events, *({"event": "lost", "wallSeconds": at} for at in losses)]
         for name, places in marks.items():
             at = [get_number(event, "wallSeconds") for event in events if text(event, "event") == name]
             at = [moment for moment in at if not math.isnan(moment)]
@@ -69,8 +73,7 @@ EVENT_MARKS = {
     "resumed": EventMark(">", GOOD, "resumed from a checkpoint"),
     "joined": EventMark("D", GOOD, "joined from a neighbour"),
     "refused": EventMark("x", BAD, "refused"),
-    "peer-gone": EventMark("v", BAD, "peer lost"),
-    "peer-back": EventMark("^", GOOD, "peer back"),
+    "lost": EventMark("v", BAD, "crashed or stopped answering"),
     "stopped": EventMark("s", MUTED, "stopped"),
     "finished": EventMark("o", GOOD, "finished"),
 }

@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Final
 
 from gala.crd.status_schema import Rollback, RunStatus
-from gala.formats.complaints import CONTINUES, UNSAVED
+from gala.formats.complaints import find_unsaved
 from gala_operator import times
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -114,11 +114,10 @@ def _explain(
         reason, found = "OldCheckpoint", f"{name} resumed from the newest checkpoint that was left"
     else:
         reason, found = "Restarted", f"{name} started again"
-    if failure := next((each for each in ctx.recorded.complaints or () if each.kind in UNSAVED), None):
-        reason, found = "CheckpointsFailed", f"{found}; writes had failed: {failure.message}"
+    if failure := find_unsaved((each.kind, each.message) for each in ctx.recorded.complaints or ()):
+        reason, found = "CheckpointsFailed", f"{found}; writes had failed: {failure}"
     elif origin == "none" and not ctx.has_durable_checkpoints:
         found = f"{found}: {NO_DURABLE_CHECKPOINTS}"
-    found = found.removesuffix(CONTINUES)
     message = f"The training went back from {before:,} to {after:,} steps: {_describe_end(ctx, learners)}, and {found}"
     return Rollback(
         from_steps=before, to_steps=after, reason=reason, message=f"{message[: MAX_MESSAGE - 1]}.", time=ctx.now

@@ -1,0 +1,96 @@
+"""The launcher's account of its run: it polls the workers, and tells the terminal, events.log and the dashboard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from gala.display import remarks
+from gala.display.console import Display
+from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
+from gala.formats.run_events import Kind, record_event
+from gala.local import status
+from gala.local.rollbacks import RollbackWatch
+from gala.local.supervisor import Supervisor
+from gala.run_folder.rundir import RunDirectory
+from gala.run_folder.snapshot import SnapshotFile
+from gala.spec import GalaRun
+
+
+class Monitor:
+    """Builds the run's snapshots, and reports each warning, remark and event once."""
+
+    def __init__(self, directory: RunDirectory, display: Display) -> None:
+        self.poller = status.StatusPoller()
+        self.rollbacks = RollbackWatch()
+        self.global_steps = directory.saved_steps()
+        self._directory, self._display, self._file = directory, display, SnapshotFile(directory)
+        self._warnings: set[str] = set()
+        self._remarks: set[str] = set()
+        """The lines about the network and the notices that have been shown."""
+        self._notices: dict[str, str] = {}
+        self._faults: set[tuple[Kind, int]] = set()
+        """The lasting faults of learners that have been recorded."""
+
+    def close(self) -> None:
+        """End the polling, and withdraw the published snapshot."""
+        self.poller.close()
+        self._file.close()
+
+    def show_remarks(self, lines: Iterable[str]) -> None:
+        """Show those of the lines that have not been shown yet."""
+        for line in remarks.take_new(lines, self._remarks):
+            self._display.log(line)
+
+    def show_remarks_of(self, document: Mapping[str, Any]) -> None:
+        """Show the network and the new notices in a worker's status or a model card."""
+        self.show_remarks(remarks.list_remarks(document, self._notices))
+
+    def observe(
+        self, run: GalaRun, supervisor: Supervisor, ends_at: int | None, wall_seconds: float, note: str, now: float
+    ) -> RunSnapshot:
+        """Poll the workers, report what is new, and return the run's state."""
+        learners, statuses = list(supervisor.learners.values()), self.poller.statuses
+        self.poller.poll(learner.plan for learner in learners if learner.process is not None)
+        saved_steps = self._directory.saved_steps
+        snapshot = status.build_snapshot(
+            run, learners, statuses, self.global_steps, ends_at, wall_seconds, note, now, saved_steps
+        )
+        self.global_steps = snapshot.global_steps
+        for polled in statuses.values():
+            self.show_remarks_of(polled.status)
+        before, self._warnings = self._warnings, status.collect_warnings(statuses)
+        for warning in self._warnings - before:
+            self._display.log(warning)
+        if rollback := self.rollbacks.check(supervisor, statuses, saved_steps, now):
+            self._display.log(str(rollback))
+            record_event(self._directory.path, "rollback", str(rollback))
+        self._record_faults(snapshot, supervisor, run.spec.gossip.peer_timeout_seconds)
+        rows = [
+            replace(row, detail=supervisor.unsaved_exits.get(row.rank, "")) if row.state in LOST_STATES else row
+            for row in snapshot.learners
+        ]
+        # A learner's complaint stays in its last status after it has ended.
+        working = {row.rank: statuses[row.rank] for row in rows if row.steps_per_second is not None}
+        return replace(
+            snapshot,
+            learners=rows or [LearnerRow(rank=rank, state="starting") for rank in range(run.spec.learners)],
+            warnings=sorted(status.collect_warnings(working)),
+            notices=list(self._notices.values()),
+        )
+
+    def publish(self, snapshot: RunSnapshot) -> None:
+        """Let other processes read the snapshot."""
+        self._file.write(snapshot)
+
+    def _record_faults(self, snapshot: RunSnapshot, supervisor: Supervisor, timeout_seconds: float) -> None:
+        faults: set[tuple[Kind, int]] = set()
+        for row in snapshot.learners:
+            if row.state == "given up" and not supervisor.learners[row.rank].is_done:
+                faults.add(("given-up", row.rank))
+            elif row.state == "silent" and self.poller.unanswered_seconds.get(row.rank, 0.0) >= timeout_seconds:
+                faults.add(("silent", row.rank))
+        for kind, rank in sorted(faults - self._faults):
+            record_event(self._directory.path, kind, f"learner {rank} is given up" if kind == "given-up" else "", rank)
+        self._faults = faults

@@ -1,0 +1,156 @@
+"""A run's curve of any metric, from its learners' train records. The report and the dashboard both draw these.
+
+Pure, and without numpy, which the dashboard does not require.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, NamedTuple
+
+from gala.report.read import RECENT_GAPS, LearnerRecords, Record, get_number
+
+RETURN: Final = "recentReturn"
+STEPS: Final = "globalSteps"
+SECONDS: Final = "wallSeconds"
+METRICS: Final = {
+    RETURN: "Training return",
+    "successRate": "Success rate",
+    "meanEpisodeSteps": "Episode length",
+    "policyLoss": "Policy loss",
+    "valueLoss": "Value loss",
+    "entropy": "Entropy",
+    "approxKl": "KL divergence",
+    "updateKl": "KL divergence of an update",
+    "clipFraction": "Clip fraction",
+    "explainedVariance": "Explained variance",
+    "actionStd": "Action standard deviation",
+    "gradientNorm": "Gradient norm",
+    "updateNorm": "Update norm",
+    "parameterNorm": "Parameter norm",
+    "learningRate": "Learning rate",
+    "stepsPerSecond": "Steps per second of a learner",
+    "gpuUtilization": "GPU utilisation",
+    "gossip.relativeDisagreement": "Disagreement",
+    "gossip.stalenessUpdates": "Staleness",
+}
+"""Titles by the key in a train record. A dot leads into an object, as it does for the user's `measures` and `info`."""
+
+
+class Point(NamedTuple):
+    """The mean, the lowest and the highest of several values at `x`."""
+
+    x: float
+    mean: float
+    low: float
+    high: float
+
+
+class Series(NamedTuple):
+    """Values over ascending x. Each holds until the next, but not beyond its `until`."""
+
+    x: Sequence[float]
+    y: Sequence[float]
+    until: Sequence[float]
+
+
+def get_recent_return(record: Record) -> float:
+    """Return the mean return of the learner's share of the run's recent training episodes; NaN if there is none.
+
+    Older runs lack `recentReturn`; the learner's own last 100 episodes are used instead. Such curves are smoother and
+    lag more, the more learners the run has.
+    """
+    value = get_number(record, RETURN)
+    return get_number(record, "meanReturn") if math.isnan(value) else value
+
+
+def list_metrics(learners: Iterable[LearnerRecords]) -> dict[str, str]:
+    """Return the titles of the metrics that the learners have recently recorded, by key. The return is always there."""
+    records = [record for learner in learners for record in learner.train[-RECENT_GAPS:]]
+    custom = {
+        f"{group}.{name}": name if group == "measures" else f"{name} (info)"
+        for record, group in itertools.product(records, ("measures", "info"))
+        if isinstance(record.get(group), dict)
+        for name in record[group]
+    }
+    return {
+        key: title
+        for key, title in (METRICS | custom).items()
+        if key == RETURN or not all(map(math.isnan, map(_make_reader(key), records)))
+    }
+
+
+def select_current(records: Sequence[Record], x: str) -> list[tuple[float, Record]]:
+    """Return (x, record) for the records that later ones do not supersede.
+
+    A learner that resumes from a checkpoint repeats steps. Keeping the records of the lost progress would make the
+    curve run backwards, so the later records win.
+    """
+    kept, least = [], math.inf
+    for index in reversed(range(len(records))):
+        at = get_number(records[index], x)
+        # In older runs, a restarted actor logged 0 steps until it received the global count.
+        if at < least and (at or not index):
+            kept.append((least := at, records[index]))
+    return kept[::-1]
+
+
+def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, limit: int) -> list[Point]:
+    """Return a metric over `x` (`STEPS` or `SECONDS`), at no more than `limit` of the records' places.
+
+    A learner's value counts until the next record of its process, however slow that is. A process that has no later
+    value has ended or receives non-finite rewards, and drops out after a few intervals. A point is NaN if none counts.
+    """
+    read = _make_reader(metric)
+    current = [(learner, select_current(learner.train, x)) for learner in learners]
+    valued = [
+        (learner, points, known)
+        for learner, points in current
+        if (known := [(at, y, it.get("incarnation")) for at, it in points if not math.isnan(y := read(it))])
+    ]
+    places = sorted({at for _, points, _ in valued for at, _ in points})
+    if not places:
+        return []
+    # When the simulators slow down, the first learner to report shows how long the others may take.
+    least = max(places[-1] / 20, *(3 * _find_interval([at for at, _ in it[-2:]]) for _, it, _ in valued))
+    series = []
+    for learner, _, known in valued:
+        xs, ys, processes = zip(*known, strict=True)
+        until = [
+            math.inf
+            if processes[i + 1 : i + 2] == (process,)
+            else xs[i] + max(least, 3 * _find_interval(xs[max(0, i - RECENT_GAPS) : i + 1]))
+            for i, process in enumerate(processes)
+        ]
+        if learner.events and learner.events[-1].get("event") == "finished" and read(learner.last) == ys[-1]:
+            until[-1] = math.inf
+        series.append(Series(xs, ys, until))
+    return combine(series, thin(places, limit))
+
+
+def combine(series: Sequence[Series], places: Iterable[float]) -> list[Point]:
+    """Return the mean and the range of the values that hold at each place; NaN where none does."""
+    points = []
+    for at in places:
+        values = [it.y[i] for it in series if (i := bisect_right(it.x, at) - 1) >= 0 and at <= it.until[i]]
+        values = values or [math.nan]
+        points.append(Point(at, math.fsum(values) / len(values), min(values), max(values)))
+    return points
+
+
+def thin(places: Sequence[float], limit: int) -> Sequence[float]:
+    """Return at most `limit` evenly spaced entries, among them the last."""
+    return places[::-1][:: max(1, math.ceil(len(places) / limit))][::-1]
+
+
+def _find_interval(places: Sequence[float]) -> float:
+    """Return the longest distance between successive records. That of a first record is from the run's start."""
+    return max((after - before for before, after in itertools.pairwise(places)), default=places[0])
+
+
+def _make_reader(metric: str) -> Callable[[Record], float]:
+    path = metric.split(".", 1)
+    return get_recent_return if metric == RETURN else lambda record: get_number(record, *path)
