@@ -105,19 +105,19 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
     value has ended or receives non-finite rewards, and drops out after a few intervals. A point is NaN if none counts.
     """
     read = _make_reader(metric)
-    current = [(learner, select_current(learner.train, x)) for learner in learners]
+    current = (select_current(learner.train, x) for learner in learners)
     valued = [
-        (learner, points, known)
-        for learner, points in current
+        (points, known)
+        for points in current
         if (known := [(at, y, it.get("incarnation")) for at, it in points if not math.isnan(y := read(it))])
     ]
-    places = sorted({at for _, points, _ in valued for at, _ in points})
+    places = sorted({at for points, _ in valued for at, _ in points})
     if not places:
         return []
     # When the simulators slow down, the first learner to report shows how long the others may take.
-    least = max(places[-1] / 20, *(3 * _find_interval([at for at, _ in it[-2:]]) for _, it, _ in valued))
+    least = max(places[-1] / 20, *(3 * _find_interval([at for at, _ in it[-2:]]) for it, _ in valued))
     series = []
-    for learner, _, known in valued:
+    for _, known in valued:
         xs, ys, processes = zip(*known, strict=True)
         until = [
             math.inf
@@ -125,8 +125,6 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
             else xs[i] + max(least, 3 * _find_interval(xs[max(0, i - RECENT_GAPS) : i + 1]))
             for i, process in enumerate(processes)
         ]
-        if learner.events and learner.events[-1].get("event") == "finished" and read(learner.last) == ys[-1]:
-            until[-1] = math.inf
         series.append(Series(xs, ys, until))
     return combine(series, thin(places, limit))
 

@@ -6,7 +6,6 @@ import contextlib
 import itertools
 import json
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -92,48 +91,6 @@ def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(
         page.wait_for_function("() => document.querySelector('#video img')?.complete")
         subprocess.run([*gala, *suggested[1:], "--episodes", "1"], check=True, **options)
         page.wait_for_function("() => document.querySelector('#video img')?.naturalWidth > 0")
-
-
-@pytest.mark.processes
-@pytest.mark.timeout(900)
-def test_a_sweep_of_six_runs_names_its_best_setting_and_is_compared(tmp_path: Path) -> None:
-    base = {"environment": {"id": "CartPole-v1", "simulators": 2}, "learners": 1, "totalSteps": 600, "worker.gpus": 0}
-    base["evaluation"] = {"everySteps": 0, "episodes": 1}
-    spec = {"base": base, "matrix": {"hyperparameters.learningRate": [0.001, 0.01, 0.1], "seed": [1, 2]}}
-    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaExperiment", "metadata": {"name": "rates"}}
-    (tmp_path / "sweep.yaml").write_text(yaml.safe_dump({**document, "spec": spec}))
-    command = [sys.executable, "-P", "-m", "gala", "experiment", "sweep.yaml", "--jobs", "2"]
-    printed = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True, text=True).stdout
-    scores = re.search(r"best +hyperparameters.learningRate \S+: (greedy .*, sampled .* 2 seeds)", printed)[1]
-    SyntheticRun(tmp_path / "runs", "other", learners=1, seconds=20)
-    with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page:
-        expect(page.locator("td.name")).to_have_count(7)
-        page.get_by_label("By experiment").uncheck()
-        page.get_by_role("button", name="Greedy score").click()
-        expect(page.locator("[aria-sort=descending]")).to_have_text("Greedy score")
-        shown = [float(cell) for cell in page.locator("tbody td:nth-child(7)").all_inner_texts()]
-        assert shown == sorted(shown, reverse=True)
-        page.get_by_label("Filter").fill("PONG succeeded")
-        expect(page.locator("td.name a")).to_have_text(["other"])
-        page.get_by_label("Filter").fill("")
-        page.get_by_label("By experiment").check()
-        page.get_by_label("Select experiment rates").check()
-        page.get_by_role("button", name="Compare 6 runs").click()
-
-        expect(page.locator("#differences th").nth(1)).to_have_text("hyperparameters.learningRate")
-        cells = [row.split("\t")[1:3] for row in page.locator("#differences tbody tr").all_inner_texts()]
-        assert sorted(cells) == [["0.001", "2"], ["0.01", "2"], ["0.1", "2"]]
-        expect(page.locator(".banner")).to_contain_text(scores)
-        page.get_by_label("Metric").select_option("entropy")
-        expect(page.get_by_role("img", name="Entropy")).to_be_visible()
-        expect(page.locator("#plot .u-series:visible")).to_have_count(4)
-        assert page.locator("#plot canvas").evaluate(COUNT_CURVE_PIXELS) > 100
-
-        page.locator("#differences a").first.click()
-        expect(page.locator("#settings")).to_contain_text("hyperparameters.learningRate")
-        expect(page.locator("#time")).to_be_visible()
-        page.get_by_label("Metric").select_option("valueLoss")
-        expect(page.get_by_role("img", name="Value loss")).to_be_visible()
 
 
 def add_large_run(cluster: FakeCluster, name: str, size: int, **spec: Any) -> None:

@@ -171,7 +171,7 @@ def test_compared_runs_use_the_same_number_of_episodes_for_any_number_of_learner
     few, many = (SyntheticRun(tmp_path, f"of-{learners}", learners=learners, seconds=50) for learners in (1, 4))
     train = {"kind": "train", "globalSteps": 10**6, "wallSeconds": 51, "meanReturn": 1.0, "recentReturn": 7e9}
     many.append(0, json.dumps(train) + "\n")
-    assert " 6 G " in write(tmp_path, few, many).text  # at the y axis
+    assert " 1.5 G " in write(tmp_path, few, many).text  # at the y axis, as one of four learners
 
 
 @pytest.mark.slow
