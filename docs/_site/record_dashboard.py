@@ -1,9 +1,8 @@
-"""Record docs/images/dashboard.gif and dashboard.png, in which a real run loses a learner, and comparison.png.
+"""Record docs/images/dashboard.gif and dashboard.png: a real run loses a learner and goes on.
 
-Run it on an idle machine, with the extra [dev] and Chromium; it takes about two minutes for each of:
+Run it on an idle machine, with the extra [dev] and Chromium; it takes about two minutes:
 
     python docs/_site/record_dashboard.py
-    python docs/_site/record_dashboard.py comparison    # of the sweep that `gala init experiment` writes
 
 Eight learners train on CartPole. One is frozen until the ring has closed around it, and then killed, so that `gala run`
 restarts it. The simulators pause now and then, so that a fast machine leaves time for this. The recording is a
@@ -125,17 +124,6 @@ def write_gif(frames: list[Image.Image], path: Path) -> None:
     assert path.stat().st_size < MAX_BYTES, f"{path} has {path.stat().st_size:,} bytes"
 
 
-def take_comparison() -> None:
-    with tempfile.TemporaryDirectory() as scratch:
-        for command in ("init experiment", "experiment experiment.yaml"):
-            subprocess.run([sys.executable, "-P", "-m", "gala", *command.split()], cwd=scratch, check=True)
-        with serve_dashboard("--no-cluster", cwd=Path(scratch)) as url, open_page(url, **SIZE) as page:
-            page.get_by_label("Select experiment").check()
-            page.get_by_role("button", name="Compare").click()
-            page.locator("#plot canvas").wait_for()
-            page.screenshot(path=IMAGES / "comparison.png", full_page=True)
-
-
 def main() -> None:
     with tempfile.TemporaryDirectory() as scratch:
         folder = Path(scratch)
@@ -157,4 +145,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    take_comparison() if sys.argv[1:] == ["comparison"] else main()
+    main()

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from playwright.sync_api import Page, expect
 
 from bare_environment import create_environment
 from dashboard_page import find_learner, open_page, require_chromium, serve_dashboard, wait_for_edges
+from gala.report.experiment import read_experiment
 from local_run import a_run
 from remote_cluster import SPEC, FakeCluster
 from synthetic_run import SyntheticRun
@@ -91,6 +93,46 @@ def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(
         page.wait_for_function("() => document.querySelector('#video img')?.complete")
         subprocess.run([*gala, *suggested[1:], "--episodes", "1"], check=True, **options)
         page.wait_for_function("() => document.querySelector('#video img')?.naturalWidth > 0")
+
+
+def test_a_sweep_of_six_runs_names_its_best_setting_and_is_compared(tmp_path: Path) -> None:
+    folder, entries = tmp_path / "runs/rates", []
+    for rate, seed in itertools.product([0.001, 0.01, 0.1], [1, 2]):
+        run = SyntheticRun(folder, f"rate-{rate}-{seed}", learners=2, seconds=50, seed=seed, environment="CartPole-v1")
+        run.write("galarun.yaml", yaml.safe_dump({"spec": {**run.spec, "hyperparameters": {"learningRate": rate}}}))
+        entries.append({"name": run.directory.name, "state": "finished", "factors": {"rate": rate, "seed": seed}})
+    (folder / "experiment.json").write_text(json.dumps({"runs": entries}))
+    [(best, _)] = read_experiment(folder).name_best()
+    scores = re.fullmatch(r"rate (\S+: greedy .*, sampled .* 2 seeds)", best)[1]
+    SyntheticRun(tmp_path / "runs", "other", learners=1, seconds=20)
+    with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page:
+        expect(page.locator("td.name")).to_have_count(7)
+        page.get_by_label("By experiment").uncheck()
+        page.get_by_role("button", name="Greedy score").click()
+        expect(page.locator("[aria-sort=descending]")).to_have_text("Greedy score")
+        shown = [float(cell) for cell in page.locator("tbody td:nth-child(7)").all_inner_texts()]
+        assert shown == sorted(shown, reverse=True)
+        page.get_by_label("Filter").fill("PONG succeeded")
+        expect(page.locator("td.name a")).to_have_text(["other"])
+        page.get_by_label("Filter").fill("")
+        page.get_by_label("By experiment").check()
+        page.get_by_label("Select experiment rates").check()
+        page.get_by_role("button", name="Compare 6 runs").click()
+
+        expect(page.locator("#differences th").nth(1)).to_have_text("hyperparameters.learningRate")
+        cells = [row.split("\t")[1:3] for row in page.locator("#differences tbody tr").all_inner_texts()]
+        assert sorted(cells) == [["0.001", "2"], ["0.01", "2"], ["0.1", "2"]]
+        expect(page.locator(".banner")).to_contain_text(scores)
+        page.get_by_label("Metric").select_option("entropy")
+        expect(page.get_by_role("img", name="Entropy")).to_be_visible()
+        expect(page.locator("#plot .u-series:visible")).to_have_count(4)
+        assert page.locator("#plot canvas").evaluate(COUNT_CURVE_PIXELS) > 100
+
+        page.locator("#differences a").first.click()
+        expect(page.locator("#settings")).to_contain_text("hyperparameters.learningRate")
+        expect(page.locator("#time")).to_be_visible()
+        page.get_by_label("Metric").select_option("valueLoss")
+        expect(page.get_by_role("img", name="Value loss")).to_be_visible()
 
 
 def add_large_run(cluster: FakeCluster, name: str, size: int, **spec: Any) -> None:

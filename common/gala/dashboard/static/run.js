@@ -247,7 +247,7 @@ export function showRun(readings, route) {
       "div",
       { class: "panels" },
       showRing(ring, route.rank),
-      showPlot(history?.metrics, history?.curve.length || history?.evaluations.length, route, "mean and range of the learners"),
+      showPlot(history?.metrics, history?.curve.length || history?.evaluations.length, route, "learners' mean, range"),
       showEvents(notices, history?.events),
       showLearners(ring, route.rank),
       showLog(log, route.rank ?? 0),
