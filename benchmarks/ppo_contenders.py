@@ -55,7 +55,7 @@ TASKS: Final = {
     "Pendulum-v1": Task(-300.0, 30_000, 0.95, 0.0, 3e-3, 1e-2),
     "InvertedDoublePendulum-v5": Task(5000.0, 60_000, 0.99, -0.5, 1e-3, 1e-2),
     # These two had no part in the choice of the rolling window's rule.
-    "Acrobot-v1": Task(-100.0, 40_000, 0.99, 0.0, 3e-3, 3e-3),
+    "Acrobot-v1": Task(-100.0, 40_000, 0.99, 0.0, 3e-3, 3e-3, 3e-3),
     "Reacher-v5": Task(-6.0, 60_000, 0.95, -0.5, 3e-3, 1e-2),  # doing nothing earns about -11
 }
 

@@ -67,6 +67,7 @@ class Result(NamedTuple):
     contender: str
     learners: int
     rate: float
+    max_bytes: int | None
     seconds: float | None
     """The time to the threshold; None if it was not reached within `LIMIT_SECONDS`."""
     steps_per_learner: int
@@ -122,7 +123,19 @@ def race(task: str, condition: str, seed: int, names: list[str], options: argpar
                     seconds = round(crossing - began, 1) if crossing else None
                     cores = round((contender.count_cpu_seconds() - cpu_before[name]) / (now - began), 2)
                     results.append(
-                        Result(task, condition, seed, name, learners, rates[name], seconds, steps, losses, cores)
+                        Result(
+                            task,
+                            condition,
+                            seed,
+                            name,
+                            learners,
+                            rates[name],
+                            options.max_bytes,
+                            seconds,
+                            steps,
+                            losses,
+                            cores,
+                        )
                     )
                     running.pop(name).kill()
             if now >= absent_until:

@@ -186,6 +186,8 @@ class GossipAlgorithm(Algorithm):
 
     def exchange(self, *, is_due: bool) -> Mixing | None:
         """See `Ring`."""
+        if self.plan.spec.learners == 1:
+            return None
         time_shares.switch(time_shares.GOSSIP)
         counters, own_steps = self._counters, self._history.total
         is_affordable = self._pacer.is_due(self.plan.spec.learners)
