@@ -29,6 +29,8 @@ OTHER_NAMES = {
     "code.pack_document",
     "policy.actions",
     "evaluation.greedy.meanReturn",  # in a model's card
+    "gossip.relativeDisagreement",  # in a train record
+    "gossip.stalenessUpdates",
     "spec.nodeName",  # of a Pod
     "spec.serviceAccountName",
 }

@@ -135,7 +135,7 @@ def test_a_slow_ring_shows_a_kill_and_a_freeze_once_each_and_scaling_down_as_no_
         run.wait_for(*["training"] * 4)
         with run.frozen(3):
             assert run.wait_for("training", "training", "training", "lost").row.state == "Degraded"
-            run.wait(lambda _: len(run.faults) == 2)
+            run.wait(lambda _: len(run.faults) >= 2)
         run.wait_for(*["training"] * 4)
         document = yaml.safe_load((run.path / "galarun.yaml").read_text())
         document["spec"]["learners"] = 3

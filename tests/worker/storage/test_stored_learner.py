@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import logging
 import shutil
+import subprocess
+import sys
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
@@ -289,6 +291,22 @@ def test_a_pretrained_model_comes_from_a_uri_and_errors_name_the_uri(pods, tmp_p
         start_from(f"{source.uri}/best")
     with pytest.raises(UsageError, match=f"spec.policy.pretrained: there is no model at {pods.uri}/other"):
         start_from(f"{pods.uri}/other")
+
+
+def test_the_copy_of_the_log_has_each_record_of_a_worker_and_of_its_libraries_once(tmp_path):
+    program = """
+import logging, sys
+from gala_worker.storage.log_copy import copy_output
+from gala_worker.system.user_program import configure_logging
+
+configure_logging(logging.INFO, "%(message)s")
+with copy_output(sys.argv[1]):
+    logging.getLogger("gala_worker.results").info("own")
+    logging.getLogger("library").warning("other")
+logging.getLogger("gala").info("later")
+"""
+    done = subprocess.run([sys.executable, "-c", program, tmp_path / "log.txt"], capture_output=True, text=True)
+    assert (done.stderr, (tmp_path / "log.txt").read_text()) == ("own\nother\nlater\n", "own\nother\n")
 
 
 def test_the_copy_of_the_log_has_log_records_and_is_bounded(tmp_path, monkeypatch, capsys):

@@ -14,6 +14,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TextIO, cast
 
+from gala_worker.system.user_program import OWN_LOGGERS
+
 MAX_BYTES: Final = 64 << 20
 """The most that one process adds. An environment that prints at every step must not fill the pod's disk."""
 
@@ -69,7 +71,7 @@ def copy_output(path: Path) -> Iterator[LogFile]:
     with contextlib.ExitStack() as stack:
         file = stack.enter_context(contextlib.closing(LogFile(path)))
         stdout, stderr = (cast(TextIO, _CopiedStream(stream, file)) for stream in (sys.stdout, sys.stderr))
-        for handler in logging.getLogger().handlers:
+        for handler in (each for name in (None, *OWN_LOGGERS) for each in logging.getLogger(name).handlers):
             if isinstance(handler, logging.StreamHandler) and handler.stream is sys.stderr:
                 stack.callback(handler.setStream, handler.setStream(stderr))
         stack.enter_context(contextlib.redirect_stdout(stdout))

@@ -62,8 +62,8 @@ def on_import() -> None:
     del sys.argv[1:]
     if _inherited_files is None:
         _inherited_files = []
-        # A fork flushes them too, and would repeat what is in their buffers.
-        os.register_at_fork(before=lambda: flush_files(is_last=False))
+        if sys.platform != "win32":  # a fork flushes them too, and would repeat what is in their buffers
+            os.register_at_fork(before=lambda: flush_files(is_last=False))
     else:
         _inherited_files = _list_files()
     # The earlier handlers are those of a parent process, or of libraries that need no shutdown.
