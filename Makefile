@@ -36,10 +36,12 @@ $(VENV)/installed-run: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet -e '.[worker,report,cluster]'
 	@touch $@
 
-# Without pip's cache, which is outside the checkout.
+# Without pip's cache, which is outside the checkout. pip would compile on one core, and also the packages' own tests and
+# hundreds of language models that are never imported. Like pip, this ignores files for other versions of Python.
 $(VENV)/installed-dev: pyproject.toml | $(BIN)/python
-	$(BIN)/python -m pip install --quiet --no-cache-dir "$(TORCH)"
-	$(BIN)/python -m pip install --quiet --no-cache-dir -e '.[dev]'
+	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile "$(TORCH)"
+	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile -e '.[dev]'
+	$(BIN)/python -W ignore -m compileall -qq -j 0 -x 'site-packages/(.*/tests|transformers/models)/' $(VENV)/lib || true
 	@touch $@ $(VENV)/installed-run
 
 $(VENV)/installed-integrations: $(VENV)/installed-dev
