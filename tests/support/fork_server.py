@@ -36,6 +36,7 @@ import time
 import types
 import weakref
 from dataclasses import dataclass
+from importlib.machinery import PathFinder
 from pathlib import Path
 from unittest import mock
 
@@ -258,8 +259,9 @@ def _run(command: list[str]) -> None:
     if not (is_safe or os.environ.get("PYTHONSAFEPATH")):
         folders.insert(0, str(Path.cwd() if first in ("-m", "-c") else Path(first).parent))
     sys.modules.pop("sitecustomize", None)
-    if any(entry.name.partition(".")[0] in sys.modules for folder in folders for entry in Path(folder).glob("*")):
-        os.execv(command[0], command)  # a folder may shadow a preloaded module
+    names = {entry.name.partition(".")[0] for folder in folders for entry in Path(folder).glob("*")}
+    if any(_is_shadowed(name, folders) for name in names & sys.modules.keys()):
+        os.execv(command[0], command)
     sys.path[:0] = folders
     sys.orig_argv = command
     _open_streams()
@@ -277,6 +279,21 @@ def _run(command: list[str]) -> None:
     else:
         sys.argv = [first, *rest]
         runpy.run_path(first, run_name="__main__")
+
+
+def _is_shadowed(name: str, folders: list[str]) -> bool:
+    """Whether a new interpreter with `folders` on its path might import something else than the preloaded module."""
+    found, module = PathFinder.find_spec(name, folders), sys.modules[name]
+    if found is None:
+        return False
+    file = getattr(module, "__file__", None)
+    if found.origin is not None:
+        return file is None or Path(found.origin).resolve() != Path(file).resolve()
+    # A plain folder, such as tests/support/operator, can only extend a namespace package.
+    if file is not None or not hasattr(module, "__path__"):
+        return False
+    known = {Path(folder).resolve() for folder in module.__path__}
+    return any(Path(folder, name).is_dir() and Path(folder, name).resolve() not in known for folder in folders)
 
 
 def _open_streams() -> None:
