@@ -200,7 +200,7 @@ class Learner:
             load_frozen_tensors(self._plan.spec, flat)
         elif (event := checkpoints.initialize_parameters()) == "seeded":
             self._agent.calibrate(self._between_steps)
-        steps, local_steps = self._counters.global_steps, self._counters.steps
+        steps, local_steps = self._counters.global_steps - self._counters.missed, self._counters.steps
         origin: worker_status.Origin = "checkpoint" if found is local else "peer" if found is of_peer else "storage"
         self.monitor.telemetry.start = worker_status.Start("none" if found is None else origin, steps)
         uid, device = self._plan.run_uid, str(flat.vector.device)

@@ -14,6 +14,7 @@ import torch
 
 from gala.plan import Address, plan
 from gala.spec import parse
+from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import Counters
 from gala_worker.finalize import load_models
@@ -122,7 +123,7 @@ def test_learners_that_begin_together_have_missed_nothing(pair: list[Rank]) -> N
     eventually(lambda: one.algorithm._gossip.progress().get(1))
     one.step()
     assert one.counters.progress[1] > 0
-    assert one.counters.missed == 0
+    assert one.counters.uncounted == 0
 
 
 @pytest.mark.slow
@@ -138,7 +139,7 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
             learner.begin()
         eventually(lambda: all(learner.algorithm.stats().out_peers for learner in (first, late)))
         late.step()
-        assert late.counters.missed == 160_000 - late.algorithm._history.total > 150_000
+        assert late.counters.global_steps == late.algorithm._history.total < 10_000
         assert late.counters.steps >= 70_000, "it continues the step count of its rank"
         first.until(lambda: any(edge.messages for edge in first.algorithm.stats().edges if edge.direction == "in"))
         first.step()
@@ -155,7 +156,7 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
             while not caught_up.done():
                 first.algorithm.answer_state_requests()
             caught_up.result()
-        assert late.counters.missed == 0
+        assert late.counters.global_steps >= 160_000
         assert late.counters.wall_seconds == 50.0
         assert late.counters.return_statistics == first.counters.return_statistics
         for name, tensor in first.algorithm.checkpoint_tensors().items():
@@ -215,3 +216,35 @@ def test_a_learner_that_begins_when_the_others_end_is_not_averaged_with_them(
     log_lines: list[dict[str, Any]] = []
     assert list(load_models(tmp_path, run, first.flat.schema, log_lines.append)) == [0]
     assert [line["reason"] for line in log_lines] == ["it ended at 205 of 1,000 steps"]
+
+
+@pytest.mark.parametrize("longer", [0, 1])
+def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_end_the_run(
+    loop_thread: LoopThread, longer: int
+) -> None:
+    """Both continued from 200 steps while the other was pre-empted. Together they have made more than the total."""
+    with ExitStack() as stack:
+        learners = two_learners(stack, loop_thread, totalSteps=100_000)
+        winner, loser = learners[longer], learners[1 - longer]
+        for learner, steps in ((winner, 70_000), (loser, 50_000)):
+            learner.counters = Counters(updates=900, steps=steps, progress={0: 100, 1: 100, learner.rank: steps})
+            learner.algorithm.open()
+        for learner in learners:
+            learner.begin()
+        eventually(lambda: all(learner.algorithm.stats().out_peers for learner in learners))
+        winner.step()
+        with ThreadPoolExecutor() as aside:
+            caught_up = aside.submit(loser.until, lambda: loser.algorithm.stats().mixes)
+            while not caught_up.done():
+                winner.algorithm.answer_state_requests()
+            caught_up.result()
+        assert [event["peer"] for event in loser.algorithm.events() if event["event"] == "caught-up"] == [longer]
+        winner.until(lambda: winner.algorithm.stats().mixes, loser)
+        for learner in learners:
+            assert sum(learner.counters.progress.values()) > 120_000
+            assert 70_000 < learner.counters.global_steps == checkpoint.loads(learner.state()).global_steps < 100_000
+
+        winner.algorithm.close()
+        eventually(lambda: not loser.algorithm.stats().in_peers)
+        loser.step()
+        assert not loser.algorithm.is_run_complete(loser.counters), "its neighbour has only stopped"

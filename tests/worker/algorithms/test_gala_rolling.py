@@ -196,5 +196,5 @@ def test_learners_that_take_turns_mix_and_are_never_caught_up(start):
     pair[0].until(lambda: all(learner.algorithm.stats().mixes >= 5 for learner in pair), pair[1])
     for learner in pair:
         assert not [event for event in learner.algorithm.events() if event["event"] == "caught-up"]
-        assert learner.counters.missed == 0
+        assert learner.counters.uncounted == 0
         assert learner.algorithm.stats().staleness_updates <= 1

@@ -75,14 +75,6 @@ def test_a_joiner_takes_parameters_and_progress_but_counts_its_own_steps() -> No
     assert restored(5, learner(9.0), stored).steps == 0
 
 
-def test_progress_is_the_maximum_over_both_states() -> None:
-    theirs = capture(*learner(1.0), COUNTERS)
-    own = capture(*learner(2.0), Counters(steps=700, progress={1: 700, 2: 50}))
-    counters = restored(1, learner(9.0), theirs, own)
-    assert counters.progress == {0: 560, 1: 700, 2: 50}
-    assert counters.steps == 700
-
-
 def test_a_learner_restored_from_a_peer_keeps_its_episodes() -> None:
     known = dataclasses.replace(COUNTERS, episodes=9, returns=deque([5.0]), skipped_updates=4)
     own = capture(*learner(2.0), known, torch.Generator())
@@ -121,14 +113,14 @@ def state(value: float, progress: dict[int, int]) -> checkpoint.LearnerCheckpoin
     return capture(*learner(value), Counters(steps=progress.get(0, 0), progress=progress))
 
 
-def test_the_most_advanced_state_is_restored_and_progress_is_merged() -> None:
+def test_the_most_advanced_state_is_restored_and_only_its_steps_count() -> None:
     behind, ahead = state(1.0, {0: 500, 1: 10}), state(2.0, {0: 400, 1: 900})
     for candidates in ([behind, ahead], [ahead, None, behind]):
         flat, average = learner(9.0)
         found = restore(candidates, 0, flat, average)
         assert found is not None
         assert found[0] is ahead
-        assert found[1].progress == {0: 500, 1: 900}
+        assert found[1].progress == {0: 400, 1: 900}
         assert torch.equal(flat.vector, torch.full_like(flat.vector, 2.0))
 
 
@@ -139,7 +131,7 @@ def test_states_are_ranked_by_trained_steps_not_by_known_progress() -> None:
     found = restore([late, own], 0, flat, average)
     assert found is not None
     assert torch.equal(flat.vector, torch.full_like(flat.vector, 2.0))
-    assert found[1].progress == {0: 400, 1: 900}
+    assert found[1].progress == {0: 400, 1: 500}
     assert capture(flat, average, found[1]).global_steps == 900
 
 

@@ -137,6 +137,8 @@ class GossipAlgorithm(Algorithm):
         known = History(rank, counters.history) if counters.history else None
         self._history = self._gossip.history = known or History.estimate(rank, progress, counters.missed)
         self._trained_steps = counters.global_steps - counters.missed
+        self._gossip.uncounted = counters.uncounted = counters.uncounted + counters.missed
+        counters.missed = 0
         self._gossip.merge_progress(progress)
         self._gossip.join(version=counters.updates)
         if self._gossip.may_relay:
@@ -217,14 +219,20 @@ class GossipAlgorithm(Algorithm):
         self._update_progress(counters)  # a state request may be answered during the next exchange
 
     def _update_progress(self, counters: Counters) -> None:
-        """Copy the peers' progress and the parameters' history into `counters`."""
+        """Copy the peers' progress and the parameters' history into `counters`.
+
+        Steps that the parameters lack do not count, so the ring makes up for discarded training. But a learner that is
+        behind ends with a neighbour that has finished.
+        """
+        finished_at = self._gossip.finished_at  # read first: the progress then includes that neighbour's
         counters.progress, counters.history = self._gossip.progress(), self._history.steps
         if (recorded := counters.progress.get(self.setup.me.rank, 0)) > counters.steps:
             counters.adopt_steps(recorded)
-        total, trained = counters.global_steps, self._history.total
+        total, trained = sum(counters.progress.values()), self._history.total
         trained = total if self._history.is_near(total - trained, total) else trained
         self._trained_steps = max(self._trained_steps, trained)
-        counters.missed = max(0, total - self._trained_steps)
+        self._gossip.uncounted = counters.uncounted = max(0, total - max(self._trained_steps, finished_at))
+        counters.missed = max(0, counters.global_steps - self._trained_steps)
 
     def _catch_up(self, mixing: Mixing, own_steps: int) -> None:
         """Fetch the rest of a peer's state, if its parameters have replaced ones of `own_steps` steps.

@@ -52,8 +52,10 @@ class Counters:
     """Steps of every rank, as far as this learner knows."""
     adopted: int = 0
     """The part of `steps` that was taken over from other ranks' records, and not made by this process."""
+    uncounted: int = 0
+    """Gossip: the part of `progress` that these parameters lack. It was discarded, or has not arrived yet."""
     missed: int = 0
-    """The part of `global_steps` that these parameters do not reflect; 0 while they are up to date."""
+    """The part of `global_steps` that these parameters lack, because the run has ended without them."""
     history: dict[int, int] = field(default_factory=dict)
     """Gossip: the steps of every rank that have gone into the parameters. Sent to peers, but not stored."""
 
@@ -65,7 +67,7 @@ class Counters:
     @property
     def global_steps(self) -> int:
         """Environment steps of all learners together, as far as this learner knows."""
-        return sum(self.progress.values())
+        return sum(self.progress.values()) - self.uncounted
 
 
 def capture(
@@ -115,9 +117,9 @@ def restore(
 ) -> tuple[LearnerCheckpoint, Counters] | None:
     """Load the candidate that was trained for the most steps, and return it with its counters.
 
-    Unusable candidates are skipped with a warning. The progress maps of all usable candidates are merged, because
-    either may be more recent for some rank. A peer's state, recognised by having no RNG state, contributes no episodes
-    and no skipped updates: those come from the local checkpoint.
+    Unusable candidates are skipped with a warning. The steps of the other candidates are discarded with their
+    parameters. A peer's state, recognised by having no RNG state, contributes no episodes and no skipped updates: those
+    come from the local checkpoint.
 
     Returns None and changes nothing if no candidate is usable.
     """
@@ -130,9 +132,6 @@ def restore(
     if not usable:
         return None
     furthest, tensors, counters = max(usable, key=lambda found: found[0].global_steps)
-    for _, _, known in usable:
-        for other, steps in known.progress.items():
-            counters.progress[other] = max(steps, counters.progress.get(other, 0))
     counters.missed = max(0, counters.global_steps - max(0, furthest.global_steps))
     counters.steps = counters.progress.get(rank, 0)
     if ACTION_GENERATOR not in furthest.tensors:

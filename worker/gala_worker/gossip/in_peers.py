@@ -159,7 +159,7 @@ class ReceiverSession(InboundSession[Frame]):
                 self._peer_state.merge_progress(frame.progress)
             case Leave():
                 self.finished = True
-                self._peer_state.merge_progress(frame.progress)
+                self._peer_state.merge_leave(frame)
                 self._owner.on_sender_left(edge, frame.why)
             case _:
                 raise MessageError(f"unexpected {type(frame).__name__} frame from a sender")

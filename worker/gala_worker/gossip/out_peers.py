@@ -237,7 +237,7 @@ class SenderSession(OutboundSession):
                 self._on_ack(frame.version)
             case Leave():
                 self.state = SessionState.CLOSED
-                self._peer_state.merge_progress(frame.progress)
+                self._peer_state.merge_leave(frame)
                 self._owner.on_receiver_left(self, frame.why)
             case _ if self.state is SessionState.CLOSED:
                 pass  # sent before the peer saw the leave message

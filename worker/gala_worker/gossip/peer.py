@@ -121,6 +121,8 @@ class GossipPeer:
         self._started = False
         self.is_waiting = False
         """Whether the learner is blocked by its staleness bound. Any thread may read it."""
+        self.uncounted = 0
+        """The known steps that do not count towards the run's total; see `Counters.uncounted`."""
         self.history: History | None = None
         """The history of the vector, to which the learner adds its updates. With None, every message is mixed."""
         self.mixed_steps = 0
@@ -207,7 +209,7 @@ class GossipPeer:
             return
         self._started = False
         self.relay.close()
-        finished = self.global_steps() >= self._state.plan.total_steps
+        finished = self.global_steps() - self.uncounted >= self._state.plan.total_steps
         why = (Leaving.FINISHED if finished else Leaving.STOPPED) if graceful else None
         self._transport.call_soon(lambda: self._neighbours.leave(why))
         self._transport.close(CLOSE_SECONDS if graceful else 0.0)
@@ -412,6 +414,11 @@ class GossipPeer:
     def progress(self) -> dict[int, int]:
         """Return the known step counts, by rank."""
         return self._state.progress()
+
+    @property
+    def finished_at(self) -> int:
+        """See `PeerState.finished_at`."""
+        return self._state.finished_at
 
     def global_steps(self) -> int:
         """Return the known total of all learners' steps."""

@@ -16,7 +16,7 @@ from gala_worker.gossip.mailbox import ORDERED_STORES
 from gala_worker.gossip.push_sum import WeightAccount, is_acceptable
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.membership import Identity, Membership
-from gala_worker.transport.messages import Progress, Reason
+from gala_worker.transport.messages import Leave, Leaving, Progress, Reason
 
 log = logging.getLogger(__name__)
 
@@ -53,6 +53,8 @@ class PeerState:
         self.resumes = False
         """Whether the learner starts from a checkpoint."""
         self.known_progress: dict[int, int] = {}
+        self.finished_at = 0
+        """The run's total steps when a neighbour last reported that it had reached them; 0 if none has."""
         self.num_waiters = 0
         """The number of threads waiting for messages. While positive, senders use the stream instead of the mailbox."""
         self.event_log = EventLog(log)
@@ -90,6 +92,12 @@ class PeerState:
             for rank, steps in progress.items():
                 if steps > known.get(rank, -1):
                     known[rank] = steps
+
+    def merge_leave(self, leave: Leave) -> None:
+        """Merge a leaving neighbour's step counts, and record whether it has finished the run as it is planned now."""
+        self.merge_progress(leave.progress)
+        if leave.why is Leaving.FINISHED and sum(leave.progress.values()) >= self.plan.total_steps:
+            self.finished_at = self.plan.total_steps
 
     def accepts_weight(self, weight: float) -> bool:
         """Return whether a message's weight is valid. Without push-sum, any weight is."""
