@@ -135,6 +135,7 @@ def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, slow_pole)
     learner = namespace.wait("galaruns", "sick", find_learner, SECONDS, "its successor trains")
     assert (learner["failures"], learner["failedNodes"]) == (1, [broken])
     assert "the pole broke" in learner["lastFailure"]["message"]
+    assert learner["lastFailure"]["node"] == broken
     assert learner["node"] == namespace.get("pods", "sick-0")["spec"]["nodeName"] != broken
 
 

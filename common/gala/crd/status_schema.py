@@ -129,6 +129,7 @@ class Termination(Record):
     )
     message: str = field("Message given by the cluster.", str, maxLength=1024)
     time: Time | None = field("Time at which the pod ended.")
+    node: str | None = field("Node of the pod.", maxLength=253)
 
 
 class LastFailure(Termination):

@@ -75,12 +75,50 @@ def test_a_node_that_cannot_hand_out_a_device_is_avoided_unlike_one_that_disrupt
     assert run.entry(0)["failures"] == 0
 
 
-@pytest.mark.parametrize("message", [NO_OTHER, "0/3 nodes are available: 2 node(s) had volume node affinity conflict."])
-def test_a_pod_that_finds_no_other_node_is_replaced_by_one_that_avoids_none(scene, message):
+@pytest.mark.parametrize(
+    ("obstacle", "told"),
+    [
+        ("1 Insufficient memory", "full"),
+        ("1 node(s) had volume node affinity conflict", "kubectl delete pvc pong-0"),
+        ("1 node(s) didn't match PersistentVolume's node affinity", "spec.storage"),
+    ],
+)
+def test_a_pod_waits_ten_minutes_for_a_healthy_node_that_it_cannot_use_yet(scene, obstacle, told):
+    run = scene(learners=1, checkpoint={"volume": {"size": "1Gi"}}).start()
+    fail_on(run, "sick")
+    run.fail(0, node="sick", uid="second")
+    run.step()
+    replace_pod(run, after=10)
+    message = f"0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, {obstacle}."
+    run.pod(0, **WAITS | {"scheduling_problem": message}, attempt=2, claim="pong-0")
+    (event,) = run.step().events
+    assert event.reason == "Unschedulable"
+    assert (run.step(after=590).delete, run.step().delete, run.entry(0)["failedNodes"]) == ((), (), ["sick"])
+    for text in (event.message, run.status["message"]):
+        assert "node sick" in text
+        assert told in text
+    run.step(after=10)
+    assert "affinity" not in replace_pod(run, after=1)["spec"]
+
+
+@pytest.mark.parametrize("per_pod", [1, 2])
+def test_failures_name_their_node_also_when_the_pod_is_gone(scene, per_pod):
+    run = scene(learners=per_pod, worker={"learnersPerPod": per_pod}, runPolicy={"backoffLimit": 1}).start()
+    run.fail(0, node="sick")
+    assert "node sick" in next(each.message for each in run.step().events if each.reason == "LearnerRestarted")
+    replace_pod(run)
+    assert run.entry(0)["lastFailure"]["node"] == "sick"
+    run.fail(0, node="worse", uid="second")
+    events = {each.reason: each.message for each in run.step().events}
+    assert run.status["state"] == "Failed"
+    assert all("node worse" in text for text in (events["LearnerFailed"], run.status["message"]))
+
+
+def test_a_pod_that_finds_no_other_node_is_replaced_by_one_that_avoids_none(scene):
     run = scene(checkpoint={"volume": {"size": "1Gi"}}).start()
     run.settings = dataclasses.replace(run.settings, restart_seconds_max=10)
     fail_on(run, "a", "a")
-    run.pod(0, **WAITS | {"scheduling_problem": message}, attempt=2, claim="pong-0")
+    run.pod(0, **WAITS, attempt=2, claim="pong-0")
     waiting = run.step()
     assert (waiting.delete, waiting.requeue_at) == ((), run.at(run.seconds + 10))
     assert run.condition("PodsReady")["reason"] not in ("Unschedulable", "VolumeLost")

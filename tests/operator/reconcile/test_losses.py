@@ -11,6 +11,7 @@ from gala.formats.complaints import write_complaints
 from gala.formats.notices import Notice
 from gala.formats.worker_status import Start
 from gala.remote.view import RunView, format_details
+from gala_operator.manifests.avoidance import REQUIRED
 from gala_operator.poller import parse_learner_progress
 from simulated_cluster import STATUS, check
 
@@ -229,3 +230,65 @@ def test_a_successor_that_joins_another_does_not_hide_the_rollback(scene: Any) -
     answer(run, 1, 6000, Start("peer", 5900))
     assert "TrainingRolledBack" in step(run)
     assert rollback(run) == (5326, 1516, "OldCheckpoint")
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+def test_a_rollback_after_preemptions_in_turn_names_the_last_learner_and_its_claim(
+    scene: Any, is_evicted: bool
+) -> None:
+    run = trained(scene, 322, checkpoint=VOLUME)
+    waits = {"phase": "Pending", "ready": False, "scheduling_problem": "0/2 nodes are available"}
+    run.fail(1, disrupted=True, termination_reason="Preempted")
+    step(run, after=1)
+    replace_pod(run, 1, **waits)
+    answer(run, 0, 3958)
+    step(run, after=75)
+    if is_evicted:
+        run.fail(0, disrupted=True, termination_reason="EvictionByEvictionAPI")
+        step(run, after=1)
+    replace_pod(run, 0, **waits)
+    step(run, after=60)
+    replace_pod(run, 1)
+    answer(run, 1, 354, Start("checkpoint", 322))
+    message = step(run)["TrainingRolledBack"].message
+    assert (rollback(run), run.status["steps"]) == ((3958, 322, "OldCheckpoint"), 354)
+    assert all(part in message for part in ("pong-0, the last learner", "claim pong-0", "pong-1 resumed"))
+
+    replace_pod(run, 0)
+    answer(run, 0, 3990, Start("checkpoint", 3958))
+    step(run)
+    assert (run.status["steps"], run.status["rollbacks"]) == (3990, 1)
+
+
+def on_nodes(key: str, operator: str, *values: str) -> dict[str, Any]:
+    term = {"matchExpressions": [{"key": key, "operator": operator, "values": list(values)}]}
+    return {"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [term]}}}}
+
+
+@pytest.mark.parametrize(
+    ("worker", "disruption", "is_told"),
+    [
+        ({"nodeSelector": {"eks.amazonaws.com/capacityType": "SPOT"}}, None, True),
+        ({"nodeSelector": {"eks.amazonaws.com/capacityType": "ON_DEMAND"}}, None, False),
+        ({"tolerations": [{"key": "kubernetes.azure.com/scalesetpriority", "operator": "Exists"}]}, None, True),
+        (on_nodes("karpenter.sh/capacity-type", "In", "on-demand", "spot"), None, True),
+        (on_nodes("karpenter.sh/capacity-type", "NotIn", "spot"), None, False),
+        (on_nodes("cloud.google.com/gke-spot", "Exists"), None, True),
+        ({}, "PreemptionByScheduler", True),
+        ({}, "EvictionByEvictionAPI", False),
+    ],
+)
+@pytest.mark.parametrize("storage", [{}, {"storage": {"uri": "s3://bucket/runs"}}])
+def test_a_run_on_nodes_that_can_be_taken_away_is_told_once_to_use_storage(
+    scene: Any, worker: Any, disruption: str | None, is_told: bool, storage: Any
+) -> None:
+    run = scene(worker=worker, checkpoint=VOLUME, **storage)
+    events = list(run.step().events)
+    run.start()
+    for rank in (0, 1):
+        if disruption:
+            run.fail(rank, disrupted=True, termination_reason=disruption)
+        events += [*run.step(after=1).events, *run.step(after=1).events]
+    told = [each.message for each in events if each.reason == "PreemptibleWithoutStorage"]
+    assert ["spec.storage" in each for each in told] == [True] * (is_told and not storage)
+    assert run.status.get("notices", []) == told

@@ -2793,6 +2793,10 @@ spec:
                           description: Time at which the pod ended.
                           type: string
                           format: date-time
+                        node:
+                          description: Node of the pod.
+                          type: string
+                          maxLength: 253
                         process:
                           description: 'In a shared pod: which of the learner''s processes failed, from 1. Absent if the whole
                             pod failed.'
@@ -2827,6 +2831,10 @@ spec:
                           description: Time at which the pod ended.
                           type: string
                           format: date-time
+                        node:
+                          description: Node of the pod.
+                          type: string
+                          maxLength: 253
                 maxItems: 1024
                 x-kubernetes-list-map-keys:
                 - rank
@@ -2945,6 +2953,10 @@ spec:
                         description: Time at which the pod ended.
                         type: string
                         format: date-time
+                      node:
+                        description: Node of the pod.
+                        type: string
+                        maxLength: 253
                       process:
                         description: 'In a shared pod: which of the learner''s processes failed, from 1. Absent if the whole
                           pod failed.'

@@ -50,6 +50,7 @@ class Failure:
     time: datetime
     process: int | None = None
     """In a shared pod: which of the learner's processes failed, from 1. None if the whole pod ended."""
+    node: str | None = None
 
     @classmethod
     def from_status(cls, record: Termination | None) -> Failure | None:
@@ -58,12 +59,18 @@ class Failure:
             return None
         process = record.process if isinstance(record, LastFailure) else None
         return cls(
-            pod_uid=record.pod_uid, reason=record.reason, message=record.message, time=record.time, process=process
-        )
+            pod_uid=record.pod_uid, reason=record.reason, message=record.message, time=record.time, process=process,
+            node=record.node,
+        )  # fmt: skip
 
     def to_status(self) -> LastFailure:
         """Convert for the status."""
         return LastFailure(**asdict(self))
+
+    @property
+    def place(self) -> str:
+        """The words " on node <name>" for a message; empty if the node is unknown."""
+        return f" on node {self.node}" if self.node else ""
 
     def __str__(self) -> str:
         return f"{self.reason}: {self.message}" if self.message else self.reason
@@ -107,7 +114,7 @@ class FailureHistory:
             max(self.failures, pod.attempt), pod.exit_code, was_healthy=was_healthy, has_trained=has_trained
         )
         reason = MISCONFIGURED if is_misconfigured else (pod.termination_reason or "Error")[:MAX_REASON]
-        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=time)
+        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=time, node=pod.node)
         return FailureHistory(failures=failures, last=last)
 
     def with_report(
@@ -130,7 +137,7 @@ class FailureHistory:
         is_refused = report.exit_code == USAGE_EXIT_CODE and report.state == pod_status.FAILED and not is_used_up
         reason = MISCONFIGURED if is_refused else "Error"
         message = _failure_message(report.message, report.exit_code, report.rank)
-        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process)
+        last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process, node=pod.node)
         return FailureHistory(failures=failures, last=last)
 
     @property
@@ -218,6 +225,7 @@ def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
         reason=(pod.termination_reason or "disruption")[:MAX_REASON],
         message=extract_last_line(pod.termination_message).rstrip(". "),
         time=min(pod.finished_at or now, now),
+        node=pod.node,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -136,7 +136,7 @@ def diagnose_failures(name: str, history: FailureHistory, limit: int) -> PodProb
     """Describe a learner's failures as the reason why it is not ready; return None if it never failed."""
     if history.last is None:
         return None
-    last = f"{history.last.reason}: {history.last.message}" if history.last.message else history.last.reason
+    last = replace(history.last, reason=f"{history.last.reason}{history.last.place}")
     if history.is_final(limit):
         reason = MISCONFIGURED if history.last.reason == MISCONFIGURED else BACKOFF_LIMIT_EXCEEDED
         return PodProblem(

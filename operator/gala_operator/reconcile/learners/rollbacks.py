@@ -1,8 +1,9 @@
 """Rollbacks: the run's training goes back, because every process that had it is gone and the successors have less.
 
 `learnerStatuses[].incarnation` names the process of each stateful rank that is known to have the training which
-`status.steps` counts. A new process gets that mark once it has reached those steps. While no marked process is left,
-`status.steps` stands still until the successors have answered, since any of them may have the newest checkpoint.
+`status.steps` counts. A new process gets that mark once it has reached those steps, and one that has ended loses it
+once the others have trained on. While no marked process is left, `status.steps` stands still until the successors have
+answered, since any of them may have the newest checkpoint.
 """
 
 from __future__ import annotations
@@ -79,10 +80,19 @@ def assess_continuity(ctx: ReconcileContext, learners: Sequence[LearnerAssessmen
             )
     arrived = [each for each in stateful if each.global_steps >= recorded]
     counted = (*arrived, *(each for rank, each in live.items() if rank not in marks))
+    if any(each.global_steps > recorded and is_ready(ctx.pod_of(each.rank)) for each in arrived):
+        marks |= {rank: None for rank in marks if _has_ended(ctx, rank, live.get(rank))}
     return Continuity(
         incarnations=marks | {each.rank: each.incarnation for each in arrived},
         steps=max([*marked, *(each.global_steps for each in counted)], default=recorded),
     )
+
+
+def _has_ended(ctx: ReconcileContext, rank: int, answer: LearnerProgress | None) -> bool:
+    """Return whether a rank's marked process is known to have ended. One that only does not answer may return."""
+    if answer is not None and answer.incarnation != ctx.entry(rank).incarnation:
+        return True
+    return (pod := ctx.pod_of(rank)) is None or pod.phase != "Running"
 
 
 def _find_source(answers: Sequence[LearnerProgress], *, are_new: bool) -> tuple[LearnerProgress, int]:
@@ -111,7 +121,7 @@ def _explain(
     if origin == "none":
         reason, found = "NoCheckpoint", f"{name} found no checkpoint"
     elif origin in ("checkpoint", "storage"):
-        reason, found = "OldCheckpoint", f"{name} resumed from the newest checkpoint that was left"
+        reason, found = "OldCheckpoint", f"{name} resumed from the newest checkpoint that it could reach"
     else:
         reason, found = "Restarted", f"{name} started again"
     if failure := find_unsaved((each.kind, each.message) for each in ctx.recorded.complaints or ()):
@@ -119,6 +129,7 @@ def _explain(
     elif origin == "none" and not ctx.has_durable_checkpoints:
         found = f"{found}: {NO_DURABLE_CHECKPOINTS}"
     message = f"The training went back from {before:,} to {after:,} steps: {_describe_end(ctx, learners)}, and {found}"
+    message += _locate_newer(ctx, learners, before)
     return Rollback(
         from_steps=before, to_steps=after, reason=reason, message=f"{message[: MAX_MESSAGE - 1]}.", time=ctx.now
     )
@@ -137,9 +148,24 @@ def _describe_end(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
         if end is not None and each.rank in began and end.time >= began[each.rank]
     ]
     if not ends:
+        if len(began) == 1:
+            return f"{ctx.learner_name(*began)}, the last learner that had it, was deleted or lost"
         return "every pod that had it was deleted or lost"
     _, name, cause = max(ends)
     return f"{name}, the last learner that had it, ended ({cause})"
+
+
+def _locate_newer(ctx: ReconcileContext, learners: Sequence[LearnerAssessment], steps: int) -> str:
+    """Return a further sentence on the claim of an absent learner that had the training; empty if there is none."""
+    for each in learners:
+        pod, is_absent = each.pod, each.progress is None or each.progress.state == "starting" or each.state == LOST
+        has_claim = ctx.spec.checkpoint.volume is not None and not (pod and pod.temporary_output)
+        if is_absent and has_claim and ctx.entry(each.rank).incarnation:
+            return (
+                f". A checkpoint of up to {steps:,} steps may be on the claim {ctx.pod_name(each.rank)}; when"
+                f" {each.name} returns, the training with more steps continues"
+            )
+    return ""
 
 
 def describe_recovery(ctx: ReconcileContext, learner: LearnerAssessment) -> str:

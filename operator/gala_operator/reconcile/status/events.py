@@ -32,7 +32,8 @@ def _derive_learner_events(before: RunStatus, learners: Sequence[LearnerAssessme
         disruption = learner.last_disruption
         told = entry.last_disruption and entry.last_disruption.pod_uid
         if learner.rank in old and disruption is not None and disruption.pod_uid != told:
-            message = f"The cluster ended {pod_name} ({disruption}){'; it is replaced' * learner.disrupted}."
+            outlook = "; it is replaced" if learner.disrupted else ""
+            message = f"The cluster ended {pod_name}{disruption.place} ({disruption}){outlook}."
             yield RunEvent(type="Normal", reason="LearnerDisrupted", message=message)
         is_same = entry.state == learner.state and entry.failures == learner.history.failures
         if is_same and learner.failure is None:

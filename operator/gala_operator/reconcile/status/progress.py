@@ -15,6 +15,7 @@ from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, WORKING, LearnerAssessment
 from gala_operator.reconcile.learners.stalls import find_stall
+from gala_operator.reconcile.status.preemption import advise_storage
 
 TRAFFIC: Final = "sentBytesPerSecond"
 RUN_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "successRate", "disagreement")
@@ -141,6 +142,7 @@ def collect_remarks(ctx: ReconcileContext) -> RunStatus:
     found = notices.write_notices(
         (
             *notices.read_notices({notices.MESSAGES: ctx.recorded.notices, notices.KINDS: ctx.recorded.notice_kinds}),
+            *advise_storage(ctx),
             *(notice for answer in answers for notice in answer.notices),
             *(notice for each in results if each and each.card for notice in notices.read_notices(each.card)),
         )
