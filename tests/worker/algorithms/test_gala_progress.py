@@ -239,7 +239,8 @@ def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_
                 winner.algorithm.answer_state_requests()
             caught_up.result()
         assert [event["peer"] for event in loser.algorithm.events() if event["event"] == "caught-up"] == [longer]
-        winner.until(lambda: winner.algorithm.stats().mixes, loser)
+        winner.until(lambda: all(learner.algorithm._gossip.mixed_steps for learner in learners), loser)
+        loser.step()
         for learner in learners:
             assert sum(learner.counters.progress.values()) > 120_000
             assert 70_000 < learner.counters.global_steps == checkpoint.loads(learner.state()).global_steps < 100_000
@@ -248,3 +249,7 @@ def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_
         eventually(lambda: not loser.algorithm.stats().in_peers)
         loser.step()
         assert not loser.algorithm.is_run_complete(loser.counters), "its neighbour has only stopped"
+        loser.algorithm._history.add_update(200_000, loser.algorithm.plan, 0.0)
+        loser.counters.steps += 200_000
+        loser.step()
+        assert loser.counters.uncounted > 49_000, "they count again as a small share of the run"

@@ -67,6 +67,8 @@ class GossipAlgorithm(Algorithm):
         self._history = History(setup.me.rank, {})
         self._trained_steps = 0
         """The global steps that the parameters are known to reflect. It names checkpoints, so it never decreases."""
+        self._discarded = self._mixed_steps = 0
+        """The known steps that mixing did not bring, and `GossipPeer.mixed_steps` when they were last counted."""
         self._next_fetch = 0
         """The number of mixes from which a neighbour's state may be fetched again."""
         self._counters = Counters()
@@ -137,7 +139,7 @@ class GossipAlgorithm(Algorithm):
         known = History(rank, counters.history) if counters.history else None
         self._history = self._gossip.history = known or History.estimate(rank, progress, counters.missed)
         self._trained_steps = counters.global_steps - counters.missed
-        self._gossip.uncounted = counters.uncounted = counters.uncounted + counters.missed
+        self._discarded = self._gossip.uncounted = counters.uncounted = counters.uncounted + counters.missed
         counters.missed = 0
         self._gossip.merge_progress(progress)
         self._gossip.join(version=counters.updates)
@@ -228,9 +230,14 @@ class GossipAlgorithm(Algorithm):
         counters.progress, counters.history = self._gossip.progress(), self._history.steps
         if (recorded := counters.progress.get(self.setup.me.rank, 0)) > counters.steps:
             counters.adopt_steps(recorded)
-        total, trained = sum(counters.progress.values()), self._history.total
-        trained = total if self._history.is_near(total - trained, total) else trained
-        self._trained_steps = max(self._trained_steps, trained)
+        total = sum(counters.progress.values())
+        lacking = max(0, total - self._history.total)
+        if self._history.is_near(lacking - self._discarded, total):
+            lacking = min(lacking, self._discarded)  # the rest is on its way
+        if self._mixed_steps != self._gossip.mixed_steps:
+            # Remembered, or the tolerance would cover them as it grows with the run.
+            self._discarded, self._mixed_steps = lacking, self._gossip.mixed_steps
+        self._trained_steps = max(self._trained_steps, total - lacking)
         self._gossip.uncounted = counters.uncounted = max(0, total - max(self._trained_steps, finished_at))
         counters.missed = max(0, counters.global_steps - self._trained_steps)
 
