@@ -2997,6 +2997,22 @@ spec:
                       reducedLimits:
                         description: Whether it has lower limits than a learner, for a quota.
                         type: boolean
+                  copyFailure:
+                    description: Reason why the results are not in finalModel.archive.
+                    type: object
+                    properties:
+                      reason:
+                        description: TooLarge, Refused or Unreadable.
+                        type: string
+                        maxLength: 256
+                      message:
+                        description: Cause of the failure.
+                        type: string
+                        maxLength: 300
+                      time:
+                        description: Time of the attempt.
+                        type: string
+                        format: date-time
               finalModel:
                 description: The averaged model and its score.
                 type: object
@@ -3037,8 +3053,8 @@ spec:
                     type: string
                     maxLength: 1024
                   location:
-                    description: Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent if it has
-                      a uri.
+                    description: Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent with a
+                      uri or an archive.
                     type: string
                     maxLength: 253
                   port:
@@ -3050,6 +3066,26 @@ spec:
                     description: PersistentVolumeClaim that holds it, if there is one.
                     type: string
                     maxLength: 253
+                  archive:
+                    description: Its copy in ConfigMaps, made when another run waited for quota.
+                    type: object
+                    properties:
+                      format:
+                        description: Version of the format; 1 is a tar.gz in parts.
+                        type: integer
+                        minimum: 0
+                        format: int32
+                      configMaps:
+                        description: Names of the parts, in order.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: string
+                        maxItems: 64
+                      sha256:
+                        description: SHA-256 of the joined parts.
+                        type: string
+                        maxLength: 64
               refusal:
                 description: Reason why the operator's last request for a child failed; absent if none did.
                 type: object

@@ -124,6 +124,7 @@ def _build_components(settings: OperatorSettings, cluster: KubeClient, metrics: 
         settings=settings,
         metrics=metrics,
         clock=cluster.clock.now,
+        wake=queue.add,
     )
     resync = Resync(
         cluster=cluster,

@@ -54,6 +54,17 @@ class WorkerRequest:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class CopyResult:
+    """A copy of the results from the pod that serves them into ConfigMaps. Its outcome is added to the status."""
+
+    pod: ObservedPod
+    ip: str
+    port: int
+    sha256: str | None
+    """SHA-256 that the final model must have."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class AnnotatePod:
     """Annotation of a pod. The uid is part of the patch, which protects a successor of the same name."""
 
@@ -103,6 +114,7 @@ class Actions:
     requests: tuple[WorkerRequest, ...] = ()
     """For shared pods: each learner's /release and /finalize, and commands to their supervisors."""
     delete_claims: tuple[DeleteClaim, ...] = ()
+    copy_result: CopyResult | None = None
     create_secret: bool = False
     """Create the run's Secret, unless it exists. Its content is random, so the controller makes it."""
     retries_refusal: bool = False

@@ -17,9 +17,19 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from gala import names
+from gala.crd.status_schema import SERVED, CopyFailure, ResultArchive, RunStatus
 from gala.formats import access
-from gala_operator import credentials
-from gala_operator.actions import Actions, AnnotatePod, DeleteClaim, DeletePod, Manifest, RunEvent, WorkerRequest
+from gala_operator import credentials, result_copy
+from gala_operator.actions import (
+    Actions,
+    AnnotatePod,
+    CopyResult,
+    DeleteClaim,
+    DeletePod,
+    Manifest,
+    RunEvent,
+    WorkerRequest,
+)
 from gala_operator.kinds import CLAIM, POD, RUN
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.client import ApiError, KubeClient
@@ -34,6 +44,7 @@ from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.base.conditions import NAME_TAKEN, REFUSED
+from gala_operator.reconcile.ended import quota
 from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
 from gala_operator.workqueue import DeferredWork
@@ -76,7 +87,10 @@ class Controller:
         settings: OperatorSettings,
         metrics: Metrics,
         clock: Callable[[], datetime],
+        wake: Callable[[Key], None] = lambda key: None,
     ) -> None:
+        """`wake` is called with a run that must be reconciled because another has changed."""
+        self._wake = wake
         self._cache = cache
         self._cluster = cluster
         self._workers = workers
@@ -91,6 +105,8 @@ class Controller:
         """
         self._failed: set[Key] = set()
         """Runs whose last reconcile failed with an error that is neither a refusal nor transient."""
+        self._copy_lock = asyncio.Lock()
+        """One copy at a time bounds the memory. The other runs try again at their `requeue_at`."""
         self._pod_events = PodEvents(cluster)
         self._tokens = credentials.OperatorTokens()
         self._supplied: dict[Key, frozenset[str]] = {}
@@ -139,11 +155,17 @@ class Controller:
             self._pod_events.forget(key)
             return _do_nothing
         now, version = self._clock(), self._cache.version(key)
-        actions = self._decide(run, self._pod_events.add_warnings(key, self._cache.observed(key)), now, self._settings)
-        refusal, decided = None, actions.status
+        observed = self._pod_events.add_warnings(key, self._cache.observed(key))
+        if run.recorded.has_ended and any(quota.is_waiting(each.recorded) for each in self._list_neighbours(run)):
+            observed = replace(observed, is_quota_wanted=True)
+        actions = self._decide(run, observed, now, self._settings)
+        refusal, decided = None, quota.with_holders(actions.status, self._list_neighbours(run))
         try:
             if await self._apply_actions(key, run, actions):
                 actions = replace(actions, requeue_at=min(now + TOKEN_RETRY, actions.requeue_at or now + TOKEN_RETRY))
+            if (source := actions.copy_result) is not None and not self._copy_lock.locked():
+                async with self._copy_lock:
+                    decided = quota.with_copy(decided, await self._copy_result(run, source))
             self._failed.discard(key)
         except ApiError as error:
             if not self._is_persistent(key, error):
@@ -152,11 +174,25 @@ class Controller:
             refusal = error
             reason = NAME_TAKEN if isinstance(error, NameTakenError) else REFUSED
             message = conditions.choose_refusal_message(run.recorded, error.message)
-            decided = with_problem(decided, reason, message, generation=run.generation, now=now)
+            decided = with_problem(actions.status, reason, message, generation=run.generation, now=now)
+            decided = quota.with_holders(decided, self._list_neighbours(run))
             if decided["message"] != run.recorded.message:
                 self._events.post(run, RunEvent(type="Warning", reason=reason, message=message))
         self._workers.watch(key, actions.poll)
         return lambda: self._report(key, run, version, actions, decided, refusal)
+
+    def _list_neighbours(self, run: RunObject) -> Iterator[RunObject]:
+        """Yield the other runs of the namespace."""
+        for (namespace, name), other in self._cache.runs():
+            if namespace == run.namespace and name != run.name:
+                yield other
+
+    async def _copy_result(self, run: RunObject, source: CopyResult) -> ResultArchive | CopyFailure:
+        log.info("copying the results from %s into ConfigMaps", source.pod.name)
+        token = "" if source.pod.operator_digest is None else self._tokens.for_pod(source.pod.uid)
+        if token:
+            await self._announce_token(run, source.pod, token)
+        return await result_copy.copy_result(self._cluster, run, source, token, self._clock())
 
     def _is_persistent(self, key: Key, error: ApiError) -> bool:
         """Return whether to report the error in the status: a refusal, or the second failure in a row."""
@@ -352,6 +388,10 @@ class Controller:
         if answer is None:  # changed or deleted meanwhile
             return False
         self._cache.put(RUN, answer)
+        if not quota.is_waiting(run.recorded) and quota.is_waiting(RunStatus.read(status)):
+            for other in self._list_neighbours(run):
+                if other.recorded.condition("ModelAvailable").reason == SERVED:
+                    self._wake((other.namespace, other.name))
         self._written[key] = (str(answer.get("metadata", {}).get("resourceVersion", "")), status)
         return True
 

@@ -245,5 +245,7 @@ class Observed:
     """The last response of each shared pod, by its name."""
     silences: Mapping[int, Silence] = field(default_factory=dict)
     """By rank, if the last poll went unanswered."""
+    is_quota_wanted: bool = False
+    """For an ended run: another run of its namespace waits for quota that a results pod uses."""
     silent_pods: frozenset[str] = frozenset()
     """uids of the pods with a `marked_time` that have answered none of their last polls."""

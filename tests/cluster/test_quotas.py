@@ -16,10 +16,10 @@ def set_quota(namespace, hard):
     namespace.wait("resourcequotas", "full", lambda quota: quota.get("status", {}).get("used"))
 
 
-def assert_fetches(namespace, model, folder):
-    command = [sys.executable, "-P", "-m", "gala", "fetch", "pole", "--namespace", namespace.name]
+def assert_fetches(namespace, model, folder, name="pole"):
+    command = [sys.executable, "-P", "-m", "gala", "fetch", name, "--namespace", namespace.name]
     namespace.cluster.run(*command, "--output", str(folder), seconds=240)
-    assert hashlib.sha256((folder / "pole/final/model.safetensors").read_bytes()).hexdigest() == model["sha256"]
+    assert hashlib.sha256((folder / name / "final/model.safetensors").read_bytes()).hexdigest() == model["sha256"]
 
 
 def wait_handed_over(namespace, learners):
@@ -65,11 +65,10 @@ def test_one_learner_fills_a_quota_of_one_pod_and_one_volume(namespace, operator
 
 
 @pytest.mark.timeout(900, func_only=True)
-def test_three_synchronous_runs_under_a_quota_for_one_all_succeed(namespace, operator, slow_pole):
+def test_three_synchronous_runs_under_a_quota_for_one_all_keep_their_models(namespace, operator, slow_pole, tmp_path):
     def make(name):
         small = {"rolloutLength": 16, "epochs": 1, "minibatches": 1}
-        policy = {"cleanPodPolicy": "All"}  # a results pod that went on serving would keep half of the quota
-        return slow_pole(name, algorithm="PPO", totalSteps=128, hyperparameters=small, runPolicy=policy)
+        return slow_pole(name, algorithm="PPO", totalSteps=128, hyperparameters=small)
 
     # Two runs get one pod each, because the names of their second pods are taken until the quota is full.
     for run in ("first", "second"):
@@ -87,6 +86,10 @@ def test_three_synchronous_runs_under_a_quota_for_one_all_succeed(namespace, ope
         assert (status["state"], "gang" in status) == ("Succeeded", False), status["message"]
         assert status["finalModel"]["globalSteps"] >= 128
         assert [learner["failures"] for learner in status["learnerStatuses"]] == [0, 0]
+    models = {run["metadata"]["name"]: run["status"]["finalModel"] for run in namespace.items("galaruns")}
+    assert sum("archive" in model for model in models.values()) == 2  # no run waited for the pod of the last
+    for run, model in models.items():
+        assert_fetches(namespace, model, tmp_path, run)
     released = [event for event in namespace.items("events") if event["reason"] == "PodsReleased"]
     assert any("exceeded quota" in event["message"] for event in released)
     assert "Traceback" not in operator.log.read_text()

@@ -41,6 +41,7 @@ class RunScenario:
         self.supervisors: dict[str, SupervisorReport] = {}
         self.silences: dict[int, Silence] = {}
         self.silent_pods: frozenset[str] = frozenset()
+        self.is_quota_wanted = False
         self.seconds = 0.0
 
     @property
@@ -167,6 +168,7 @@ class RunScenario:
             supervisors=self.supervisors,
             silences=self.silences,
             silent_pods=self.silent_pods,
+            is_quota_wanted=self.is_quota_wanted,
         )
         return decide(self.run, observed, self.now, self.settings)
 

@@ -60,6 +60,8 @@ STORED: Final = "Stored"
 """Reason of ModelAvailable=True: the model is at `finalModel.uri`, and no pod serves it."""
 SERVED: Final = "Served"
 """Reason of ModelAvailable=True: the pod `finalModel.location` serves the model."""
+IN_CONFIG_MAPS: Final = "InConfigMaps"
+"""Reason of ModelAvailable=True, and of the Event: the model is in `finalModel.archive`, and no pod serves it."""
 RESTORING: Final = "Restoring"
 """Reason of ModelAvailable=False: the model is on a volume, and the results pod is being started to serve it."""
 ON_VOLUME_ONLY: Final = "OnVolumeOnly"
@@ -248,6 +250,14 @@ class RequestedSize(Record):
     reduced_limits: Switch = field("Whether it has lower limits than a learner, for a quota.", bool)
 
 
+class CopyFailure(Record):
+    """A failed attempt to copy the results into ConfigMaps."""
+
+    reason: str = field("TooLarge, Refused or Unreadable.", str, maxLength=256)
+    message: str = field("Cause of the failure.", str, maxLength=MAX_CAUSE)
+    time: Time | None = field("Time of the attempt.")
+
+
 class ResultsStatus(Record):
     """The making of the final model."""
 
@@ -264,6 +274,15 @@ class ResultsStatus(Record):
         "Learner's claim on which the model is made again, after its own was lost.", maxLength=253
     )
     requested_size: RequestedSize | None = field("Size of the results pod; present while the operator is creating it.")
+    copy_failure: CopyFailure | None = field("Reason why the results are not in finalModel.archive.")
+
+
+class ResultArchive(Record):
+    """The results in ConfigMaps."""
+
+    format: Count32 | None = field("Version of the format; 1 is a tar.gz in parts.")
+    config_maps: list[str] | None = field("Names of the parts, in order.", maxItems=64)
+    sha256: str | None = field("SHA-256 of the joined parts.", maxLength=64)
 
 
 class FinalModel(Record):
@@ -278,11 +297,12 @@ class FinalModel(Record):
     averaged: list[_Rank] | None = field("Ranks whose parameters were averaged.", maxItems=names.MAX_LEARNERS)
     uri: str | None = field("Its place in the run's storage; absent without storage.", maxLength=MAX_URI)
     location: str | None = field(
-        "Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent if it has a uri.",
+        "Pod that serves it to `gala fetch` while condition ModelAvailable is True; absent with a uri or an archive.",
         maxLength=253,
     )
     port: Count32 | None = field(f"HTTP port in that pod; absent = {names.PORT_HTTP}.", minimum=1)
     claim_name: str | None = field("PersistentVolumeClaim that holds it, if there is one.", maxLength=253)
+    archive: ResultArchive | None = field("Its copy in ConfigMaps, made when another run waited for quota.")
 
 
 class PinnedStorage(Record):

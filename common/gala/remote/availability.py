@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED
+from gala.crd.status_schema import IN_CONFIG_MAPS, ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED
 from gala.display.table import format_duration
 from gala.errors import UsageError
 from gala.remote.client import RemoteCluster
@@ -35,12 +35,12 @@ class ModelAvailability:
     @property
     def is_fetchable(self) -> bool:
         """Whether `gala fetch` is expected to work, at once or after a short wait."""
-        return self.reason in (SERVED, STORED, RESTORING)
+        return self.reason in (SERVED, STORED, IN_CONFIG_MAPS, RESTORING)
 
     def describe(self, run: RunView, now: datetime, cli_flags: str) -> str:
         """Return a clause for the user. It suggests `gala fetch` only if that can work."""
         command = f"{format_fetch_command(run, cli_flags)}{describe_deadline(run, now)}"
-        if self.reason in (SERVED, STORED):
+        if self.reason in (SERVED, STORED, IN_CONFIG_MAPS):
             return command
         if self.reason == RESTORING:
             return f"the model is not served at the moment ({self.cause}); once it is: {command}"
@@ -60,6 +60,8 @@ def read_availability(run: RunView) -> ModelAvailability:
         if claim:
             return ModelAvailability(reason=ON_VOLUME_ONLY, cause=f"the run was deleted; the model is on claim {claim}")
         return ModelAvailability(reason=RESULT_GONE, cause="the run was deleted")
+    if mapping(run.final_model, "archive"):
+        return ModelAvailability(reason=IN_CONFIG_MAPS)
     condition = run.condition("ModelAvailable")
     if text(condition, "status") == "False":
         reason = text(condition, "reason")

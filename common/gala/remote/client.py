@@ -197,6 +197,10 @@ class RemoteCluster:
             json.loads(response.data)  # frees the connection, and raises for a proxy's login page
         return bool(response.status == HTTPStatus.CREATED)
 
+    def get_config_map(self, name: str) -> dict[str, Any]:
+        """Return a ConfigMap. Raises: NotFoundError if it does not exist."""
+        return self._request_json(self._core.read_namespaced_config_map, namespace=self.namespace, name=name)
+
     def get(self, name: str) -> dict[str, Any]:
         """Return a GalaRun. Raises: NotFoundError if it does not exist."""
         found = self.find(name)

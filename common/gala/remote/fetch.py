@@ -3,7 +3,7 @@
     the run                      its source
     has storage, or is a URI     the storage; the pods if this machine cannot read it
     has not ended                its learners (`live`)
-    has ended                    the pod that serves its results
+    has ended                    the pod that serves its results, or their copy in ConfigMaps
 
 Only an unfinished run in a storage comes with checkpoints: each learner's newest.
 """
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import RESTORING, RESULT_GONE, SERVED
+from gala.crd.status_schema import IN_CONFIG_MAPS, RESTORING, RESULT_GONE, SERVED
 from gala.display.remarks import list_remarks
 from gala.errors import ClusterError, GalaError, NotFoundError, UsageError
 from gala.formats import conventions, model_card
@@ -28,7 +28,7 @@ from gala.plan import plan
 from gala.remote.archive import MAX_BYTES, extract_archive
 from gala.remote.availability import NO_MODEL, ModelAvailability, check_availability
 from gala.remote.client import RemoteCluster
-from gala.remote.files import live, stored
+from gala.remote.files import config_maps, live, stored
 from gala.remote.files.destination import Destination, hash_file, open_destination
 from gala.remote.files.pod_http import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
 from gala.remote.files.pod_http import connect_to_pod
@@ -124,7 +124,7 @@ def _download_ended(cluster: RemoteCluster, run: RunView, destination: Destinati
             raise UsageError(f"{_describe_no_model(cluster, run)}; nothing else can be fetched: {error}") from error
         source = ModelAvailability(reason=SERVED, pod=names.results_name(run.name))
         try:  # the results pod may still be there
-            _receive_archive(cluster, source, destination.content)
+            _receive_archive(cluster, run, source, destination.content)
         except GalaError:
             raise stored.explain_failure(run, error) from error
         echo(f"{error}; downloaded from the results pod instead")
@@ -187,39 +187,42 @@ def _copy_best_model(content: Path, *, uid: str | None) -> None:
 
 
 def download_served(cluster: RemoteCluster, run: RunView, content: Path, echo: Echo) -> None:
-    """Download an ended run's results from its pod into the folder `content`, whose parent must be writable.
+    """Download an ended run's results from the cluster into the folder `content`, whose parent must be writable.
 
-    After a failure the results are located again, since they may have moved to another pod.
+    After a failure the results are located again, since they may have moved to another pod or into ConfigMaps.
 
     Raises: GalaError, OSError.
     """
-    source = _wait_for_serving_pod(cluster, run, echo)
+    source = _wait_for_source(cluster, run, echo)
     for attempt in range(MAX_ATTEMPTS):
         try:
-            size = _receive_archive(cluster, source, content)
+            size = _receive_archive(cluster, run, source, content)
         except (ClusterError, NotFoundError) as error:
             if attempt == MAX_ATTEMPTS - 1:
                 raise
             echo(f"{error}; retrying")
-            source = _wait_for_serving_pod(cluster, _refresh(cluster, run), echo)
+            source = _wait_for_source(cluster, _refresh(cluster, run), echo)
         else:
-            echo(f"received {size / 1e6:,.1f} MB from {source.pod}")
+            echo(f"received {size / 1e6:,.1f} MB from {source.pod or 'ConfigMaps'}")
             return
 
 
-def _receive_archive(cluster: RemoteCluster, source: ModelAvailability, content: Path) -> int:
-    """Extract the pod's response to GET /archive, and return its size in bytes."""
+def _receive_archive(cluster: RemoteCluster, run: RunView, source: ModelAvailability, content: Path) -> int:
+    """Extract the pod's response to GET /archive, or its copy, and return its size in bytes."""
     archive = content.with_name("archive.tar")
-    with archive.open("wb") as file, connect_to_pod(cluster, source.pod, source.port) as connection:
-        size = connection.download("/archive", file, max_bytes=MAX_BYTES)
+    if source.reason == IN_CONFIG_MAPS:
+        config_maps.download_archive(cluster, _refresh(cluster, run), archive)  # `run` may predate the copy
+    else:
+        with archive.open("wb") as file, connect_to_pod(cluster, source.pod, source.port) as connection:
+            connection.download("/archive", file, max_bytes=MAX_BYTES)
     shutil.rmtree(content, ignore_errors=True)  # what an earlier attempt has left
     content.mkdir()
     extract_archive(archive, content)
-    return size
+    return archive.stat().st_size
 
 
-def _wait_for_serving_pod(cluster: RemoteCluster, run: RunView, echo: Echo) -> ModelAvailability:
-    """Return the pod and port that serve the run's results, waiting while a pod is being started from a volume.
+def _wait_for_source(cluster: RemoteCluster, run: RunView, echo: Echo) -> ModelAvailability:
+    """Return the place of the run's results, waiting while a pod is being started from a volume.
 
     Raises: UsageError with the cause if there is none.
     """
@@ -231,7 +234,7 @@ def _wait_for_serving_pod(cluster: RemoteCluster, run: RunView, echo: Echo) -> M
         time.sleep(POLL_SECONDS)
         run = _refresh(cluster, run)
         availability = check_availability(cluster, run)
-    if availability.reason == SERVED:
+    if availability.reason in (SERVED, IN_CONFIG_MAPS):
         return availability
     target = f"{run.name}{cluster.cli_flags}"
     if availability.reason == NO_MODEL:

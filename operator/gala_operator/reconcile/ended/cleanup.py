@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import SERVED, LearnerStatus, ResultsStatus, RunStatus
+from gala.crd.status_schema import IN_CONFIG_MAPS, SERVED, LearnerStatus, ResultsStatus, RunStatus
 from gala.errors import SpecError
 from gala.spec import RunPolicy
 from gala.support.safe_json import text
@@ -77,6 +77,7 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
         requests=requests,
         create=() if served is None else served.create,
         delete=losses.add_deletions(superfluous if served is None else (*superfluous, *served.delete)),
+        copy_result=None if served is None else served.copy,
         delete_run=delete_run,
         status=(after | RunStatus(completion_time=end, lost_pods=losses.to_status())).to_json(),
         events=(_expiry_event(run),) if delete_run else _derive_serving_events(run, served),
@@ -168,11 +169,13 @@ def _read_run_policy(run: RunObject) -> RunPolicy:
 
 
 def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple[RunEvent, ...]:
-    """Return an Event if the result has become unavailable, or is about to be served again."""
+    """Return an Event if the result has become unavailable, has moved, or is about to be served again."""
     if served is None:
         return ()
     if served.problem and run.recorded.message != results_serving.compose_message(run, served):
         return (RunEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
+    if served.reason == IN_CONFIG_MAPS != run.recorded.condition("ModelAvailable").reason:
+        return (RunEvent(type="Normal", reason=IN_CONFIG_MAPS, message=served.detail),)
     if served.new_model is not None:
         message = (
             f"The final model was made again on the claim {served.claim}; status.finalModel describes the new one."

@@ -9,6 +9,9 @@ If a learner made the model (the host), the results pod takes over from it, so t
 - without one, the results pod copies the result from the host, which exits when the copy is ready.
 
 If the model's claim is bound to a lost node, the model is made again from the learners' claims (see `remaking`).
+
+While another run waits for quota (see `quota`), the results are copied into ConfigMaps, and the pod goes once the
+status records the copy. If they cannot be copied, the pod goes only if a claim has them, and only until no run waits.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from typing import Final
 
 from gala import names
 from gala.crd.status_schema import (
+    IN_CONFIG_MAPS,
     ON_VOLUME_ONLY,
     RESTORING,
     RESULT_GONE,
@@ -33,13 +37,13 @@ from gala.errors import SpecError
 from gala.placement import pods
 from gala.spec import GalaRun
 from gala_operator import manifests, times
-from gala_operator.actions import DeletePod, Manifest, plan_deletions
+from gala_operator.actions import CopyResult, DeletePod, Manifest, plan_deletions
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.base import conditions, context, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.failure_policy import FailureHistory
 from gala_operator.reconcile.base.lost_nodes import Losses
 from gala_operator.reconcile.children import children
-from gala_operator.reconcile.ended import remaking
+from gala_operator.reconcile.ended import quota, remaking
 from gala_operator.reconcile.learners.learners import is_ready
 from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size, read_final_model
 from gala_operator.reconcile.status.status import MAX_MESSAGE
@@ -54,6 +58,8 @@ HOST_SERVES: Final = timedelta(seconds=30)
 """Time after the end for which a host with a claim serves, so that an immediate `gala fetch` need not wait."""
 PROBE_DELAY: Final = timedelta(seconds=30)
 """Time within which the results pod's readiness probe has noticed a new result."""
+QUOTA_RECHECK: Final = timedelta(seconds=30)
+"""Interval at which a run that has given up its pod checks whether another still waits."""
 POD_COUNT_QUOTA: Final = "requested: count/pods"
 """Part of a refusal by the only kind of quota that also counts terminated pods."""
 
@@ -85,6 +91,7 @@ class ServingState:
     """The claim on which the model is being made again."""
     new_model: FinalModel | None = None
     """The model that has just been made again."""
+    copy: CopyResult | None = None
 
 
 def assess_serving(
@@ -96,6 +103,10 @@ def assess_serving(
     if model.uri:
         detail = f"The model is stored at {model.uri}; it needs no pod, and outlives the run."
         return ServingState(history=FailureHistory(), reason=STORED, detail=detail)
+    if model.archive is not None:
+        detail = "The results were copied to ConfigMaps, so that a waiting run gets the quota of their pod."
+        delete = plan_deletions(pod for pod in context.select_run_pods(run, observed) if pod.rank is None)
+        return ServingState(history=FailureHistory(), reason=IN_CONFIG_MAPS, detail=detail, delete=delete)
     try:
         document = run.parse()
     except SpecError:
@@ -110,12 +121,13 @@ def with_availability(status: RunStatus, served: ServingState | None, *, generat
     if served is None:
         return status
     table = conditions.Conditions(status, generation=generation, now=now)
-    table.set("ModelAvailable", served.reason in (SERVED, STORED), served.reason, served.detail or served.problem)
+    is_available = served.reason in (SERVED, STORED, IN_CONFIG_MAPS)
+    table.set("ModelAvailable", is_available, served.reason, served.detail or served.problem)
     status |= RunStatus(conditions=table.to_list())
     if served.reason == STORED or status.final_model is None:
         return status
     model = (served.new_model or status.final_model) | FinalModel(
-        location=f"pod/{served.location}",
+        location=f"pod/{served.location}" if served.location else None,
         port=None if served.port == names.PORT_HTTP else served.port,
         claim_name=served.claim or status.final_model.claim_name,
     )
@@ -154,6 +166,8 @@ class _ServingAssessor:
             return self._without_pods()
         remake = remaking.choose_source(self._run, self._document.spec, self._observed, self._losses, self._now)
         served = self._from_own_place() if remake.source is None else self._make_again(remake.source, remake.survivors)
+        if self._observed.is_quota_wanted and remake.source is None and served.reason in (SERVED, RESTORING):
+            served = self._free_quota(served)
         needed = {manifests.files_pod_name(self._run.name, rank) for rank in remake.survivors if served.remake_claim}
         needed.add(self.results_name)
         surplus = [pod for pod in self._pods.values() if pod.rank is None and pod.name not in needed]
@@ -166,6 +180,21 @@ class _ServingAssessor:
             delete=(*served.delete, *plan_deletions(surplus)),
             requeue_at=min(filter(None, (served.requeue_at, remake.due)), default=None),
         )
+
+    def _free_quota(self, served: ServingState) -> ServingState:
+        """Copy the results, or else do without a pod if they are on a claim."""
+        now, failure = self._now, self._run.recorded.results.copy_failure
+        pod = self._pods.get(served.location or self.results_name) if served.reason == SERVED else None
+        due = quota.next_copy_time(failure, now)
+        if pod is not None and pod.ip is not None and due is not None and due <= now:
+            copy = CopyResult(pod=pod, ip=pod.ip, port=served.port, sha256=self._model.sha256)
+            return replace(served, copy=copy, create=(), requeue_at=now + failure_policy.STATUS_WRITE_DELAY)
+        if self.claim and failure is not None and failure.reason != quota.UNREADABLE:
+            detail = f"No pod serves the model while another run waits for quota; it is on the claim {self.claim}."
+            delete = plan_deletions([self._pods.get(self.results_name)])
+            return ServingState(history=served.history, detail=detail, delete=delete, requeue_at=now + QUOTA_RECHECK)
+        later = [at for at in (served.requeue_at, due) if at is not None and at > now]
+        return replace(served, requeue_at=min(later, default=served.requeue_at))
 
     def _make_again(self, source: str, survivors: Sequence[int]) -> ServingState:
         """Run the results pod on the claim `source`, and a files pod on that of every other survivor."""

@@ -1,0 +1,116 @@
+"""The copy of a run's results from its pod into ConfigMaps; see `gala.formats.result_archive`.
+
+The ConfigMaps are named after their content, so a copy that was interrupted continues with the missing ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import gzip
+import hashlib
+import io
+import tarfile
+import zlib
+from datetime import datetime
+from typing import IO, Final
+
+import aiohttp
+
+from gala import names
+from gala.crd.status_schema import MAX_CAUSE, CopyFailure, ResultArchive
+from gala.formats import access, result_archive
+from gala.formats.result_archive import MAX_PARTS, MAX_TAR_BYTES, PART_BYTES
+from gala.support import http_client, tar
+from gala.support.safe_json import mapping
+from gala_operator.actions import CopyResult, Manifest
+from gala_operator.kube.client import ApiError, KubeClient
+from gala_operator.manifests.metadata import build_metadata
+from gala_operator.observed import RunObject
+from gala_operator.reconcile.base.conditions import REFUSED
+from gala_operator.reconcile.ended.quota import TOO_LARGE, UNREADABLE
+
+TIMEOUT: Final = aiohttp.ClientTimeout(total=30, sock_connect=3)
+MAX_FILES: Final = 50_000
+"""As many as `gala fetch` accepts."""
+LABEL_RESULTS: Final = f"{names.GROUP}/results-of"
+"""The run's name. With `names.LABEL_RUN` the operator's watch would receive the content."""
+
+
+async def copy_result(
+    cluster: KubeClient, run: RunObject, source: CopyResult, token: str, now: datetime
+) -> ResultArchive | CopyFailure:
+    """Download the results, verify the model, and create the ConfigMaps.
+
+    Raises: ApiError, unless it is a refusal.
+    """
+
+    def fail(reason: str, message: str) -> CopyFailure:
+        return CopyFailure(reason=reason, message=message[:MAX_CAUSE], time=now)
+
+    try:
+        data = await _download(source, token)
+        found = await asyncio.to_thread(_hash_model, data)
+    except http_client.TooLargeError:
+        limits = f"{MAX_PARTS * PART_BYTES / 1e6:g} MB compressed or {MAX_TAR_BYTES / 1e6:g} MB uncompressed"
+        return fail(TOO_LARGE, f"they exceed {limits}")
+    except (http_client.ResponseError, tar.ArchiveError, aiohttp.ClientError, OSError) as error:
+        return fail(UNREADABLE, f"the download failed: {str(error) or type(error).__name__}")
+    if found is None or source.sha256 not in (None, found):
+        return fail(UNREADABLE, f"the downloaded model does not match status.finalModel.sha256: got {found}")
+    digest, created = hashlib.sha256(data).hexdigest(), []
+    for index, start in enumerate(range(0, len(data), PART_BYTES)):
+        name = f"{names.results_name(run.name)}-{digest[:10]}-{index}"
+        manifest = _build_config_map(run, name, data[start : start + PART_BYTES])
+        try:  # read first: a full quota also refuses an object that exists
+            stored = await cluster.get("ConfigMap", run.namespace, name) or await cluster.create(manifest)
+        except ApiError as error:
+            if not error.is_refusal:
+                raise
+            return fail(REFUSED, error.message)
+        if mapping(stored or {}, "binaryData") != manifest["binaryData"]:
+            return fail(REFUSED, f"ConfigMap {name} exists with other content")
+        created.append(name)
+    return ResultArchive(format=result_archive.FORMAT, config_maps=created, sha256=digest)
+
+
+async def _download(source: CopyResult, token: str) -> bytes:
+    """Return the compressed response to GET /archive."""
+    compressor, data = zlib.compressobj(wbits=zlib.MAX_WBITS | 16), bytearray()  # gzip without a timestamp
+
+    def append(compressed: bytes) -> None:
+        data.extend(compressed)
+        if len(data) > MAX_PARTS * PART_BYTES:
+            raise http_client.TooLargeError(MAX_PARTS * PART_BYTES)
+
+    url = f"http://{f'[{source.ip}]' if ':' in source.ip else source.ip}:{source.port}/archive"
+    async with aiohttp.ClientSession(headers=access.to_headers(token), timeout=TIMEOUT) as session:
+        await http_client.get(session, url, lambda chunk: append(compressor.compress(chunk)), max_bytes=MAX_TAR_BYTES)
+    append(compressor.flush())
+    return bytes(data)
+
+
+def _hash_model(data: bytes) -> str | None:
+    """Return the SHA-256 of the final model in a compressed tar; None if it has none. Raises: ArchiveError."""
+    digest = None
+
+    def visit(member: tarfile.TarInfo, content: IO[bytes]) -> None:
+        nonlocal digest
+        if member.name == f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}":
+            digest = hashlib.sha256()
+            while chunk := content.read(min(tar.CHUNK_BYTES, member.size - content.tell())):
+                digest.update(chunk)
+
+    with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+        tar.read_files(file, visit, max_bytes=MAX_TAR_BYTES, max_files=MAX_FILES)
+    return None if digest is None else digest.hexdigest()
+
+
+def _build_config_map(run: RunObject, name: str, part: bytes) -> Manifest:
+    return {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": build_metadata(run, name, {LABEL_RESULTS: run.name}),
+        "immutable": True,
+        "binaryData": {result_archive.KEY: base64.b64encode(part).decode()},
+    }
