@@ -87,6 +87,9 @@ test-all: test ## run test and then test-rest
 test-local: $(VENV)/installed-integrations ## run all tests that need no Kubernetes node
 	$(LOCAL_TESTS)
 
+test-gpu: $(VENV)/installed-run ## train short rings on this machine's GPU, and print a block for a bug report
+	$(BIN)/python -m gala_worker.gpu_check
+
 check: $(VENV)/installed-dev ## formatting, lint, types, layering
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -148,4 +151,4 @@ test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, w
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev install-integrations install-browser run test test-quick test-slow test-rest test-all test-local check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations install-browser run test test-quick test-slow test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

@@ -3,6 +3,7 @@
 import yaml
 
 from bare_api_server import PROJECT
+from pod_standard import admission_errors, laxities
 
 FILES = sorted(path for folder in ("examples", "benchmarks/zoo") for path in (PROJECT / folder).rglob("*.yaml"))
 NOT_MANIFESTS = {PROJECT / "examples/ci/github-actions.yaml"}
@@ -28,3 +29,9 @@ def test_the_runs_inside_other_files_are_accepted(api_namespace):
     for run in runs:
         response = api_namespace.create(run, dry_run=True)
         assert (response.status, response.message, response.warnings) == (201, "", ())
+
+
+def test_the_gpu_checks_pod_is_as_restricted_as_a_learners(api_namespace):
+    job = yaml.safe_load((PROJECT / "examples/cluster/gpu-check.yaml").read_text())
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": job["metadata"], "spec": job["spec"]["template"]["spec"]}
+    assert [*admission_errors(api_namespace, pod), *laxities(pod)] == []

@@ -70,7 +70,8 @@ class Worker:
         spec = self._plan_file.plan.spec
         if config.is_in_cluster:  # on one machine, the launcher has checked the environment
             check_in_subprocess(spec)
-        self._device = choose_device(config.rank, spec.worker.gpus if pods.uses_gpu(spec, config.rank) else 0)
+        gpus = spec.worker.gpus if pods.uses_gpu(spec, config.rank) else 0
+        self._device = choose_device(config.rank, gpus, is_reserved=config.is_in_cluster)
         configure_torch(self._device)
 
     def stop(self) -> None:

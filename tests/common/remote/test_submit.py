@@ -339,8 +339,11 @@ def test_each_api_error_is_one_line(
         assert any(line.startswith("error: ") and text in line for line in shown)
 
 
+CLUSTER_RUNS = [path for path in sorted(ROOT.glob("examples/cluster/*.yaml")) if path.name != "gpu-check.yaml"]
+
+
 def test_every_example_for_a_cluster_is_valid(gala: Gala) -> None:
-    files = [str(path) for path in sorted((ROOT / "examples" / "cluster").glob("*.yaml"))]
+    files = [str(path) for path in CLUSTER_RUNS]
     assert len(files) >= 2
     assert gala("validate", *files)[0] == 0
 
@@ -349,7 +352,7 @@ def test_no_example_for_a_cluster_can_lose_its_work(gala: Gala, tmp_path: Path) 
     documents = yaml.safe_load_all((ROOT / "examples" / "ci" / "cronjob.yaml").read_text())
     nightly = tmp_path / "nightly.yaml"
     nightly.write_text(next(each for each in documents if each["kind"] == "ConfigMap")["data"]["galarun.yaml"])
-    for path in (nightly, *(ROOT / "examples" / "cluster").glob("*.yaml")):
+    for path in (nightly, *CLUSTER_RUNS):
         code, _, err = gala("submit", str(path))
         assert (code, err) == (0, ""), path
 

@@ -73,13 +73,29 @@ def test_a_learner_without_its_requested_gpu_uses_the_cpu_and_reports_cause_and_
     if visible is not None:
         monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
     with caplog.at_level(logging.WARNING):
-        assert choose_device(3, 1) == torch.device("cpu")
+        assert choose_device(3, 1, is_reserved=True) == torch.device("cpu")
     used, problem = reported()
     assert used == "cpu"
     assert cause in problem
     assert remedy in problem
     assert "worker.gpus is 1" in caplog.text
     assert problem in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("gpus", "driver", "has_device_file", "warns"),
+    [(1, None, False, False), (2, None, False, True), (1, (13000, 0), False, True), (1, None, True, True)],
+)
+def test_the_default_gives_no_warning_on_a_machine_without_a_gpu(
+    monkeypatch, caplog, tmp_path, gpus, driver, has_device_file, warns
+) -> None:
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
+    monkeypatch.setattr(device, "_DRIVER_DEVICE", tmp_path if has_device_file else tmp_path / "absent")
+    install_driver(monkeypatch, driver)
+    with caplog.at_level(logging.INFO):
+        assert choose_device(0, gpus) == torch.device("cpu")
+    assert ("worker.gpus" in caplog.text) == warns
+    assert reported()[1]
 
 
 def test_a_gpu_generation_that_the_build_lacks_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,6 +25,7 @@ SOURCES: Final = (
     "gala_worker.model",
     "gala_worker.plan_file",
     "gala_worker.storage.start_state",
+    "gala_worker.training.agent",
     "gala_worker.training.memory_check",
 )
 """The loggers whose warnings are notices. `extra={"notice_kind": ...}` gives one its kind."""

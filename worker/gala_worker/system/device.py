@@ -6,11 +6,13 @@ import ctypes
 import logging
 import os
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 import torch
 
 from gala import names
+from gala.spec.pod.worker import Worker
 from gala_worker.system import processor
 
 log = logging.getLogger(__name__)
@@ -21,6 +23,7 @@ _TRIM_BYTES, _MMAP_BYTES = 512 << 20, 32 << 20
 
 _CPU: Final = torch.device("cpu")
 _DRIVER_LIBRARY: Final = "libcuda.so.1"
+_DRIVER_DEVICE: Final = Path("/dev/nvidiactl")
 _CUDA_ERROR_NO_DEVICE: Final = 100
 
 
@@ -41,15 +44,16 @@ def current_selection() -> DeviceSelection:
     return _selection
 
 
-def choose_device(rank: int, gpus: int) -> torch.device:
+def choose_device(rank: int, gpus: int, *, is_reserved: bool = False) -> torch.device:
     """Return a GPU if the run requests one and torch can use it, else the CPU.
 
     Learners that see several GPUs spread over them by rank, unless their supervisor has chosen one;
-    learners that see one share it.
+    learners that see one share it. An unused GPU gives a warning, except with the default `gpus` on a machine that has
+    none. `is_reserved` says that a cluster has given this pod one.
     """
     global _selection  # a process has one device, as it has one current CUDA device
     _selection = _select_gpu(rank) if gpus > 0 else DeviceSelection()
-    if _selection.gpu_problem:
+    if _selection.gpu_problem and (is_reserved or gpus != Worker().gpus or _has_nvidia_driver()):
         log.warning("worker.gpus is %d, but computing on the CPU: %s", gpus, _selection.gpu_problem)
     return _selection.device
 
@@ -66,6 +70,14 @@ def _select_gpu(rank: int) -> DeviceSelection:
             raise  # a busy or full GPU may recover, so a restart is better than training on the CPU
         return DeviceSelection(gpu_problem=_describe_unsupported_gpu(device))
     return DeviceSelection(device)
+
+
+def _has_nvidia_driver() -> bool:
+    try:
+        ctypes.CDLL(_DRIVER_LIBRARY)
+    except OSError:
+        return _DRIVER_DEVICE.exists()  # the library may only be missing from the search path
+    return True
 
 
 def _diagnose_missing_cuda() -> str:

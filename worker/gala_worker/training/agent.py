@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -33,6 +34,7 @@ from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
+from gala_worker.model.numpy import numpy_mlp
 from gala_worker.observability.health import HUNG_SECONDS
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
@@ -45,8 +47,13 @@ from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.waiting import WaitingCheck
 
+log = logging.getLogger(__name__)
+
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
+MAX_SMALL_STEP: Final = 2_000_000
+"""Parameters times simulators, up to which a step of an MLP is taken to be too small for a GPU. It is an estimate: a
+core needs about as long for that many products as a step's kernel launches and copies take."""
 
 
 def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int) -> Simulators:
@@ -98,6 +105,7 @@ class Agent:
             memory.add_simulators(self._simulators)
             policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint))
             memory.add_network(policy)
+            self._has_numpy_form = numpy_mlp.is_supported(policy, torch.float32)  # on the CPU, where it still is
             policy.to(device)
             self.flat = FlatState(policy, policy.gossiped_buffers())
         except BaseException:
@@ -185,7 +193,7 @@ class Agent:
             self.close()  # the simulators were needed only for their spaces
             return None
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
-        return (StreamingCollector if algorithm.records else Collector)(
+        collector = (StreamingCollector if algorithm.records else Collector)(
             self._simulators,
             self._acting.policy,
             rollout_length=self._spec.hyperparameters.rollout_length,
@@ -200,6 +208,15 @@ class Agent:
             max_reward=algorithm.max_reward,
             between_steps=between_steps,
         )
+        is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
+        if is_small and self._device.type == "cuda" and not self.simulates_on_gpu:
+            log.warning(
+                "spec.worker.gpus: is %d, but a small MLP (%s parameters) probably trains faster on the CPU, where it"
+                " runs in NumPy; set it to 0",
+                self._spec.worker.gpus,
+                f"{len(self.flat.trainable):,}",
+            )
+        return collector
 
     def make_checks(self, collector: Collector, notices: Notices) -> NetworkChecks:
         """Create the checks of the network. Only the first rank that acts checks the stored model."""

@@ -1,0 +1,82 @@
+"""Measurements of a trained model: the quality of its critic, and its arithmetic on a GPU against the CPU's."""
+
+from __future__ import annotations
+
+import copy
+from typing import Final, NamedTuple
+
+import torch
+from torch import Tensor
+
+from gala_worker.flat import FlatState
+from gala_worker.model import ActorCritic
+from gala_worker.model.batch import forward_batch
+from gala_worker.model.cache.rollout import ActivationCache
+from gala_worker.players import Player
+
+PLAYED_STEPS: Final = 300
+RETURN_HORIZON: Final = 50
+"""The steps of rewards that a return needs at least, so the last ones played have none."""
+COMPARED_STEPS: Final = 8
+
+
+class Play(NamedTuple):
+    """T steps of B simulators."""
+
+    observations: Tensor
+    """[COMPARED_STEPS, B, ...], the last ones."""
+    values: Tensor
+    rewards: Tensor
+
+
+@torch.no_grad()
+def play(player: Player, steps: int) -> Play:
+    """Play with sampled actions on the CPU."""
+    policy, simulators = player.policy, player.simulators
+    observations, values, rewards = [torch.tensor(simulators.reset(0))], [], []
+    for _ in range(steps):
+        output = policy(observations[-1])
+        step = simulators.step(policy.actions.to_environment(policy.actions.sample(output.parameters)))
+        observations = [*observations[1 - COMPARED_STEPS :], torch.tensor(step.observations)]
+        values.append(output.value)
+        rewards.append(torch.tensor(step.rewards))
+    return Play(torch.stack(observations), torch.stack(values), torch.stack(rewards))
+
+
+def measure_explained_variance(played: Play, discount: float) -> float:
+    """Return the share of the returns' variance that the critic explains, in a play in which no episode ends."""
+    returns = played.rewards.clone()
+    for step in reversed(range(len(returns) - 1)):
+        returns[step] += discount * returns[step + 1]
+    return float(1 - (returns - played.values)[:-RETURN_HORIZON].var() / returns[:-RETURN_HORIZON].var())
+
+
+def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.device, dtype: torch.dtype) -> float:
+    """Return the largest relative error of the action parameters, the values and each layer's gradient on `device`.
+
+    The reference is the plain forward pass on the CPU in float32. It is compared with both passes that training uses:
+    the cached one of acting and A2C, and PPO's over a minibatch. `observations` are [T, B, ...].
+    """
+    reference, moved = copy.deepcopy(policy), copy.deepcopy(policy).to(device)
+    reference_flat, flat = (FlatState(each, each.gossiped_buffers()) for each in (reference, moved))
+    output = reference(observations.flatten(0, 1))
+    expected = _differentiate(reference, reference_flat, output.parameters, output.value)
+
+    observations = observations.to(device)
+    length, batch = observations.shape[:2]
+    cache = ActivationCache(moved, length, batch, dtype)
+    cache.begin()
+    for step in observations:
+        cache.act(step, torch.zeros(batch, dtype=torch.bool, device=device))
+    found = _differentiate(moved, flat, *cache.replay())
+    found += _differentiate(moved, flat, *forward_batch(moved, observations, None, None, compute_type=dtype))
+    errors = [(one - other).norm() / other.norm() for one, other in zip(found, expected * 2, strict=True)]
+    return float(torch.stack(errors).max())  # unlike Python's, this maximum keeps a NaN
+
+
+def _differentiate(policy: ActorCritic, flat: FlatState, parameters: Tensor, values: Tensor) -> list[Tensor]:
+    # Unlike those of a policy gradient, this loss's terms do not cancel, which would magnify rounding errors.
+    flat.differentiate(parameters.float().square().mean() + values.float().square().mean())
+    # By layer, because the heads' large gradients would hide a wrong one of a convolution.
+    gradients = [flat.gradient_of(weight) for weight in policy.parameters() if weight.ndim > 1]
+    return [each.detach().float().cpu().flatten().clone() for each in (parameters, values, *gradients)]
