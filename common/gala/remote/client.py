@@ -35,6 +35,7 @@ from gala.errors import (
     describe_installation,
 )
 from gala.remote.api_errors import translate_error
+from gala.remote.login import PluginLogin
 from gala.support.safe_json import items, mapping, text
 
 UNREACHABLE_SECONDS: Final = 300.0
@@ -72,8 +73,8 @@ class Pod:
 class RemoteCluster:
     """A client for one namespace of one cluster. Its methods raise only GalaError."""
 
-    def __init__(self, configuration: Any, namespace: str, cli_flags: str = "") -> None:
-        """Wrap a `kubernetes.client.Configuration`. Use `connect` to build one from a kubeconfig."""
+    def __init__(self, configuration: Any, namespace: str, cli_flags: str = "", loader: Any = None) -> None:
+        """Wrap a `kubernetes.client.Configuration`. `connect` builds one, with the `loader` of a kubeconfig."""
         from kubernetes import client
 
         # Disable urllib3's retries: callers that wait for the cluster tell the user and retry themselves.
@@ -85,6 +86,7 @@ class RemoteCluster:
         self._objects = client.CustomObjectsApi(api)
         self._core = client.CoreV1Api(api)
         self._configuration = configuration
+        self._login = PluginLogin(loader, configuration, api.rest_client.pool_manager)
         self._clock_offset = timedelta()
         self.namespace = namespace
         self.cli_flags = cli_flags
@@ -141,7 +143,7 @@ class RemoteCluster:
         cli_flags = _format_flags(
             namespace=namespace if namespace != default_namespace else None, context=context, kubeconfig=kubeconfig
         )
-        return cls(configuration, namespace, cli_flags)
+        return cls(configuration, namespace, cli_flags, loader)
 
     @property
     def server(self) -> str:
@@ -292,6 +294,7 @@ class RemoteCluster:
         """Open a connection to a pod's port, forwarded through the API server and the pod's node."""
         from kubernetes import client, stream
 
+        self._login.renew()
         # Use a separate client, because the port-forward replaces the client's transport while it connects.
         core = client.CoreV1Api(client.ApiClient(self._configuration))
         threads_before = set(threading.enumerate())
@@ -353,6 +356,7 @@ class RemoteCluster:
         return body
 
     def _request(self, method: Callable[..., Any], *, timeout: tuple[float, float], **arguments: Any) -> Any:
+        self._login.renew()
         given = {key: value for key, value in arguments.items() if value is not None}
         return method(**given, _preload_content=False, _request_timeout=timeout)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import socket
@@ -9,6 +10,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,7 +22,7 @@ from kubernetes.client import ApiException
 from websocket import WebSocketBadStatusException
 
 from certificates import NAME, Authority, mount
-from gala.errors import UsageError, describe_installation
+from gala.errors import UnreachableError, UsageError, describe_installation
 from gala.remote.client import RemoteCluster
 from remote_cluster import FakeCluster, Gala
 
@@ -124,6 +126,57 @@ def test_a_failed_credential_plugin_is_reported_before_any_request(
     assert (code, cluster.requests) == (2, [])
     assert "credential plugin false" in err
     assert "log in again" in err
+
+
+def use_plugin(kubeconfig: Path, *answers: tuple[dict[str, str], int]) -> Path:
+    """Add a plugin that gives each of these credentials once, for so many seconds. Return the file of those left."""
+    left = kubeconfig.with_name("answers")
+    kind = {"apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential"}
+    with left.open("w") as file:
+        for status, seconds in answers:
+            expiry = f"{datetime.now(UTC) + timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
+            print(json.dumps(kind | {"status": status | {"expirationTimestamp": expiry}}), file=file)
+    config = yaml.safe_load(kubeconfig.read_text())
+    arguments = ["-c", f"head -n 1 {left} && sed -i 1d {left}"]
+    config["users"][0]["user"] = {"exec": {"apiVersion": kind["apiVersion"], "command": "sh", "args": arguments}}
+    kubeconfig.write_text(yaml.safe_dump(config))
+    return left
+
+
+def test_a_credential_plugin_runs_again_only_when_its_token_has_expired(tmp_path: Path, cluster: FakeCluster) -> None:
+    kubeconfig = cluster.kubeconfig(tmp_path / "config")
+    left = use_plugin(Path(kubeconfig), ({"token": "old"}, 0), ({"token": "sesame"}, 240), ({"token": "unused"}, 240))
+    connected = RemoteCluster.connect(kubeconfig=kubeconfig)
+    for _ in range(10):
+        assert connected.list_runs() == []
+    assert len(left.read_text().splitlines()) == 1
+
+
+@pytest.mark.slow
+def test_an_expired_certificate_of_a_credential_plugin_is_renewed(tmp_path: Path) -> None:
+    authority = Authority()
+    secret = mount(tmp_path, authority.secret())
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=secret / "ca.crt")
+    tls.load_cert_chain(secret / "tls.crt", secret / "tls.key")
+    tls.verify_flags, tls.verify_mode = ssl.VERIFY_DEFAULT, ssl.CERT_REQUIRED
+    expired, valid = (
+        {"clientCertificateData": each["tls.crt"].decode(), "clientKeyData": each["tls.key"].decode()}
+        for each in (authority.secret(hours=(-2, -1)), authority.secret())
+    )
+    with FakeCluster(tls) as cluster:
+        cluster.authorization = None
+        kubeconfig = Path(cluster.kubeconfig(tmp_path / "config"))
+        config = yaml.safe_load(kubeconfig.read_text())
+        config["clusters"][0]["cluster"] |= {"tls-server-name": NAME, "certificate-authority": "ca.crt"}
+        kubeconfig.write_text(yaml.safe_dump(config))
+        use_plugin(kubeconfig, (expired, 0), (expired, 0), (valid, 3600))
+        connected = RemoteCluster.connect(kubeconfig=str(kubeconfig))
+        with pytest.raises(UnreachableError):
+            connected.list_runs()
+        assert cluster.requests == []
+        assert connected.list_runs() == []
+        del connected  # the server cannot finish closing a TLS connection that the client keeps
+        gc.collect()
 
 
 def test_the_first_of_several_kubeconfigs_sets_the_current_context(tmp_path: Path, cluster: Any) -> None:

@@ -37,6 +37,7 @@ class FakeCluster:
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self._tls = tls
+        self.authorization: str | None = "Bearer sesame"
         self.runs: dict[tuple[str, str], dict[str, Any]] = {}
         self.scripts: dict[str, list[dict[str, Any] | None]] = {}
         """Statuses by run name. Each GET of the run takes the next one; None deletes the run."""
@@ -159,7 +160,7 @@ class FakeCluster:
     async def _recorded(self, request: web.Request, handler: Any) -> web.StreamResponse:
         body = await request.text() if request.can_read_body else ""
         self.requests.append((request.method, request.path, dict(request.query), json.loads(body) if body else None))
-        assert request.headers.get("authorization") == "Bearer sesame"
+        assert request.headers.get("authorization") == self.authorization
         if self.answers:
             code, answer = self.answers.pop(0)
             if isinstance(answer, str):
