@@ -150,16 +150,14 @@ spec:
         - rule: has(self.status) || !has(self.spec.worker.podTemplate) || self.spec.worker.podTemplate.metadata.labels.all(key,
             !key.startsWith('kueue.x-k8s.io/pod-group-') && !key.startsWith('kueue.x-k8s.io/retriable-in-group'))
           message: 'must not make the pods a Kueue pod group; remove the pod-group keys and keep kueue.x-k8s.io/queue-name:
-            Kueue keeps a failed member of a group until its replacement exists, while the operator waits for the pod''s name
-            to be free, so the run would deadlock'
+            the operator makes the groups'
           fieldPath: .spec.worker.podTemplate.metadata.labels
         - rule: '!has(self.status) || !has(self.spec.worker.podTemplate) || self.spec.worker.podTemplate.metadata.labels.all(key,
             !key.startsWith(''kueue.x-k8s.io/pod-group-'') && !key.startsWith(''kueue.x-k8s.io/retriable-in-group'')) || !(!has(oldSelf.spec.worker.podTemplate)
             || oldSelf.spec.worker.podTemplate.metadata.labels.all(key, !key.startsWith(''kueue.x-k8s.io/pod-group-'') &&
             !key.startsWith(''kueue.x-k8s.io/retriable-in-group'')))'
           message: 'must not make the pods a Kueue pod group; remove the pod-group keys and keep kueue.x-k8s.io/queue-name:
-            Kueue keeps a failed member of a group until its replacement exists, while the operator waits for the pod''s name
-            to be free, so the run would deadlock'
+            the operator makes the groups'
           fieldPath: .spec.worker.podTemplate.metadata.labels
         - rule: has(self.status) || !has(self.spec.worker.podTemplate) || self.spec.worker.podTemplate.metadata.annotations.all(key,
             key.lowerAscii().matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$')
@@ -178,16 +176,14 @@ spec:
         - rule: has(self.status) || !has(self.spec.worker.podTemplate) || self.spec.worker.podTemplate.metadata.annotations.all(key,
             !key.startsWith('kueue.x-k8s.io/pod-group-') && !key.startsWith('kueue.x-k8s.io/retriable-in-group'))
           message: 'must not make the pods a Kueue pod group; remove the pod-group keys and keep kueue.x-k8s.io/queue-name:
-            Kueue keeps a failed member of a group until its replacement exists, while the operator waits for the pod''s name
-            to be free, so the run would deadlock'
+            the operator makes the groups'
           fieldPath: .spec.worker.podTemplate.metadata.annotations
         - rule: '!has(self.status) || !has(self.spec.worker.podTemplate) || self.spec.worker.podTemplate.metadata.annotations.all(key,
             !key.startsWith(''kueue.x-k8s.io/pod-group-'') && !key.startsWith(''kueue.x-k8s.io/retriable-in-group'')) || !(!has(oldSelf.spec.worker.podTemplate)
             || oldSelf.spec.worker.podTemplate.metadata.annotations.all(key, !key.startsWith(''kueue.x-k8s.io/pod-group-'')
             && !key.startsWith(''kueue.x-k8s.io/retriable-in-group'')))'
           message: 'must not make the pods a Kueue pod group; remove the pod-group keys and keep kueue.x-k8s.io/queue-name:
-            Kueue keeps a failed member of a group until its replacement exists, while the operator waits for the pod''s name
-            to be free, so the run would deadlock'
+            the operator makes the groups'
           fieldPath: .spec.worker.podTemplate.metadata.annotations
         properties:
           apiVersion:
@@ -2395,7 +2391,7 @@ spec:
                     minimum: 0
                     maximum: 86400
                   activeDeadlineSeconds:
-                    description: Seconds that the run may be active before it fails; unset = no limit.
+                    description: Seconds that the run may be active, outside a queue, before it fails; unset = no limit.
                     type: integer
                     minimum: 1
                     maximum: 2147483647
@@ -2896,6 +2892,19 @@ spec:
                     description: 'While its pods are released: why it could not get the rest.'
                     type: string
                     maxLength: 300
+              queue:
+                description: Present once the run has waited in a queue.
+                type: object
+                properties:
+                  waitingTime:
+                    description: Time since which it has been waiting with no pod admitted.
+                    type: string
+                    format: date-time
+                  waitedSeconds:
+                    description: Length of its earlier waits since startTime.
+                    type: integer
+                    minimum: 0
+                    format: int32
               crashLogs:
                 description: Each rank's last failure, newest first, for `gala logs --previous`.
                 type: array

@@ -51,10 +51,12 @@ EXPERIMENT_FACTOR_PREFIX: Final = f"experiment.{GROUP}"
 
 KUEUE_QUEUE_LABEL: Final = "kueue.x-k8s.io/queue-name"
 KUEUE_PRIORITY_CLASS_LABEL: Final = "kueue.x-k8s.io/priority-class"
+KUEUE_GATE: Final = "kueue.x-k8s.io/admission"
+KUEUE_FINALIZER: Final = "kueue.x-k8s.io/managed"
 INHERITED_LABELS: Final = (KUEUE_QUEUE_LABEL, KUEUE_PRIORITY_CLASS_LABEL)
 """Labels of a GalaRun that the operator copies to its pods."""
 KUEUE_POD_GROUP_PREFIXES: Final = ("kueue.x-k8s.io/pod-group-", "kueue.x-k8s.io/retriable-in-group")
-"""Prefixes of the label and annotation keys of a Kueue pod group. They are refused: a group would deadlock a run."""
+"""Prefixes of the label and annotation keys of a Kueue pod group. They are refused: the operator sets them."""
 
 ANNOTATION_PLAN_EPOCH: Final = f"{GROUP}/plan-epoch"
 """0, 1, 2, ...: grows by one when the set of learners changes."""

@@ -1,6 +1,6 @@
 """The output of `decide`: every action that the controller can take on a run.
 
-The controller performs `create_secret`, then `apply` in order, `pod_group`, then `delete_claims`, then `delete`,
+The controller performs `create_secret`, then `apply` in order, `pod_groups`, then `delete_claims`, then `delete`,
 `create` and `annotate`, then `release`, `finalize` and `requests`, and then writes the status and posts the Events. A
 failed request ends the reconcile, and the next one decides afresh. A refused claim or disruption budget does not end
 it; only the pod of that claim is skipped.
@@ -119,5 +119,5 @@ class Actions:
     """Create the run's Secret, unless it exists. Its content is random, so the controller makes it."""
     retries_refusal: bool = False
     """If a request is refused, reconcile again at `requeue_at` instead of after the work queue's back-off."""
-    pod_group: Manifest | None = None
-    """The run's PodGroup, for server-side apply. It is not watched, since most clusters lack its kind."""
+    pod_groups: tuple[Manifest, ...] = ()
+    """The run's PodGroups, for server-side apply. They are not watched, since most clusters lack their kind."""

@@ -37,6 +37,7 @@ from gala_operator.kube.event_recorder import EventRecorder
 from gala_operator.kube.parse import Key, get_run_key
 from gala_operator.kube.patches import compute_merge_patch, without_nulls
 from gala_operator.kube.pod_events import PodEvents
+from gala_operator.kube.workloads import Workloads
 from gala_operator.logs import run_context
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
 from gala_operator.metrics import Metrics
@@ -45,6 +46,7 @@ from gala_operator.poller import Poller
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.base.conditions import NAME_TAKEN, REFUSED
 from gala_operator.reconcile.ended import quota
+from gala_operator.reconcile.learners import queueing
 from gala_operator.reconcile.status.status import with_problem
 from gala_operator.settings import OperatorSettings
 from gala_operator.workqueue import DeferredWork
@@ -108,6 +110,7 @@ class Controller:
         self._copy_lock = asyncio.Lock()
         """One copy at a time bounds the memory. The other runs try again at their `requeue_at`."""
         self._pod_events = PodEvents(cluster)
+        self._workloads = Workloads(cluster, timedelta(seconds=settings.poll_seconds))
         self._tokens = credentials.OperatorTokens()
         self._supplied: dict[Key, frozenset[str]] = {}
         """The uids of each run's starting pods for which its Secret is known to exist."""
@@ -145,6 +148,7 @@ class Controller:
                 raise
 
     async def _execute(self, key: Key) -> DeferredWork:
+        await self._remove_queue_finalizers(key)
         run = self._cache.run(key)
         if run is None:
             # The garbage collector deletes the children, even while no operator is running.
@@ -153,9 +157,10 @@ class Controller:
             self._failed.discard(key)
             self._supplied.pop(key, None)
             self._pod_events.forget(key)
+            self._workloads.forget(key)
             return _do_nothing
         now, version = self._clock(), self._cache.version(key)
-        observed = self._pod_events.add_warnings(key, self._cache.observed(key))
+        observed = self._workloads.add_to(key, self._pod_events.add_warnings(key, self._cache.observed(key)))
         if run.recorded.has_ended and any(quota.is_waiting(each.recorded) for each in self._list_neighbours(run)):
             observed = replace(observed, is_quota_wanted=True)
         actions = self._decide(run, observed, now, self._settings)
@@ -221,8 +226,9 @@ class Controller:
                     self._events.post(run, event)
             return CONFLICT_REQUEUE_SECONDS  # the run still exists if its TTL was raised meanwhile
         is_written = await self._write_status(key, run, version, decided)
-        if (due := await self._pod_events.refresh(key, self._cache.pods(key), self._clock())) is not None:
-            actions = replace(actions, requeue_at=min(due, actions.requeue_at or due))
+        for reader in (self._pod_events, self._workloads):
+            if (due := await reader.refresh(key, self._cache.pods(key), self._clock())) is not None:
+                actions = replace(actions, requeue_at=min(due, actions.requeue_at or due))
         if is_written:
             for event in actions.events:
                 if event.announces_creation and refusal is not None:
@@ -253,8 +259,8 @@ class Controller:
                 refusals.insert(0 if kind == CLAIM else len(refusals), error)  # report a claim first
                 if kind == CLAIM:
                     refused_claims.add(name)
-        if actions.pod_group is not None:
-            await self._cluster.apply_pod_group(actions.pod_group)
+        for manifest in actions.pod_groups:
+            await self._cluster.apply_pod_group(manifest)
         try:
             await _gather_all(*(self._delete_claim(run, deletion) for deletion in actions.delete_claims))
         except ApiError as error:
@@ -276,6 +282,15 @@ class Controller:
         if refusals:
             raise refusals[0]
         return is_rejected
+
+    async def _remove_queue_finalizers(self, key: Key) -> None:
+        """Let deleted pods leave their pod group of Kueue. This is not in `Actions`, since the run may be gone."""
+        pods = self._workloads.add_to(key, Observed(pods=self._cache.pods(key))).pods
+        for pod in queueing.select_released_pods(self._cache.run(key), pods):
+            log.info("removing Kueue's finalizer from pod %s", pod.name)
+            left = await self._cluster.remove_pod_finalizer(key[0], pod.name, pod.uid, names.KUEUE_FINALIZER)
+            if left is not None:
+                self._cache.put(POD, left)
 
     async def _create_secret(self, run: RunObject) -> None:
         if await self._cluster.create(credentials.build_secret(run)) is not None:

@@ -64,6 +64,15 @@ class RunObject:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class Workload:
+    """Kueue's Workload of a pod group."""
+
+    is_active: bool = True
+    cause: str = ""
+    """Kueue's reason why it is not admitted; empty if it gives none."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class ObservedPod:
     """A pod that carries a run's label."""
 
@@ -143,6 +152,35 @@ class ObservedPod:
     """See `names.ANNOTATION_OPERATOR_DIGEST`; None if the pod does not check the operator's requests."""
     warning: str | None = None
     """While it `is_preparing`: the reason and message of its latest Event, if that is a warning."""
+    queue_group: str = ""
+    """Name of its pod group and of that group's Workload; see `manifests.kueue`."""
+    queue_group_size: int = 0
+    is_queue_group_closed: bool = False
+    was_deactivated: bool = False
+    """Kueue has deleted it because its Workload was deactivated."""
+    workload: Workload | None = None
+    """While it `is_queued` or `was_deactivated`: its Workload, once that has been read."""
+
+    @property
+    def is_live(self) -> bool:
+        """Whether it runs or may yet run."""
+        return not (self.deleting or self.has_exited)
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether it waits for Kueue to admit it."""
+        return names.KUEUE_GATE in self.gates and self.is_live
+
+    @property
+    def has_queue_finalizer(self) -> bool:
+        """Whether Kueue keeps it as a member of a pod group."""
+        return bool(self.queue_group) and names.KUEUE_FINALIZER in self.finalizers
+
+    @property
+    def is_deactivated(self) -> bool:
+        """Whether Kueue has stopped it, and its Workload has not been seen to be active again."""
+        is_active = self.workload is not None and self.workload.is_active
+        return self.was_deactivated and self.has_queue_finalizer and not is_active
 
     @property
     def is_preparing(self) -> bool:

@@ -79,6 +79,9 @@ app.kubernetes.io/component: operator
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create, patch]  # list: why a pod's container is not created
+- apiGroups: [kueue.x-k8s.io]
+  resources: [workloads]
+  verbs: [get]  # why a pod waits in a queue
 {{- range $value, $group := dict "volcano" "scheduling.volcano.sh" "coscheduling" "scheduling.x-k8s.io" }}
 {{- if get ($.Values.gangScheduling | default dict) $value }}
 - apiGroups: [{{ $group }}]

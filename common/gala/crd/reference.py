@@ -39,7 +39,7 @@ rules. In addition, `gala validate` and `gala submit` refuse settings with which
 |---|---|
 | a request above its limit; `checkpoint.volume.size: 0` | yes |
 | a malformed label or annotation key or value in `metadata`, `nodeSelector` or `podTemplate.metadata` | yes |
-| Kueue's pod-group labels and annotations, which would deadlock the run | in `podTemplate.metadata` only |
+| Kueue's pod-group labels and annotations, which the operator sets | in `podTemplate.metadata` only |
 | a misspelt or malformed `affinity` | no |
 | an unknown resource; unequal request and limit of an extended resource or huge pages; a memory limit below 6Mi | no |
 | a malformed image, toleration, spread constraint, object name, Secret key, volume path or ephemeral claim | no |

@@ -243,6 +243,13 @@ class GangStatus(Record):
     cause: str | None = field("While its pods are released: why it could not get the rest.", maxLength=MAX_CAUSE)
 
 
+class QueueStatus(Record):
+    """The time that a run has spent in a queue, which runPolicy.activeDeadlineSeconds does not count."""
+
+    waiting_time: Time | None = field("Time since which it has been waiting with no pod admitted.")
+    waited_seconds: Count32 | None = field("Length of its earlier waits since startTime.")
+
+
 class RequestedSize(Record):
     """The ways in which a results pod differs from the usual one, after the API server has refused that."""
 
@@ -383,6 +390,7 @@ class RunStatus(Record):
         "Pods that were lost with their nodes, until their successors are scheduled.", maxItems=names.MAX_LEARNERS + 1
     )
     gang: GangStatus | None = field("Present while the run cannot get the pods that it needs to train.")
+    queue: QueueStatus | None = field("Present once the run has waited in a queue.")
     crash_logs: list[OnErrorOmit[CrashLog]] | None = field(
         "Each rank's last failure, newest first, for `gala logs --previous`.", maxItems=MAX_CRASH_LOGS
     )

@@ -146,7 +146,8 @@ class RunPolicy(Section):
         " quota refuses a run that has not trained.",
     )
     active_deadline_seconds: Positive | None = Field(
-        default=None, description="Seconds that the run may be active before it fails; unset = no limit."
+        default=None,
+        description="Seconds that the run may be active, outside a queue, before it fails; unset = no limit.",
     )
     ttl_seconds_after_finished: Annotated[Integer, Field(ge=0, le=2**31 - 1)] | None = Field(
         default=None,

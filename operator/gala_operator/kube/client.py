@@ -29,6 +29,7 @@ Raw = dict[str, Any]
 
 JSON: Final = "application/json"
 MERGE_PATCH: Final = "application/merge-patch+json"
+STRATEGIC_PATCH: Final = "application/strategic-merge-patch+json"
 APPLY_PATCH: Final = "application/apply-patch+yaml"
 VERBS: Final = {
     "get": ("GET", JSON),
@@ -48,6 +49,8 @@ APPLY: Final = (FIELD_MANAGER_QUERY, STRICT, ("force", "true"))
 """Query of a forced server-side apply."""
 REQUEST_SECONDS: Final = 60.0
 """Longer than an admission webhook's maximum timeout of 30 s, so that the server's response names the webhook."""
+WORKLOAD_VERSIONS: Final = ("v1beta2", "v1beta1")
+"""Versions of Kueue's API; those before Kueue 0.15 serve only the second."""
 PAGE: Final = 500
 """Objects per page of a list."""
 MAX_REJECTIONS: Final = 4
@@ -194,11 +197,19 @@ class KubeClient:
         self, namespace: str, name: str, uid: str, annotations: Mapping[str, str | None]
     ) -> Raw | None:
         """Annotate the pod with this uid. Return the pod, or None if it is gone."""
+        return await self._patch_pod(namespace, name, {"uid": uid, "annotations": dict(annotations)}, MERGE_PATCH)
+
+    async def remove_pod_finalizer(self, namespace: str, name: str, uid: str, finalizer: str) -> Raw | None:
+        """Remove one finalizer from the pod with this uid. Return the pod, or None if it was gone."""
+        metadata = {"uid": uid, "$deleteFromPrimitiveList/finalizers": [finalizer]}
+        return await self._patch_pod(namespace, name, metadata, STRATEGIC_PATCH)
+
+    async def _patch_pod(self, namespace: str, name: str, metadata: Raw, content_type: str) -> Raw | None:
         try:
-            body = {"metadata": {"uid": uid, "annotations": dict(annotations)}}
             return await self._request_unless_gone(
-                "patch", POD, namespace, name, query=[FIELD_MANAGER_QUERY], body=body
-            )
+                "patch", POD, namespace, name, query=[FIELD_MANAGER_QUERY], body={"metadata": metadata},
+                content_type=content_type,
+            )  # fmt: skip
         except ApiError as error:
             if error.status == 422 and "metadata.uid" in error.message:  # a successor has the name
                 return None
@@ -223,6 +234,17 @@ class KubeClient:
         """Return the Events about the object with this uid."""
         query = [("fieldSelector", f"involvedObject.uid={uid}")]
         return list((await self._request_object("list", "Event", namespace, query=query)).get("items") or [])
+
+    async def get_workload(self, namespace: str, name: str) -> Raw | None:
+        """Return a Workload of Kueue, or None if it or its kind does not exist."""
+        for version in WORKLOAD_VERSIONS:
+            path = Resource("kueue.x-k8s.io", version, "workloads").path(namespace, name, "")
+            try:
+                return await self._request("get", "workloads", path)
+            except ApiError as error:
+                if error.status != 404:
+                    raise
+        return None
 
     async def replace_lease(self, manifest: Mapping[str, Any]) -> Raw | None:
         """Update a Lease. Return None if it has changed since the manifest's resourceVersion."""

@@ -14,6 +14,7 @@ from typing import Any, Final, cast, get_args
 from gala import names
 from gala.formats import pod_status
 from gala.support.safe_json import iso_time, items, mapping, text
+from gala_operator.manifests import kueue
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
 from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
@@ -190,6 +191,10 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         pod_group=text(meta, COSCHEDULING.section, COSCHEDULING.key) or text(meta, VOLCANO.section, VOLCANO.key),
         avoids_nodes=names.ANNOTATION_AVOIDED_NODES in annotations,
         operator_digest=_optional_text(annotations.get(names.ANNOTATION_OPERATOR_DIGEST)),
+        queue_group=text(labels, kueue.GROUP_NAME),
+        queue_group_size=_parse_integer(annotations.get(kueue.GROUP_SIZE)),
+        is_queue_group_closed=kueue.CLOSED.items() <= annotations.items(),
+        was_deactivated=deleting and text(conditions, TERMINATION_TARGET, "reason").startswith(kueue.DEACTIVATED),
     )
 
 

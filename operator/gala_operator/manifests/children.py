@@ -42,7 +42,7 @@ def build_children(
 ) -> tuple[Manifest, ...]:
     """Build all children other than pods, in the order in which they are applied.
 
-    `num_failed` is the number of pods that are not expected back: they have failed permanently, or stay lost.
+    `num_failed` is the number of pods that are not expected back: see `ReconcileContext.num_failed`.
 
     Raises:
         SpecError: see `build_plan_config_map`.

@@ -1,12 +1,13 @@
 """The PodGroup with which Volcano, or the Coscheduling plugin of scheduler-plugins, places all essential pods or none.
 
 The operator's settings name the scheduler that serves each API. A group has no `minResources`: Volcano would reserve
-them in its queue even while the run has no pods.
+them in its queue even while the run has no pods. Volcano gives a pod without a group one that has them, so a run's
+other pods get a second group, of which one member suffices.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -73,13 +74,32 @@ def build_pod_group(
     members = essential - {pod.name for pod in existing if pod.pod_group != name}
     if not members:
         return None
-    spec: dict[str, Any] = {"minMember": len(members)}
-    if api is VOLCANO:
-        given = {
-            "queue": template.metadata.annotations.get(VOLCANO_QUEUE),
-            "priorityClassName": worker.priority_class_name,
-        }
-        spec |= {key: value for key, value in given.items() if value}
-    metadata = build_metadata(owner, name, build_labels(owner))
-    manifest = {"apiVersion": api.version, "kind": "PodGroup", "metadata": metadata, "spec": spec}
+    queue = template.metadata.annotations.get(VOLCANO_QUEUE)
+    manifest = _build_manifest(api, owner, name, len(members), queue=queue, priority=worker.priority_class_name)
     return PodGroup(api=api, manifest=manifest, members=frozenset(members))
+
+
+def build_remainder_group(owner: RunObject, created: Iterable[Manifest], settings: OperatorSettings) -> PodGroup | None:
+    """Build the group of the new pods that Volcano schedules and that have no group yet; None if there are none."""
+    left = [
+        pod
+        for pod in created
+        if pod["spec"].get("schedulerName", DEFAULT_SCHEDULER) == settings.volcano_scheduler
+        and VOLCANO.key not in pod["metadata"]["annotations"]
+    ]
+    if not left:
+        return None
+    name = f"{names.pod_group_name(owner.name, owner.uid)}-other"
+    queue, priority = left[0]["metadata"]["annotations"].get(VOLCANO_QUEUE), left[0]["spec"].get("priorityClassName")
+    manifest = _build_manifest(VOLCANO, owner, name, 1, queue=queue, priority=priority)
+    return PodGroup(api=VOLCANO, manifest=manifest, members=frozenset(pod["metadata"]["name"] for pod in left))
+
+
+def _build_manifest(
+    api: PodGroupApi, owner: RunObject, name: str, size: int, *, queue: str | None, priority: str | None
+) -> Manifest:
+    spec: dict[str, Any] = {"minMember": size}
+    if api is VOLCANO:
+        spec |= {key: value for key, value in (("queue", queue), ("priorityClassName", priority)) if value}
+    metadata = build_metadata(owner, name, build_labels(owner))
+    return {"apiVersion": api.version, "kind": "PodGroup", "metadata": metadata, "spec": spec}

@@ -6,7 +6,8 @@ late or see a stale cache, and the operator may restart at any point:
 
 - Names are fixed, so an object that is not yet in the cache is not created twice (409 counts as success).
 - A pod is deleted by uid, and only if it has terminated, its rank has left the plan, the run stops, its node or
-  claim is lost, it finds no node but those that it avoids, or the run cannot get the other pods that it needs.
+  claim is lost, it finds no node but those that it avoids, it waits in a queue for what the run no longer needs, or
+  the run cannot get the other pods that it needs.
 - A failure is written to the status before its pod is deleted, so it counts exactly once.
 - The default storage is written to the status before any child is created.
 - A terminal state is written to the status before any cleanup, and never changes.
@@ -24,9 +25,9 @@ from gala.crd.status_schema import RunStatus
 from gala.errors import SpecError
 from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
-from gala_operator import manifests, times
+from gala_operator import manifests
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions
-from gala_operator.manifests.pod_groups import PodGroup, build_pod_group
+from gala_operator.manifests.pod_groups import PodGroup, build_pod_group, build_remainder_group
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile import results, storage
 from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
@@ -40,6 +41,7 @@ from gala_operator.reconcile.learners import (
     gang,
     learners,
     lost_claims,
+    queueing,
     ring,
     shared_pods,
 )
@@ -58,11 +60,20 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
         now: the current time, timezone-aware.
         settings: the operator's settings.
     """
-    run = protections.recall(run, observed)
+    actions = _decide_by_state(protections.recall(run, observed), observed, now, settings)
+    if (group := build_remainder_group(run, actions.create, settings)) is None:
+        return actions
+    create = tuple(map(group.add_to, actions.create))
+    return replace(actions, create=create, pod_groups=(*actions.pod_groups, group.manifest))
+
+
+def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings: OperatorSettings) -> Actions:
     if run.deleting:
         return cleanup.decide_deleted(run, observed, now)
     if run.recorded.has_ended:
-        return cleanup.decide_cleanup(run, observed, now, settings)
+        actions = cleanup.decide_cleanup(run, observed, now, settings)
+        closings = queueing.plan_closings(context.select_learner_pods(run, observed))
+        return replace(actions, annotate=(*actions.annotate, *closings))
     try:
         document = storage.resolve_storage(run, run.parse(), observed, settings)
         # These checks may be stricter than those that admitted a run which is already training.
@@ -124,14 +135,15 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
 
     ring_condition = ring.assess_ring(ctx, ranks)
     after, numbers_due = status.build_active_status(ctx, ranks, ring_condition, finish, outcome, diff.conflict)
-    after |= RunStatus(gang=release.status)
+    after |= RunStatus(gang=release.status, queue=queueing.assess_waiting_time(ctx))
     run_events = events.derive_events(ctx.recorded, after, ranks)
     if outcome is not None:
         return replace(_plan_end(ctx, after), events=run_events)
 
     planned = _plan_training(ctx, ranks, release) if finish is None else _plan_finishing(ctx, finish, diff)
-    due = [planned.requeue_at, numbers_due, _compute_deadline(ctx), *ctx.losses.due]
+    due = [planned.requeue_at, numbers_due, queueing.compute_deadline(ctx), *ctx.losses.due]
     due.append(pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now))
+    due += [pod.created + context.ADMISSION_DELAY for pod in ctx.pods.values() if pod.gates]
     if diff.conflict is not None or diff.claims:
         due.append(ctx.now + timedelta(seconds=5))
     return replace(
@@ -140,7 +152,11 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
         apply=_select_children(ctx, diff, planned.create),
         delete=ctx.losses.add_deletions(planned.delete),
         delete_claims=ctx.losses.delete_claims,
-        annotate=(*_plan_epoch_annotations(ctx), *eviction.plan_marks(ctx, ranks, after.results.host)),
+        annotate=(
+            *_plan_epoch_annotations(ctx),
+            *eviction.plan_marks(ctx, ranks, after.results.host),
+            *queueing.close_failed_groups(ranks),
+        ),
         status=after.to_json(),
         events=run_events,
         requeue_at=_find_next(ctx, due),
@@ -151,13 +167,14 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
 def _plan_training(ctx: ReconcileContext, ranks: list[LearnerAssessment], release: gang.GangDecision) -> Actions:
     """Create, replace and stop the learners."""
     group = build_pod_group(ctx.run, ctx.plan, ctx.pods.values(), ctx.settings)
-    create = tuple(pod if group is None else group.add_to(pod) for pod in _plan_creations(ctx, ranks))
+    queued = queueing.plan_groups(ctx, ranks)
+    create = tuple(queued.add_to(pod if group is None else group.add_to(pod)) for pod in _plan_creations(ctx, ranks))
     stranded, stranded_at = ring.find_stranded(ctx, ranks)
     delete, requests = shared_pods.plan_stops(ctx, stranded)
     return Actions(
-        pod_group=group.manifest if group is not None and _is_group_due(ctx, group, create) else None,
+        pod_groups=(group.manifest,) if group is not None and _is_group_due(ctx, group, create) else (),
         create=create,
-        delete=(*_plan_deletions(ctx, ranks), *delete, *release.delete),
+        delete=(*_plan_deletions(ctx, ranks), *delete, *release.delete, *plan_deletions(queued.outdated)),
         requests=(*requests, *shared_pods.plan_commands(ranks)),
         requeue_at=_find_next(ctx, [stranded_at, release.requeue_at, *(learner.requeue_at for learner in ranks)]),
         retries_refusal=release.requeue_at is not None,
@@ -203,7 +220,7 @@ def _find_outcome(
 ) -> RunOutcome | None:
     if finish is not None and finish.outcome is not None:
         return finish.outcome
-    deadline = _compute_deadline(ctx)
+    deadline = queueing.compute_deadline(ctx)
     # A model that waits for the storage would be lost with the run's end.
     if deadline is not None and deadline <= ctx.now and not (finish is not None and finish.is_storing):
         seconds = ctx.spec.run_policy.active_deadline_seconds
@@ -221,13 +238,6 @@ def _find_outcome(
         message = f"{left} of {len(ranks)} learners are left, {shortage}{why}"
         return RunOutcome(succeeded=False, reason="TooFewLearners", message=message)
     return None
-
-
-def _compute_deadline(ctx: ReconcileContext) -> datetime | None:
-    seconds = ctx.spec.run_policy.active_deadline_seconds
-    if seconds is None:
-        return None
-    return times.not_after(ctx.recorded.start_time, ctx.now) + timedelta(seconds=seconds)
 
 
 def _plan_creations(ctx: ReconcileContext, ranks: Sequence[LearnerAssessment]) -> tuple[Manifest, ...]:

@@ -45,8 +45,7 @@ MALFORMED_KEY: Final = (
 )
 POD_GROUP: Final = (
     "must not make the pods a Kueue pod group",
-    "remove the pod-group keys and keep kueue.x-k8s.io/queue-name: Kueue keeps a failed member of a group until its"
-    " replacement exists, while the operator waits for the pod's name to be free, so the run would deadlock",
+    "remove the pod-group keys and keep kueue.x-k8s.io/queue-name: the operator makes the groups",
 )
 """Message and remedy of the checks that the CRD repeats."""
 

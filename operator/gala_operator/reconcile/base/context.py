@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import Final
 
 from gala import names
 from gala.crd.status_schema import LearnerStatus, RunStatus
@@ -14,10 +15,13 @@ from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec
 from gala_operator.observed import Observed, ObservedPod, RunObject, SupervisorReport
-from gala_operator.reconcile.base import failure_policy
+from gala_operator.reconcile.base import conditions, failure_policy
 from gala_operator.reconcile.base.failure_policy import FailureHistory
 from gala_operator.reconcile.base.lost_nodes import Losses
 from gala_operator.settings import OperatorSettings
+
+ADMISSION_DELAY: Final = timedelta(seconds=10)
+"""Time after which a drain stops waiting for a queued pod. A queue with room admits it sooner."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -72,15 +76,21 @@ class ReconcileContext:
 
     @property
     def num_failed(self) -> int:
-        """Number of pods that a drain must not wait for: all their learners have failed permanently, or they were lost
-        with their nodes and have no successor in sight.
+        """Number of pods that a drain must not wait for: all their learners have failed permanently, they were lost
+        with their nodes and have no successor in sight, or a queue or a quota holds them back.
         """
         limit = self.spec.run_policy.backoff_limit
         return sum(
             self._stays_lost(self.pod_name(first))
+            or self._is_held_back(self.pod_of(first))
             or all(self.history(rank).is_final(limit) for rank in pods.ranks_in_pod(self.spec, first))
             for first in pods.first_ranks(self.spec)
         )
+
+    def _is_held_back(self, pod: ObservedPod | None) -> bool:
+        if pod is None:
+            return conditions.is_over_quota(self.recorded)
+        return pod.is_deactivated or (bool(pod.gates) and self.now >= pod.created + ADMISSION_DELAY)
 
     def _stays_lost(self, name: str) -> bool:
         pod = self.pods.get(name)

@@ -25,6 +25,7 @@ _WAITING: Final[Mapping[str, str]] = {
 }
 UNSCHEDULABLE: Final = "Unschedulable"
 GATED: Final = "SchedulingGated"
+DEACTIVATED: Final = "WorkloadDeactivated"
 PODS_RELEASED: Final = "PodsReleased"
 NAME_CONFLICT: Final = "NameConflict"
 BACKOFF_LIMIT_EXCEEDED: Final = "BackoffLimitExceeded"
@@ -44,6 +45,7 @@ WARNING_REASONS: Final = frozenset(
         *_WAITING.values(),
         UNSCHEDULABLE,
         GATED,
+        DEACTIVATED,
         PODS_RELEASED,
         NAME_CONFLICT,
         NODE_LOST,
@@ -71,6 +73,11 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
     """Return the reason why a pod does not start; None if it only needs time."""
     if pod.phase != "Pending":
         return None
+    if pod.workload is not None and not pod.workload.is_active:
+        return _describe_deactivation(pod)
+    if pod.workload is not None and pod.workload.cause:
+        cause = f"Kueue says of the Workload {pod.queue_group}: {pod.workload.cause}"
+        return PodProblem(reason=GATED, message=f"{pod.name} has not been admitted yet; {cause}")
     if pod.gates:
         return PodProblem(
             reason=GATED,
@@ -101,6 +108,14 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
     return None
 
 
+def _describe_deactivation(pod: ObservedPod) -> PodProblem:
+    return PodProblem(
+        reason=DEACTIVATED,
+        message=f"{pod.name} is stopped because its Workload {pod.queue_group} is deactivated; it resumes when that"
+        " Workload's spec.active is true",
+    )
+
+
 def _slow_start_time(pod: ObservedPod) -> datetime | None:
     """Return the time from which a pod that its node is preparing counts as slow."""
     return (pod.scheduled or pod.created) + SLOW_START if pod.is_preparing else None
@@ -108,6 +123,8 @@ def _slow_start_time(pod: ObservedPod) -> datetime | None:
 
 def diagnose_deletion(pod: ObservedPod, now: datetime) -> PodProblem | None:
     """Return the reason why a deleted pod still exists: a finalizer, or a lost node (see `lost_nodes`)."""
+    if pod.is_deactivated:
+        return _describe_deactivation(pod)
     if not pod.deleting or pod.deletion_deadline is None or now < pod.deletion_deadline + OVERDUE:
         return None
     if pod.finalizers and (pod.is_forced or (pod.has_exited and not pod.lingering)):

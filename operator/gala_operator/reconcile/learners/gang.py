@@ -1,7 +1,8 @@
 """Release of the pods of a run that cannot get those that it needs to train.
 
 Two such runs may each hold what the other lacks. After a timeout a run therefore deletes its pods, and creates them
-again after a random, growing delay, so that one of them gets all. `status.gang` has the state:
+again after a random, growing delay, so that one of them gets all. A run that waits for Kueue holds nothing, since
+these pods are admitted together (see `queueing`). `status.gang` has the state:
 
 1. `incompleteTime`: the run holds pods and cannot get the rest. Each pod that it gains restarts the timeout, so it
    keeps its pods while others release theirs, or while an autoscaler adds nodes.
@@ -27,6 +28,7 @@ from gala_operator.reconcile.base import conditions, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import MAX_COUNT, STATUS_WRITE_DELAY
 from gala_operator.reconcile.base.pod_diagnosis import PodProblem
+from gala_operator.reconcile.learners import queueing
 from gala_operator.reconcile.learners.learners import BACKING_OFF, FAILED, LearnerAssessment
 
 REFUSAL_RETRY: Final = timedelta(seconds=3)
@@ -60,7 +62,7 @@ class GangDecision:
 
 def assess_gang(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> GangDecision:
     """Decide whether a run that is not finishing keeps its pods, releases them, or tries again."""
-    placed = {each.rank for each in learners if each.pod is not None and _is_live(each.pod) and _has_node(each.pod)}
+    placed = {each.rank for each in learners if each.pod is not None and each.pod.is_live and _has_node(each.pod)}
     if ctx.spec.run_policy.gang_timeout_seconds == 0 or _can_train(ctx, placed):
         return GangDecision()
     before = GangStatus.read(ctx.recorded.gang)
@@ -102,7 +104,7 @@ def _find_state(
     obtainable = {each.rank for each in learners if each.state != FAILED and not _finds_no_room(ctx, each)}
     is_over_quota = any(each.pod is None for each in short)
     # A pod counts against a quota even while it has no node.
-    held = [pod for pod in ctx.pods.values() if _is_live(pod) and (is_over_quota or _has_node(pod))]
+    held = [pod for pod in ctx.pods.values() if pod.is_live and (is_over_quota or _has_node(pod))]
     # The replacement of a lost pod or claim depends on how long it has waited, and on the other learners being ready.
     is_losing = any(each.reason != pod_diagnosis.UNSCHEDULABLE for each in ctx.losses.problems.values())
     is_stuck = short and held and not is_losing and not _can_train(ctx, obtainable)
@@ -140,8 +142,9 @@ def _continue_release(
         retry_at = min(retry_at, ctx.now)  # the changed run may fit
     stuck = (each.problem for each in learners if each.problem and each.pod is not None and each.pod.deleting)
     problem = next(stuck, _describe_release(before.cause or "", retry_at))
-    # A failed pod uses no quota, and is kept for its log as usual.
-    left = [pod for pod in ctx.pods.values() if pod.deleting or not pod.has_exited]
+    # A failed pod uses no quota, and is kept for its log as usual. A waiting pod group keeps its place in the queue.
+    waiting = queueing.find_waiting_pods(ctx)
+    left = [pod for pod in ctx.pods.values() if (pod.deleting or not pod.has_exited) and pod.name not in waiting]
     if left or ctx.now < retry_at:
         status = before | GangStatus(retry_time=retry_at)
         return GangDecision(status=status, delete=plan_deletions(left), problem=problem, requeue_at=retry_at)
@@ -163,10 +166,6 @@ def _finds_no_room(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
     if learner.problem.reason == conditions.REFUSED:
         return conditions.is_over_quota(ctx.recorded)
     return learner.problem.reason in (pod_diagnosis.UNSCHEDULABLE, pod_diagnosis.GATED)
-
-
-def _is_live(pod: ObservedPod) -> bool:
-    return not (pod.deleting or pod.has_exited)
 
 
 def _has_node(pod: ObservedPod) -> bool:

@@ -1,0 +1,71 @@
+"""The labels and annotations that make learner pods a pod group of Kueue, which admits a group as one Workload.
+
+Every learner pod has them, since a namespace's default queue takes pods without a label. Without Kueue they do nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from gala import names
+from gala.placement import pods, resources
+from gala.spec import RunSpec
+from gala_operator.actions import Manifest
+from gala_operator.manifests import overlay
+from gala_operator.manifests.metadata import hash_json
+from gala_operator.observed import RunObject
+from gala_operator.settings import OperatorSettings
+
+GROUP_NAME: Final = "kueue.x-k8s.io/pod-group-name"
+"""Label of a member. The group's Workload has the same name."""
+GROUP_SIZE: Final = "kueue.x-k8s.io/pod-group-total-count"
+SERVING: Final = "kueue.x-k8s.io/pod-group-serving"
+"""Annotation that keeps the place of a member that has exited with 0, as an evicted learner does."""
+ROLE: Final = "kueue.x-k8s.io/role-hash"
+"""Annotation that says which members can replace each other. Kueue's own value changes with the avoided nodes."""
+CLOSED: Final = {SERVING: "false", "kueue.x-k8s.io/retriable-in-group": "false"}
+"""Annotations with which Kueue expects no replacement, and frees the quota of members that have exited."""
+PREBUILT: Final = "kueue.x-k8s.io/prebuilt-workload-name"
+"""Label of a pod whose Workload the user has made."""
+DEACTIVATED: Final = "WorkloadEvictedDueToDeactivated"
+"""Prefix of the reason that Kueue gives a pod when it stops a deactivated Workload."""
+_ADMITTED_FIELDS: Final = {
+    "gpu_resource_name", "resource_claims", "node_selector", "tolerations", "affinity", "priority_class_name"
+}  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class QueueGroup:
+    """A pod group, and its number of members."""
+
+    name: str
+    size: int
+
+    def add_to(self, pod: Manifest, role: str) -> Manifest:
+        """Return a new pod that is a member."""
+        metadata = pod["metadata"]
+        if PREBUILT in metadata["labels"]:
+            return pod
+        labels = {**metadata["labels"], GROUP_NAME: self.name}
+        annotations = {**metadata["annotations"], GROUP_SIZE: str(self.size), SERVING: "true", ROLE: role}
+        return {**pod, "metadata": {**metadata, "labels": labels, "annotations": annotations}}
+
+
+def hash_role(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> str:
+    """Hash everything for which Kueue admits the pod that holds `rank`: its queue, its resources and its nodes."""
+    labels = {**owner.labels, **overlay.get_pod_metadata(spec.worker)[0]}
+    return hash_json(
+        [
+            [labels.get(key) for key in names.INHERITED_LABELS],
+            resources.resolve_resources(spec, rank, settings.resource_defaults).model_dump(mode="json"),
+            pods.pod_gpus(spec, rank),
+            spec.worker.model_dump(mode="json", include=_ADMITTED_FIELDS, exclude_defaults=True),
+        ]
+    )
+
+
+def build_group_prefix(owner: RunObject, roles: Sequence[str]) -> str:
+    """Return the beginning, at most 50 characters, of the name of every group for pods with these roles."""
+    return f"{owner.name[:40]}-{hash_json([owner.uid, *roles])[:8]}-"
