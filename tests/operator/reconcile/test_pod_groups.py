@@ -77,7 +77,11 @@ def test_the_group_does_not_wait_for_pods_from_before_it(grouped):
     run = grouped().start()
     del run.pods["pong-1"]
     actions = run.step()
-    assert (made(actions), list_members(actions), actions.pod_groups[0]["spec"]["minMember"]) == (["pong-1"], ["pong-1"], 1)
+    assert (made(actions), list_members(actions), actions.pod_groups[0]["spec"]["minMember"]) == (
+        ["pong-1"],
+        ["pong-1"],
+        1,
+    )
 
 
 def test_a_later_run_of_the_same_name_has_another_group(grouped):
