@@ -279,13 +279,13 @@ def test_a_negative_quantity_is_refused(amount: int | str) -> None:
     ("field", "key"),
     [("labels", "pod-group-name"), ("annotations", "pod-group-total-count"), ("annotations", "retriable-in-group")],
 )
-def test_a_kueue_pod_group_is_refused_with_the_reason(field: str, key: str) -> None:
+def test_a_kueue_pod_group_of_the_users_is_refused(field: str, key: str) -> None:
     metadata = {field: {f"kueue.x-k8s.io/{key}": "4"}}
     found = problems(
         with_spec(worker={"podTemplate": {"metadata": metadata}}) | {"metadata": {"name": "a", **metadata}}
     )
     assert [it.path for it in found] == [f"metadata.{field}", f"spec.worker.podTemplate.metadata.{field}"]
-    assert all(key in str(it.value) and "deadlock" in it.remedy for it in found)
+    assert all(key in str(it.value) and "queue-name" in it.remedy for it in found)
 
 
 def test_an_error_in_another_section_does_not_hide_these_problems() -> None:
