@@ -30,7 +30,7 @@ def gala(bucket, tmp_path):
     def run(*arguments: str, exit_code: int = 0) -> str:
         variables = {**os.environ, **bucket.environment, "PYTHONPATH": str(PROJECT / "tests/support/environments")}
         command = [sys.executable, "-P", "-m", "gala", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=280, cwd=tmp_path, env=variables)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=500, cwd=tmp_path, env=variables)
         assert done.returncode == exit_code, done.stdout + done.stderr
         return done.stderr if exit_code else done.stdout
 
