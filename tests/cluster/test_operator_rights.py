@@ -15,6 +15,7 @@ Right = tuple[str, str, str]
 NO_REQUEST: dict[Right, str] = {
     ("", "persistentvolumeclaims", "delete"): "used when a claim is bound to a lost node",
     ("gala.dev", "galaruns/finalizers", "update"): "checked by an admission plugin when a child gets its owner",
+    ("kueue.x-k8s.io", "workloads", "get"): "used while a pod waits in a queue",
     **{
         (group, resource, verb): why
         for group, resource in (

@@ -5,7 +5,7 @@ The operator reads no Nodes, so it goes by the run's own scheduling fields and b
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from gala.formats.notices import Notice
@@ -13,6 +13,7 @@ from gala.spec import RunSpec
 from gala.support.safe_json import at
 from gala_operator.manifests.avoidance import PREFERRED, REQUIRED
 from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.learners.learners import LearnerAssessment
 
 KIND: Final = "PreemptibleWithoutStorage"
 SPOT_MARKS: Final = {
@@ -32,9 +33,9 @@ PREEMPTIONS: Final = frozenset(
 """Reasons of disruptions in which a pod lost its place or its node. A drain is planned, and is not among them."""
 
 
-def advise_storage(ctx: ReconcileContext) -> Iterator[Notice]:
+def advise_storage(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> Iterator[Notice]:
     """Yield the notice if it applies. The status keeps only the first of a kind."""
-    if ctx.spec.storage is not None or (evidence := next(_find_evidence(ctx), None)) is None:
+    if ctx.spec.storage is not None or (evidence := next(_find_evidence(ctx, learners), None)) is None:
         return
     risk = "it starts over if all its learners are pre-empted"
     if ctx.spec.checkpoint.volume is not None:
@@ -42,13 +43,13 @@ def advise_storage(ctx: ReconcileContext) -> Iterator[Notice]:
     yield Notice(KIND, f"{evidence}, and {risk}; spec.storage is the safe way on nodes that can be taken away")
 
 
-def _find_evidence(ctx: ReconcileContext) -> Iterator[str]:
+def _find_evidence(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> Iterator[str]:
     for key, value in _list_accepted_marks(ctx.spec):
         if key in SPOT_MARKS and (value is None or value.lower() == SPOT_MARKS[key]):
             yield f"The run may use spot nodes ({key})"
-    for rank, entry in ctx.entries.items():
-        if entry.last_disruption is not None and entry.last_disruption.reason in PREEMPTIONS:
-            yield f"The cluster ended {ctx.pod_name(rank)} ({entry.last_disruption.reason})"
+    for each in learners:
+        if each.last_disruption is not None and each.last_disruption.reason in PREEMPTIONS:
+            yield f"The cluster ended {ctx.pod_name(each.rank)} ({each.last_disruption.reason})"
 
 
 def _list_accepted_marks(spec: RunSpec) -> Iterator[tuple[str | None, str | None]]:

@@ -134,7 +134,7 @@ def _compute_run_return(
     return sum(means) / len(means) if means else None
 
 
-def collect_remarks(ctx: ReconcileContext) -> RunStatus:
+def collect_remarks(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> RunStatus:
     """Return the status's `network` and `notices`. The status remembers them, since learners come and go."""
     answers = [answer for _, answer in sorted(ctx.observed.progress.items())]
     network = ctx.recorded.network or next((answer.network[:MAX_CAUSE] for answer in answers if answer.network), None)
@@ -142,7 +142,7 @@ def collect_remarks(ctx: ReconcileContext) -> RunStatus:
     found = notices.write_notices(
         (
             *notices.read_notices({notices.MESSAGES: ctx.recorded.notices, notices.KINDS: ctx.recorded.notice_kinds}),
-            *advise_storage(ctx),
+            *advise_storage(ctx, learners),
             *(notice for answer in answers for notice in answer.notices),
             *(notice for each in results if each and each.card for notice in notices.read_notices(each.card)),
         )

@@ -137,14 +137,17 @@ def build_active_status(
         completion_time=None if outcome is None else now,
         final_model=FinalModel.read(outcome.final_model) if outcome is not None and is_stored else None,
     )
-    status = _build_common_fields(ctx, state, message, ready) | status | continuity.to_status(before)
+    status = _build_common_fields(ctx, state, message, learners) | status | continuity.to_status(before)
     status |= collect_crash_logs(ctx, status)
     return with_complaints(ctx, status, collect_complaints(ctx, learners)), figures.due
 
 
-def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready: int) -> RunStatus:
+def _build_common_fields(
+    ctx: ReconcileContext, state: str, message: str, learners: Sequence[LearnerAssessment] = ()
+) -> RunStatus:
     """Return the fields that the statuses of an active and a suspended run share."""
     asked, version = ctx.spec.learners, ctx.plan.spec.environment.conventions
+    ready = sum(learner.ready for learner in learners)
     planned = RunStatus(
         learners=asked,
         conventions=None if version == conventions.ORIGINAL else version,
@@ -152,7 +155,7 @@ def _build_common_fields(ctx: ReconcileContext, state: str, message: str, ready:
         lost_pods=ctx.losses.to_status(),
         crash_logs=ctx.recorded.crash_logs,
     )
-    return build_header(ctx, state, message) | build_readiness(ready, asked) | planned | collect_remarks(ctx)
+    return build_header(ctx, state, message) | build_readiness(ready, asked) | planned | collect_remarks(ctx, learners)
 
 
 class _Device(NamedTuple):
@@ -266,7 +269,7 @@ def build_suspended_status(ctx: ReconcileContext) -> RunStatus:
         ],
     )
     stopped = RunStatus(steps_per_second=None if before.steps_per_second is None else 0.0)
-    status = _build_common_fields(ctx, state, message, 0) | status | stopped | continuity.to_status(before)
+    status = _build_common_fields(ctx, state, message) | status | stopped | continuity.to_status(before)
     return with_complaints(ctx, status, complaints)
 
 
