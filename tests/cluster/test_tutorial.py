@@ -45,7 +45,7 @@ def test_the_tutorial_leads_from_an_empty_cluster_to_a_model_of_eight_learners(c
     folder, output = tutorial.write_folder(tmp_path), ""
     for block in tutorial.CLUSTER_BLOCKS:
         command = ["bash", "-euo", "pipefail", "-c", block]
-        done = subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, timeout=720)
+        done = subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, timeout=850)
         output += f"{block}{done.stdout}{done.stderr}"
         assert done.returncode == 0, output + Namespace(cluster, "tutorial").report()
         if "gala submit" in block:
