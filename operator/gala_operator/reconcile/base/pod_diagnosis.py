@@ -112,7 +112,7 @@ def _describe_deactivation(pod: ObservedPod) -> PodProblem:
     return PodProblem(
         reason=DEACTIVATED,
         message=f"{pod.name} is stopped because its Workload {pod.queue_group} is deactivated; it resumes when that"
-        " Workload's spec.active is true",
+        " Workload is activated again",
     )
 
 
