@@ -18,7 +18,7 @@ from gala_operator.manifests import kueue
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
 from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
-from gala_operator.observed import ChildKind, ObservedChild, ObservedPod, PodPhase, RunObject
+from gala_operator.observed import PREEMPTIONS, ChildKind, ObservedChild, ObservedPod, PodPhase, RunObject
 
 Raw = Mapping[str, Any]
 Key = tuple[str, str]
@@ -27,28 +27,16 @@ Key = tuple[str, str]
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MAX_MESSAGE: Final = 2000
 """Characters kept of a message from a container, the kubelet or the scheduler."""
-DISRUPTIONS: Final = frozenset(
-    {
-        "Preempting",
-        "Preempted",
-        "PreemptionByScheduler",
-        "PreemptionByKubeScheduler",
-        "DeletionByTaintManager",
-        "EvictionByEvictionAPI",
-        "DeletionByPodGC",
-        "TerminationByKubelet",
-        "NodeLost",
-        "NodeShutdown",
-        "Shutdown",
-        "Terminated",
-        "NodeAffinity",
-        "OutOfcpu",
-        "OutOfmemory",
-        "OutOfpods",
-        "OutOfnvidia.com/gpu",
-        "UnexpectedAdmissionError",
-    }
-)
+DISRUPTIONS: Final = PREEMPTIONS | {
+    "EvictionByEvictionAPI",
+    "TerminationByKubelet",
+    "NodeAffinity",
+    "OutOfcpu",
+    "OutOfmemory",
+    "OutOfpods",
+    "OutOfnvidia.com/gpu",
+    "UnexpectedAdmissionError",
+}
 """Values of `status.reason` for a pod that the cluster ended."""
 EVICTED: Final = "Evicted"
 STORAGE_LIMIT_EVICTION: Final = re.compile(r"exceeds the (total )?limit|exceeded its local ephemeral storage limit")

@@ -39,7 +39,8 @@ def test_a_learner_is_replaced_a_minute_after_its_node_is_lost_and_nothing_is_co
 
     del run.pods["pong-0"]
     actions = run.step()
-    assert (made(actions), [event.reason for event in actions.events]) == (["pong-0"], ["LearnerDisrupted"])
+    assert made(actions) == ["pong-0"]
+    assert [event.reason for event in actions.events] == ["LearnerDisrupted", "PreemptibleWithoutStorage"]
     assert run.condition("PodsReady")["reason"] == "Disrupted"
     assert (run.entry(0)["failures"], run.entry(0)["lastDisruption"]["reason"]) == (0, "NodeLost")
     run.pod(0, uid="successor", node="b")

@@ -12,6 +12,7 @@ from gala.formats.notices import Notice
 from gala.spec import RunSpec
 from gala.support.safe_json import at
 from gala_operator.manifests.avoidance import PREFERRED, REQUIRED
+from gala_operator.observed import PREEMPTIONS
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import LearnerAssessment
 
@@ -26,11 +27,6 @@ SPOT_MARKS: Final = {
     "karpenter.sh/capacity-type": "spot",
 }
 """The labels and taints of spot nodes on GKE, EKS and AKS and with Karpenter. Values are in lower case."""
-PREEMPTIONS: Final = frozenset(
-    {"Preempting", "Preempted", "PreemptionByScheduler", "PreemptionByKubeScheduler"}
-    | {"NodeShutdown", "Shutdown", "Terminated", "NodeLost", "DeletionByPodGC", "DeletionByTaintManager"}
-)
-"""Reasons of disruptions in which a pod lost its place or its node. A drain is planned, and is not among them."""
 
 
 def advise_storage(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> Iterator[Notice]:
