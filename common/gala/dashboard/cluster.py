@@ -85,7 +85,9 @@ class ClusterSource:
         history = History() if records is None else build_history(records, _list_losses(run), metric, x)
         events = list(history.events)
         with contextlib.suppress(ForbiddenError):  # the learners' own events remain
-            events += filter(None, map(_convert_event, self._cluster.list_events(run.name, run.uid)))
+            notices = run.recorded.notices or ()  # the page lists them already
+            posted = (it for it in self._cluster.list_events(run.name, run.uid) if text(it, "message") not in notices)
+            events += filter(None, map(_convert_event, posted))
         name = shlex.quote(run.name)
         command = f"gala fetch {name}{self._cluster.cli_flags} && gala evaluate {name} --video runs/{name}/video.gif"
         return replace(

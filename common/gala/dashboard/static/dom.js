@@ -46,7 +46,8 @@ export function traffic(bytes) {
   return bytes == null ? UNKNOWN : `${significant(bytes / 1000 ** power)} ${["", "k", "M", "G"][power]}B/s`;
 }
 export const plural = (number, noun) => `${whole(number)} ${noun}${number === 1 ? "" : "s"}`;
-export const sentence = (words) => words.charAt(0).toUpperCase() + words.slice(1);
+/** Capitalises the first word, unless it is a name such as `pong-0` or `spec.storage`. */
+export const sentence = (words) => (/^[a-z]+([\d_]|[-./]\w)/.test(words) ? words : words.charAt(0).toUpperCase() + words.slice(1));
 
 export function duration(seconds) {
   const [days, hours, minutes] = [seconds / 86400, (seconds / 3600) % 24, (seconds / 60) % 60].map(Math.floor);

@@ -240,7 +240,9 @@ export function showRun(readings, route) {
       { class: "banners" },
       showError(reading),
       message && row.state !== "Running" && banner(`message ${tone(row.state)}`, `${row.state}.`, sentence(message)),
-      warnings.map((warning) => banner("warning", "Warning.", sentence(warning))),
+      warnings
+        .filter((warning) => row.state === "Running" || !message?.includes(warning))
+        .map((warning) => banner("warning", "Warning.", sentence(warning))),
       problem && banner("warning", "Curves or results are missing.", sentence(problem)),
     ),
     html(
