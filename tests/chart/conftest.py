@@ -42,7 +42,7 @@ def render(template: Callable[..., subprocess.CompletedProcess[str]]) -> Callabl
         if key not in known:
             done = template(values or {}, *arguments, release=release)
             assert done.returncode == 0, done.stderr
-            known[key] = [document for document in yaml.safe_load_all(done.stdout) if document]
+            known[key] = [document for document in yaml.load_all(done.stdout, yaml.CSafeLoader) if document]
         return copy.deepcopy(known[key])
 
     return run

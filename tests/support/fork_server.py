@@ -43,17 +43,12 @@ from unittest import mock
 PRELOADED = (
     "torch",
     "torch._dynamo",  # imported by torch.optim and by the stand-in GPU
-    "safetensors.torch",
-    "gymnasium",
-    "aiohttp.web",
-    "prometheus_client",
-    "tensorboard.summary.writer.record_writer",
+    "gala_worker.worker",
     "matplotlib.figure",
     "matplotlib.backends.backend_svg",
     "gala.cli",
     "gala.local.launcher",
 )
-"""Not grpc or gala_worker: a worker sets gRPC's variables before it imports them."""
 PROGRAMS = re.compile(
     r"-m (gala|gala_worker(?!\.pod)[\w.]*)( |$)"  # a pod's supervisor is a subreaper itself, and must not load torch
     r"|-c from (gala_worker\.[\w.]+|multiprocessing\.spawn) import "
@@ -272,6 +267,9 @@ def _run(command: list[str]) -> None:
     main = sys.modules["__main__"] = types.ModuleType("__main__")
     if first == "-m":
         sys.argv = rest
+        # `python -m` would not have imported the module yet.
+        if not hasattr(sys.modules.get(rest[0]), "__path__"):
+            sys.modules.pop(rest[0], None)
         runpy.run_module(rest[0], run_name="__main__", alter_sys=True)
     elif first == "-c":
         sys.argv = [first, *rest[1:]]
@@ -322,6 +320,7 @@ def _main() -> None:
     connection = socket.socket(fileno=int(sys.argv[1]))
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # signals to a process group are not for servers
     gc.disable()
+    importlib.import_module("gala_worker.system.grpc_variables").set_defaults()  # as a worker does before its imports
     for name in PRELOADED:
         importlib.import_module(name)
     for finalizer in list(weakref.finalize._registry):

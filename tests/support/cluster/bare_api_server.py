@@ -130,6 +130,7 @@ class BareApiServer:
         self.certificate = folder / "certs/apiserver.crt"
         self.kubeconfig = self.write_kubeconfig(folder / "kubeconfig")
         self.environment = os.environ | {
+            **conda_forge.GO_VARIABLES,
             "KUBECONFIG": str(self.kubeconfig),
             "KUBECACHEDIR": str(folder / "kubectl"),
             "PATH": f"{conda_forge.install_clients()}:{os.environ['PATH']}",
@@ -394,6 +395,7 @@ def run_api_server(version: str, folder: Path) -> Iterator[BareApiServer]:
         "--enable-admission-plugins=OwnerReferencesPermissionEnforcement",
         # With streaming lists, a watch without a resourceVersion needs progress notifications that etcd 3.4.16 lacks.
         "--feature-gates=WatchList=false",
+        "--enable-priority-and-fairness=false",  # an idle server would do its accounting a hundred times a second
     ]  # fmt: skip
     log = folder / "apiserver.log"
     with (

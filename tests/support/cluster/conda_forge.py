@@ -25,6 +25,8 @@ SEAWEEDFS = "4.18"
 ACTIONLINT = "1.7.12"
 ARGOCD = "3.4.3"
 INSTALL_SECONDS = 1200.0
+GO_VARIABLES = {"GOMAXPROCS": "1", "GOGC": "200"}
+"""Save CPU time: with one thread, a Go program wakes and spins no others. It also collects garbage less often."""
 
 
 class NoCondaError(Exception):

@@ -16,6 +16,8 @@ import urllib.request
 import uuid
 from pathlib import Path
 
+from conda_forge import GO_VARIABLES
+
 ACCESS_KEY = "GALATESTACCESSKEY"
 SECRET_KEY = "gala-test-secret-7f3a9c"
 NUM_PORTS = 8
@@ -48,6 +50,7 @@ def build_command(weed: Path | str, folder: Path, port: int, host: str = "127.0.
         for kind, offset in (("", 0), (".grpc", len(_SERVICES)))
     ]
     return [
+        *("env", *(f"{name}={value}" for name, value in GO_VARIABLES.items())),
         *(str(weed), "-logtostderr", "server", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", *ports),
         *("-s3", f"-s3.ip.bind={host}", f"-s3.config={folder / 's3.json'}", "-s3.port.iceberg=0", "-s3.iam=false"),
         *("-master.telemetry=false", "-master.telemetry.url=", "-master.volumeSizeLimitMB=256"),
