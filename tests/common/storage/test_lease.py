@@ -79,6 +79,19 @@ def test_a_silent_writer_is_waited_for_and_then_cannot_write(uri, tmp_path):
         new.renew()
 
 
+def test_a_takeover_just_after_the_claim_was_read_is_reported_as_another_writer(uri, monkeypatch):
+    with take_lease(uri, times=NEVER_RENEWED) as paused, monkeypatch.context() as patches:
+
+        def pause(prefix):
+            patches.undo()
+            take_lease(uri, "second", times=storage.LeaseTimes(expiry=0)).release()
+            return paused.store.list(prefix)
+
+        patches.setattr(paused.store, "list", pause)
+        with pytest.raises(SupersededError, match="another writer"):
+            paused.confirm()
+
+
 def test_a_writer_beats_only_when_asked_and_a_silent_one_is_given_up_soon_after(uri, tmp_path):
     with take_lease(uri, times=NEVER_RENEWED) as lease:
         age_heartbeats(tmp_path, 100)

@@ -169,13 +169,15 @@ class Lease:
 
     def _look_for_successor(self) -> None:
         self.check()
-        session = self.session
-        if not self._is_claim_in_force():
+        session, is_in_force = self.session, self._is_claim_in_force()
+        known = list_sessions(self.store, session.member).all if is_in_force else ()
+        newest = max(known, default=session)
+        if not is_in_force or newest.generation > session.generation:  # a takeover may come between the two requests
             self.loss = (
                 f"{self.store.uri}: another writer took over the run while this one was out of contact; this one has "
                 "stopped writing"
             )
-        elif max(known := list_sessions(self.store, session.member).all, default=session) > session:
+        elif newest > session:
             self.loss = (
                 f"{self.store.uri}: a newer process took over from this {session.member}; this one has stopped writing"
             )
