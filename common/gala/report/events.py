@@ -56,6 +56,17 @@ class Loss(NamedTuple):
     rank: int
 
 
+class _Line(NamedTuple):
+    """An event of one learner."""
+
+    time: float
+    rank: int
+    level: Level
+    predicate: str
+    can_merge: bool = True
+    """False for new out-peers: learners that send to a peer in turn would seem to do so together."""
+
+
 class _Process(NamedTuple):
     """The times of a process's first and last record."""
 
@@ -91,11 +102,11 @@ class RunEvents:
         distinct = {(it.rank, bisect_right(self._times.get(it.rank, ()), it.time)): it for it in reversed(losses)}
         self.losses = sorted(distinct.values())
 
-        lines: list[tuple[float, int, Level, str]] = [(*it, "bad", "ended unexpectedly") for it in cut_off]
+        lines = [_Line(*it, "bad", "ended unexpectedly") for it in cut_off]
         for each in silences:
-            lines.append((each.time, each.rank, "bad", "stopped answering"))
+            lines.append(_Line(each.time, each.rank, "bad", "stopped answering"))
             if any(it.first < each.time < it.last for it in self._processes.get(each.rank, ())):
-                lines.append((each.until, each.rank, "good", "carried on"))
+                lines.append(_Line(each.until, each.rank, "good", "carried on"))
         lost = {loss.rank for loss in losses}
         lines += (line for learner in run.learners for line in _describe_events(learner, lost))
         told = [Event(it.time, "bad", it.text[0].upper() + it.text[1:]) for it in reported if it.text]
@@ -168,8 +179,8 @@ def _list_processes(learner: LearnerRecords) -> list[_Process]:
     return sorted(processes)
 
 
-def _describe_events(learner: LearnerRecords, lost: set[int]) -> Iterator[tuple[float, int, Level, str]]:
-    """Yield a learner's events as (time, rank, level, predicate).
+def _describe_events(learner: LearnerRecords, lost: set[int]) -> Iterator[_Line]:
+    """Yield a learner's events.
 
     New out-peers are shown only once one has been lost, or has left a run that goes on: every run begins and ends with
     a search for peers. Those that last only a moment are left out too.
@@ -202,15 +213,15 @@ def _describe_events(learner: LearnerRecords, lost: set[int]) -> Iterator[tuple[
             level, sentence = _SENTENCES[name]
             predicate = sentence.format(peer=peer, reason=reason, cause=text(record, "cause"))
         if predicate and not math.isnan(time):
-            yield time, learner.rank, level, predicate
+            yield _Line(time, learner.rank, level, predicate, can_merge="outPeers" not in record)
 
 
-def _merge(lines: Iterable[tuple[float, int, Level, str]]) -> list[Event]:
+def _merge(lines: Iterable[_Line]) -> list[Event]:
     merged: list[tuple[float, Level, str, set[int]]] = []
     latest: dict[str, tuple[float, set[int]]] = {}
-    for time, rank, level, predicate in sorted(lines):
+    for time, rank, level, predicate, can_merge in sorted(lines):
         first, ranks = latest.get(predicate, (-math.inf, set()))
-        if time - first > MERGE_SECONDS or rank in ranks:
+        if time - first > MERGE_SECONDS or rank in ranks or not can_merge:
             _, ranks = latest[predicate] = time, set()
             merged.append((time, level, predicate, ranks))
         ranks.add(rank)
