@@ -63,6 +63,12 @@ def test_a_peer_that_is_scaled_away_is_no_loss_and_only_lasting_edges_are_shown(
     assert ([each[1:] for each in found.events], found.losses) == ([("info", "Learner 0 now sends to learner 2")], [])
 
 
+def test_learners_that_send_to_one_peer_in_turn_get_a_line_each(tmp_path: Path) -> None:
+    gone = event(1, "peer-gone", peer=3, reason="stopped")
+    found = build(tmp_path, *([gone, event(second, "ring", outPeers=[2]), train(50, 1)] for second in (2, 7)))
+    assert texts(found) == ["Learner 0 now sends to learner 2", "Learner 1 now sends to learner 2"]
+
+
 def test_damaged_records_are_skipped_and_text_stays_as_it_is(tmp_path: Path) -> None:
     records = [{"kind": "train"}, {"kind": "event", "event": "seeded"}, event(2, "ring", outPeers="x")]
     found = build(tmp_path, [*records, event(3, "peer-gone", reason="silent"), event(4, "refused", reason="{peer}")])
