@@ -15,8 +15,8 @@ PROTOC := grpcio-tools==1.75.1
 UV := uv==0.13.15
 # Test files that run in parallel. Fewer than one per core on large machines: a test of a real run starts up to six processes.
 TEST_JOBS ?= 2
-# Cluster tests that run in parallel, each job on a separate node. They wait about half of their time. With more than
-# three on two slow cores, the idle nodes and the running learners leave too little CPU time to the pods that start.
+# Cluster tests that run in parallel, each job on a separate node. Three fill two slow cores, and every further node
+# uses CPU time even while its test waits.
 # The cluster that GALA_TEST_KUBECONFIG names cannot be shared, so it gets one job.
 CLUSTER_JOBS ?= $(if $(GALA_TEST_KUBECONFIG),1,3)
 # Folders named operator/ and worker/ must never shadow a module, whatever the current directory is.

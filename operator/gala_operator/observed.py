@@ -27,7 +27,7 @@ _NODE_ENDINGS: Final = frozenset(
 )
 """Kubernetes's reasons for a pod that it ended because its node was deleted, unresponsive or shut down."""
 PREEMPTIONS: Final = _NODE_ENDINGS | {"Preempting", "Preempted", "PreemptionByScheduler", "PreemptionByKubeScheduler"}
-"""Its reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
+"""Kubernetes's reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
 
 
 @dataclass(frozen=True, kw_only=True)
