@@ -13,8 +13,11 @@ import pytest
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 
-# Failed asserts in support modules then show their values, as those in test files do.
-pytest.register_assert_rewrite(*(file.stem for file in (Path(__file__).parent / "support").rglob("*.py")))
+# Failed asserts in support modules then show their values, as those in test files do. Debian's Python has already
+# imported a sitecustomize of its own.
+pytest.register_assert_rewrite(
+    *{file.stem for file in Path(__file__).parent.glob("support/**/*.py")} - {"sitecustomize"}
+)
 
 import conda_forge  # noqa: E402 -- only modules imported after the registration are rewritten
 import s3_server  # noqa: E402
