@@ -12,7 +12,6 @@ from gala import names
 from live_cluster import PROJECT, wait_for
 
 TRAINERS = PROJECT / "docs/trainers.md"
-RUN = "pole"
 
 
 def list_roles(namespace, run: str) -> list[str]:
@@ -74,64 +73,66 @@ def progressing(status: dict[str, Any]) -> dict[str, Any]:
     return next((c for c in status.get("conditions", []) if c["type"] == "Progressing"), {})
 
 
-# The state that the replaced rank continues from, as the status names it; hyperparameters for quick updates; the roles.
-ALGORITHMS = {
-    "IMPALA": ("checkpoint", {"rolloutLength": 10, "batchRollouts": 2}, ["learner", "actor"]),
-    "A2C": ("state", {"rolloutLength": 10}, ["actor-learner", "actor-learner"]),
+# By run: the state that the replaced rank continues from, as the status names it; hyperparameters for quick updates.
+ESSENTIAL = {
+    "impala": ("checkpoint", {"rolloutLength": 10, "batchRollouts": 2}),
+    "a2c": ("state", {"rolloutLength": 10}),
 }
 
 
-@pytest.mark.usefixtures("operator")
-@pytest.mark.timeout(600, func_only=True)
-@pytest.mark.parametrize("algorithm", ALGORITHMS)
-def test_the_others_wait_for_a_killed_essential_learner_and_the_run_continues(
-    namespace, levers, wait_learned, until, algorithm
-):
-    if not namespace.cluster.node:
-        pytest.skip("needs access to the node")
-    source, hyperparameters, roles = ALGORITHMS[algorithm]
-    namespace.apply(
-        levers(
-            RUN,
-            algorithm=algorithm,
-            hyperparameters=hyperparameters,
-            checkpoint={"everySteps": 200, "volume": {"size": "1Gi"}},
-        )
-    )
-    namespace.wait_condition(RUN, "RingFormed", "Formed", 150)
-    namespace.wait("galaruns", RUN, lambda found: found["status"].get("steps", 0) >= 600, what="600 steps")
-    before, lives = namespace.status(RUN), namespace.incarnations(RUN)
-
-    namespace.kill_container(f"{RUN}-0")
+def kill_essential_learner(namespace, run: str, source: str) -> None:
+    """Kill rank 0, and check that the status and the other learner report the wait."""
+    namespace.kill_container(f"{run}-0")
     status = namespace.wait(
         "galaruns",
-        RUN,
+        run,
         lambda found: found["status"] if progressing(found["status"]).get("reason") == "EssentialLearnerAway" else None,
-        what="the status says that the others wait",
+        what=f"the status of {run} says that the others wait",
     )
     assert status["state"] == "Degraded"
-    assert f"{RUN}-0" in status["message"]
+    assert f"{run}-0" in status["message"]
     assert source in status["message"]
     assert progressing(status)["status"] == "False"
-    until("another learner says that it waits", lambda: namespace.worker_status(f"{RUN}-1").get("state") == "waiting")
+    wait_for(f"{run}-1 says that it waits", lambda: namespace.worker_status(f"{run}-1").get("state") == "waiting")
+
+
+def wait_recovered(namespace, run: str, steps: int, lives: dict[str, tuple[str, int]]) -> None:
+    """Wait until the run trains beyond `steps`, and check that only rank 0 was replaced since `lives`."""
 
     def trains_again(found: dict[str, Any]) -> bool:
         now = found["status"]
-        return now["state"] == "Running" and progressing(now)["reason"] == "Training" and now["steps"] > before["steps"]
+        return now["state"] == "Running" and progressing(now)["reason"] == "Training" and now["steps"] > steps
 
-    namespace.wait("galaruns", RUN, trains_again, 150, f"the steps rise beyond {before['steps']}")
-    namespace.wait_condition(RUN, "RingFormed", "Formed")
-    after = namespace.incarnations(RUN)
-    assert after[f"{RUN}-0"][0] != lives[f"{RUN}-0"][0]
-    assert after[f"{RUN}-1"] == (lives[f"{RUN}-1"][0], 0)
-    assert [learner["failures"] for learner in namespace.status(RUN)["learnerStatuses"]] == [1, 0]
-    if algorithm == "IMPALA":
-        start = namespace.start_event(f"{RUN}-0")
-        assert start["event"] == "resumed"
-        assert start["globalSteps"] >= 500
+    namespace.wait("galaruns", run, trains_again, what=f"the steps of {run} rise beyond {steps}")
+    namespace.wait_condition(run, "RingFormed", "Formed")
+    after = namespace.incarnations(run)
+    assert after[f"{run}-0"][0] != lives[f"{run}-0"][0]
+    assert after[f"{run}-1"] == (lives[f"{run}-1"][0], 0)
+    assert [learner["failures"] for learner in namespace.status(run)["learnerStatuses"]] == [1, 0]
 
-    wait_learned(RUN)
-    [status] = namespace.finish(RUN)
-    assert status["finalModel"]["meanReturn"] == 16
-    assert status["finalModel"]["averaged"] == ([0] if algorithm == "IMPALA" else [0, 1])
-    assert list_roles(namespace, RUN) == [*roles, "results"]
+
+@pytest.mark.usefixtures("operator")
+@pytest.mark.timeout(750, func_only=True)
+def test_impala_and_a2c_wait_for_a_killed_essential_learner_and_continue(namespace, levers, wait_learned):
+    if not namespace.cluster.node:
+        pytest.skip("needs access to the node")
+    checkpoint = {"everySteps": 200, "volume": {"size": "1Gi"}}
+    for run, (_, hyperparameters) in ESSENTIAL.items():
+        namespace.apply(levers(run, algorithm=run.upper(), hyperparameters=hyperparameters, checkpoint=checkpoint))
+    before = {}
+    for run, (source, _) in ESSENTIAL.items():
+        namespace.wait_condition(run, "RingFormed", "Formed")
+        namespace.wait("galaruns", run, lambda found: found["status"].get("steps", 0) >= 600, what="600 steps")
+        before[run] = namespace.status(run)["steps"], namespace.incarnations(run)
+        kill_essential_learner(namespace, run, source)
+    for run in ESSENTIAL:
+        wait_recovered(namespace, run, *before[run])
+        wait_learned(run)
+    start = namespace.start_event("impala-0")
+    assert start["event"] == "resumed"
+    assert start["globalSteps"] >= 500
+
+    models = [status["finalModel"] for status in namespace.finish("impala", "a2c")]
+    assert [(model["meanReturn"], model["averaged"]) for model in models] == [(16, [0]), (16, [0, 1])]
+    assert list_roles(namespace, "impala") == ["learner", "actor", "results"]
+    assert list_roles(namespace, "a2c") == ["actor-learner", "actor-learner", "results"]

@@ -14,11 +14,8 @@ def epoch(learner: dict[str, Any]) -> int:
     return int(learner.get("epoch", -1))
 
 
-@pytest.mark.usefixtures("operator")
-@pytest.mark.timeout(720, func_only=True)
-def test_a_ring_is_scaled_and_edited_without_a_restart_and_rejects_invalid_changes(namespace, slow_pole, until):
-    namespace.apply(slow_pole(RUN))
-    namespace.wait_condition(RUN, "RingFormed", "Formed", 120)
+def scale_and_edit(namespace, until):
+    """Neither scaling nor an invalid change restarts a learner."""
     started = namespace.incarnations(RUN)
 
     def scaled(learners: int) -> None:
@@ -78,21 +75,9 @@ def test_a_ring_is_scaled_and_edited_without_a_restart_and_rejects_invalid_chang
                 namespace.wait_condition(RUN, "Accepted", "Valid")
     wait_all_training(2)
 
-    # Lower totalSteps so that the run finishes.
-    namespace.patch(RUN, totalSteps=namespace.status(RUN)["steps"] + 100)
-    status = namespace.wait_succeeded(RUN)
-    assert status["finalModel"]["averaged"] == [0, 1]
-    assert [learner["failures"] for learner in status["learnerStatuses"]] == [0, 0]
 
-    namespace.delete("galarun", RUN)
-    namespace.wait_gone(RUN)
-
-
-@pytest.mark.usefixtures("operator")
-def test_a_suspended_run_resumes_from_its_checkpoints(namespace, slow_pole, until):
-    run = slow_pole(RUN, checkpoint={"volume": {"size": "1Gi"}})
-    namespace.apply(run)
-    namespace.wait_condition(RUN, "RingFormed", "Formed", 120)
+def suspend_and_resume(namespace, until):
+    """The run resumes from its checkpoints."""
     namespace.wait("galaruns", RUN, lambda found: found["status"]["steps"] >= 400, what="400 steps")
     first = {name: uid for name, (uid, _) in namespace.incarnations(RUN).items()}
     learned = {entry["rank"]: entry["steps"] for entry in namespace.status(RUN)["learnerStatuses"]}
@@ -121,6 +106,21 @@ def test_a_suspended_run_resumes_from_its_checkpoints(namespace, slow_pole, unti
         assert namespace.worker_status(name)["steps"] >= steps
     assert {c["metadata"]["name"]: c["metadata"]["uid"] for c in namespace.items("persistentvolumeclaims")} == claims
     assert {c["type"]: c["status"] for c in status["conditions"]}["Suspended"] == "False"
+
+
+@pytest.mark.usefixtures("operator")
+@pytest.mark.timeout(800, func_only=True)
+def test_a_ring_is_suspended_scaled_and_edited_and_rejects_invalid_changes(namespace, slow_pole, until):
+    namespace.apply(slow_pole(RUN, checkpoint={"volume": {"size": "1Gi"}}))
+    for change in (suspend_and_resume, scale_and_edit):
+        namespace.wait_condition(RUN, "RingFormed", "Formed")
+        change(namespace, until)
+
+    # Lower totalSteps so that the run finishes.
+    namespace.patch(RUN, totalSteps=namespace.status(RUN)["steps"] + 100)
+    status = namespace.wait_succeeded(RUN)
+    assert status["finalModel"]["averaged"] == [0, 1]
+    assert [learner["failures"] for learner in status["learnerStatuses"]] == [0, 0]
 
     namespace.delete("galarun", RUN)
     namespace.wait_gone(RUN)

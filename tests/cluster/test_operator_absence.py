@@ -105,17 +105,6 @@ def finish_without_the_operator(namespace, operator, until):
     assert {name: after[name] for name in before} == before
 
 
-@pytest.mark.timeout(950, func_only=True)
-def test_a_run_trains_to_its_end_through_absences_of_the_api_server_and_the_operator(
-    namespace, slow_pole, operator, until
-):
-    namespace.apply(slow_pole("pole"))
-    namespace.wait_state("pole", "Running")
-    stop_the_api_server(namespace, operator, until)
-    kill_and_upgrade(namespace, operator, until)
-    finish_without_the_operator(namespace, operator, until)
-
-
 def leads(operator) -> bool:
     return "galarun_operator_is_leader 1.0" in operator.get("/metrics")
 
@@ -125,8 +114,8 @@ def reconciles(operator) -> float:
     return sum(float(line.split()[1]) for line in lines if line.startswith("galarun_operator_reconcile_total{"))
 
 
-@pytest.mark.timeout(720, func_only=True)
-def test_of_two_operators_one_works_and_the_other_takes_over(namespace, slow_pole, make_operator, until):
+def start_under_two_operators(namespace, slow_pole, make_operator, until):
+    """One works and the other takes over. Leaves a run of two learners, and no operator."""
     # Uses the default lease duration: an operator exits if a busy machine keeps it from renewing a shorter one.
     first, second = [make_operator(LEADER_ELECTION="true") for _ in range(2)]
     first.start()
@@ -156,3 +145,17 @@ def test_of_two_operators_one_works_and_the_other_takes_over(namespace, slow_pol
     seen = namespace.status("pole")["steps"]
     namespace.wait("galaruns", "pole", lambda run: run["status"]["steps"] > seen, what="the steps rise in the status")
     assert namespace.incarnations("pole")["pole-0"] == before["pole-0"]
+    assert first.stop() == 0
+
+
+@pytest.mark.timeout(1150, func_only=True)
+def test_a_run_trains_to_its_end_through_takeovers_and_absences_of_the_api_server_and_the_operator(
+    namespace, slow_pole, make_operator, until
+):
+    start_under_two_operators(namespace, slow_pole, make_operator, until)
+    operator = make_operator()  # one with a lease would exit without its API server
+    operator.start()
+    namespace.wait_state("pole", "Running")
+    stop_the_api_server(namespace, operator, until)
+    kill_and_upgrade(namespace, operator, until)
+    finish_without_the_operator(namespace, operator, until)
