@@ -37,12 +37,13 @@ $(VENV)/installed-run: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet -e '.[worker,report,cluster]'
 	@touch $@
 
-# Without pip's cache, which is outside the checkout. pip would compile on one core, and also the packages' own tests and
-# hundreds of language models that are never imported. Like pip, this ignores files for other versions of Python.
+# Without pip's cache, which is outside the checkout. pip would compile on one core, and also the folders of which
+# little is ever imported. Like pip, this ignores files for other versions of Python.
+RARELY_IMPORTED := .*/tests|transformers/models|kubernetes|torch/(testing|_inductor)|mypyc?|debugpy|fontTools|networkx
 $(VENV)/installed-dev: pyproject.toml | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile "$(TORCH)"
 	$(BIN)/python -m pip install --quiet --no-cache-dir --no-compile -e '.[dev]'
-	$(BIN)/python -W ignore -m compileall -qq -j 0 -x 'site-packages/(.*/tests|transformers/models)/' $(VENV)/lib || true
+	$(BIN)/python -W ignore -m compileall -qq -j 0 -x 'site-packages/($(RARELY_IMPORTED))/' $(VENV)/lib || true
 	@touch $@ $(VENV)/installed-run
 
 $(VENV)/installed-integrations: $(VENV)/installed-dev
