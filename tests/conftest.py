@@ -69,6 +69,7 @@ def pytest_collection():
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(20_000)  # many tests import a large library, whose objects would be scanned again and again
         gc.enable()
 
 
@@ -108,7 +109,7 @@ def fork_server():
     """
     os.environ.setdefault("GALA_FORK_SERVER", "0")
     with ForkServer().installed() as server:
-        if "1" in (os.environ.get("GALA_FRESH_INTERPRETERS"), os.environ.get("GALA_CLUSTER_TESTS")):
+        if os.environ.get("GALA_FRESH_INTERPRETERS") == "1":
             server.is_enabled = False
         yield server
 

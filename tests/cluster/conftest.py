@@ -175,7 +175,8 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
     namespace.apply({**files, "data": {name: (folder / name).read_text() for name in ("slow_pole.py", "levers.py")}})
 
     def make(name: str, *, env: dict[str, str] | None = None, worker: Object | None = None, **spec: Any) -> Object:
-        variables = {"PYTHONPATH": "/opt/environments", **(env or {})}
+        # A step after a sleep costs more CPU time, so the five steps of A2C's rollout share one. Updates stay regular.
+        variables = {"PYTHONPATH": "/opt/environments", "STEPS_PER_SLEEP": "5", **(env or {})}
         pod = {
             "volumes": [
                 {"name": "environments", "configMap": {"name": "environments"}},
@@ -215,11 +216,11 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
 def levers(slow_pole: Callable[..., Object]) -> Callable[..., Object]:
     """`slow_pole` with the environment Levers, which is learned in a few thousand steps: see `wait_learned`."""
 
-    def make(name: str, *, hyperparameters: Object | None = None, **spec: Any) -> Object:
+    def make(name: str, *, step_seconds: float = 0.01, hyperparameters: Object | None = None, **spec: Any) -> Object:
         return slow_pole(
             name,
             environment={"id": "levers:Levers-v0", "simulators": 2},
-            env={"STEP_SECONDS": "0.01"},
+            env={"STEP_SECONDS": str(step_seconds)},
             hyperparameters={"learningRate": 0.01, "discount": 0.5, **(hyperparameters or {})},
             **spec,
         )
@@ -249,7 +250,7 @@ def make_operator(
     made: list[Operator] = []
 
     def make(**settings: str) -> Operator:
-        quick = {"POLL_SECONDS": "1", "STATUS_SECONDS": "1", "RESTART_SECONDS": "1"}
+        quick = {"POLL_SECONDS": "1", "STATUS_SECONDS": "2", "RESTART_SECONDS": "1"}
         operator = Operator(namespace, tmp_path / f"operator-{len(made)}.log", quick | settings)
         made.append(operator)
         return operator
@@ -281,7 +282,7 @@ def deployed(namespace: Namespace) -> Iterator[Callable[..., None]]:
     """
     cluster = namespace.cluster
     values = [f"watchNamespaces={{{namespace.name}}}", "crds.enabled=false", "rbac.aggregate=false"]
-    values += ["controller.pollSeconds=1", "controller.statusSeconds=1", "controller.restartSeconds=1"]
+    values += ["controller.pollSeconds=1", "controller.statusSeconds=2", "controller.restartSeconds=1"]
     values += cluster.image_values
 
     def deploy(*more: str) -> None:

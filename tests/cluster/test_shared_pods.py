@@ -68,7 +68,9 @@ def test_learners_share_pods_and_gpus_and_only_the_affected_ones_restart(
     ring = RingWatch(read_status, lambda what, condition: until(what, condition, START_SECONDS))
     create_certificate(namespace, tmp_path)
     worker = {"gpus": 1, "learnersPerPod": PER_POD, "resources": {"requests": {"cpu": "200m", "memory": "500Mi"}}}
-    namespace.apply(levers("pole", learners=4, worker=worker, gossip={"tls": {"secretName": "gala-tls"}}))
+    # Slow steps leave the CPU to the many starts, which last long enough for the ring to learn.
+    tls = {"secretName": "gala-tls"}
+    namespace.apply(levers("pole", step_seconds=0.04, learners=4, worker=worker, gossip={"tls": tls}))
     ring.expect_ring(4, started=range(4))
     wait_ready([0] * 4)
     assert count_gpus() == {"pole-0": "1", "pole-2": "1"}

@@ -48,6 +48,7 @@ PRELOADED = (
     "matplotlib.backends.backend_svg",
     "gala.cli",
     "gala.local.launcher",
+    *(("kubernetes.config", "kubernetes.client.api.core_v1_api") if "GALA_CLUSTER_TESTS" in os.environ else ()),
 )
 PROGRAMS = re.compile(
     r"-m (gala|gala_worker(?!\.pod)[\w.]*)( |$)"  # a pod's supervisor is a subreaper itself, and must not load torch

@@ -56,7 +56,7 @@ def wait_for(what: str, condition: Callable[[], T | None], seconds: float = TIME
         if value:
             return value
         assert time.monotonic() < deadline, f"not within {seconds:g} s: {what}; at the end: {value!r}"
-        time.sleep(min(10.0, max(0.3, 5 * (measure_cpu_seconds() - used))))
+        time.sleep(min(10.0, max(0.5, 5 * (measure_cpu_seconds() - used))))
 
 
 def measure_cpu_seconds() -> float:
