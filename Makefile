@@ -15,10 +15,10 @@ PROTOC := grpcio-tools==1.75.1
 UV := uv==0.13.15
 # Test files that run in parallel. Fewer than one per core on large machines: a test of a real run starts up to six processes.
 TEST_JOBS ?= 2
-# Cluster tests that run in parallel, each job on a separate node. Three fill two slow cores, and every further node
-# uses CPU time even while its test waits.
+# Cluster tests that run in parallel, each job on a separate node. A node and its learners use CPU time even while
+# their test waits, so three overload two slow cores.
 # The cluster that GALA_TEST_KUBECONFIG names cannot be shared, so it gets one job.
-CLUSTER_JOBS ?= $(if $(GALA_TEST_KUBECONFIG),1,3)
+CLUSTER_JOBS ?= $(if $(GALA_TEST_KUBECONFIG),1,2)
 # Folders named operator/ and worker/ must never shadow a module, whatever the current directory is.
 export PYTHONSAFEPATH := 1
 # Containers often set it: each process of a run would then compile GALA's modules again, a second of CPU.
