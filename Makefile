@@ -54,7 +54,7 @@ install: $(VENV)/installed-run ## install GALA and its training dependencies int
 
 install-dev: $(VENV)/installed-dev ## also install the test dependencies
 
-install-integrations: $(VENV)/installed-integrations ## also install the large packages that the slow tests use
+install-integrations: $(VENV)/installed-integrations ## also install the large packages that the slow and cluster tests use
 
 install-browser: ## install Chromium for the dashboard's tests, if there is none (Debian, root)
 	tests/support/install_chromium.sh
@@ -147,7 +147,7 @@ images: | $(BIN)/python ## build both images and load them into that node, if it
 deploy: ## install the operator's chart with these images
 	@$(NODE)/deploy.sh
 
-test-cluster: $(VENV)/installed-dev ## run the tests on real Kubernetes nodes, which are installed and started for them
+test-cluster: $(VENV)/installed-integrations ## run the tests on real Kubernetes nodes, which are installed and started for them
 	GALA_CLUSTER_TESTS=1 $(PYTEST) --numprocesses $(CLUSTER_JOBS) --dist loadgroup tests/cluster
 
 clean: ## remove the virtual environment and caches (runs/ stays)
