@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 # Failed asserts in support modules then show their values, as those in test files do. Debian's Python has already
@@ -47,9 +47,9 @@ for module, prefixes in ((os, ("memfd_", "MFD_", "pidfd_")), (fcntl, ("F_SEAL_",
     for name in [name for name in dir(module) if name.startswith(prefixes)]:
         delattr(module, name)
 
-# No deadline per example: machines are shared, and pytest-timeout catches hangs. Derandomised, so that the same commit
+# No time limits: machines are shared, and pytest-timeout catches hangs. Derandomised, so that the same commit
 # always gives the same result.
-settings.register_profile("gala", deadline=None, derandomize=True)
+settings.register_profile("gala", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
 settings.load_profile("gala")
 # Hypothesis also draws constants from the project's modules that are imported so far, which depends on the tests that
 # an xdist worker happened to run before. It has no setting for this.
