@@ -30,8 +30,8 @@ import torch
 from pydantic import JsonValue
 
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.parameter_server.impala_rollouts import Batch
-from gala_worker.algorithms.parameter_server.impala_update import Impala
+from gala_worker.baselines.parameter_server.impala_rollouts import Batch
+from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.base import WithoutAttributes
 from gala_worker.flat import FlatState

@@ -9,38 +9,39 @@ MOVES: Final = Moves(
         "gala_worker.address": "gala_worker.system.address",
         "gala_worker.agent": "gala_worker.training.agent",
         "gala_worker.algorithms.a2c": "gala_worker.algorithms.updates.a2c",
-        "gala_worker.algorithms.a3c": "gala_worker.algorithms.parameter_server.a3c",
-        "gala_worker.algorithms.a3c_payload": "gala_worker.algorithms.parameter_server.a3c_payload",
+        "gala_worker.algorithms.a3c": "gala_worker.baselines.parameter_server.a3c",
+        "gala_worker.algorithms.a3c_payload": "gala_worker.baselines.parameter_server.a3c_payload",
         "gala_worker.algorithms.adam": "gala_worker.algorithms.optimizers.adam",
-        "gala_worker.algorithms.agreement": "gala_worker.algorithms.allreduce.state_sync",
+        "gala_worker.algorithms.agreement": "gala_worker.baselines.allreduce.state_sync",
         "gala_worker.algorithms.algorithm": "gala_worker.algorithms.base",
-        "gala_worker.algorithms.assembly": "gala_worker.algorithms.allreduce.group_setup",
-        "gala_worker.algorithms.hub": "gala_worker.hub",
-        "gala_worker.algorithms.hub.attendance": "gala_worker.hub.client_connection",
-        "gala_worker.algorithms.hub.attending": "gala_worker.hub.client_connection",
-        "gala_worker.algorithms.hub.client": "gala_worker.hub.client",
-        "gala_worker.algorithms.hub.contributions": "gala_worker.hub.contributions",
-        "gala_worker.algorithms.hub.framing": "gala_worker.hub.framing",
-        "gala_worker.algorithms.hub.messages": "gala_worker.hub.messages",
-        "gala_worker.algorithms.hub.parameters": "gala_worker.hub.parameters",
-        "gala_worker.algorithms.hub.reception": "gala_worker.hub.client_registry",
-        "gala_worker.algorithms.hub.server": "gala_worker.hub.server",
-        "gala_worker.algorithms.hub.serving": "gala_worker.hub.client_registry",
-        "gala_worker.algorithms.hub.terms": "gala_worker.hub.settings",
-        "gala_worker.algorithms.impala": "gala_worker.algorithms.parameter_server.impala",
-        "gala_worker.algorithms.impala_rollouts": "gala_worker.algorithms.parameter_server.impala_rollouts",
-        "gala_worker.algorithms.impala_update": "gala_worker.algorithms.parameter_server.impala_update",
+        "gala_worker.algorithms.assembly": "gala_worker.baselines.allreduce.group_setup",
+        "gala_worker.algorithms.factory": "gala_worker.training.algorithm_factory",
+        "gala_worker.algorithms.hub": "gala_worker.baselines.hub",
+        "gala_worker.algorithms.hub.attendance": "gala_worker.baselines.hub.client_connection",
+        "gala_worker.algorithms.hub.attending": "gala_worker.baselines.hub.client_connection",
+        "gala_worker.algorithms.hub.client": "gala_worker.baselines.hub.client",
+        "gala_worker.algorithms.hub.contributions": "gala_worker.baselines.hub.contributions",
+        "gala_worker.algorithms.hub.framing": "gala_worker.baselines.hub.framing",
+        "gala_worker.algorithms.hub.messages": "gala_worker.baselines.hub.messages",
+        "gala_worker.algorithms.hub.parameters": "gala_worker.baselines.hub.parameters",
+        "gala_worker.algorithms.hub.reception": "gala_worker.baselines.hub.client_registry",
+        "gala_worker.algorithms.hub.server": "gala_worker.baselines.hub.server",
+        "gala_worker.algorithms.hub.serving": "gala_worker.baselines.hub.client_registry",
+        "gala_worker.algorithms.hub.terms": "gala_worker.baselines.hub.settings",
+        "gala_worker.algorithms.impala": "gala_worker.baselines.parameter_server.impala",
+        "gala_worker.algorithms.impala_rollouts": "gala_worker.baselines.parameter_server.impala_rollouts",
+        "gala_worker.algorithms.impala_update": "gala_worker.baselines.parameter_server.impala_update",
         "gala_worker.algorithms.losses": "gala_worker.algorithms.updates.losses",
-        "gala_worker.algorithms.meeting": "gala_worker.algorithms.allreduce.rendezvous",
+        "gala_worker.algorithms.meeting": "gala_worker.baselines.allreduce.rendezvous",
         "gala_worker.algorithms.own": "gala_worker.algorithms.custom",
         "gala_worker.algorithms.ppo": "gala_worker.algorithms.updates.ppo",
-        "gala_worker.algorithms.process_group": "gala_worker.algorithms.allreduce.process_group",
+        "gala_worker.algorithms.process_group": "gala_worker.baselines.allreduce.process_group",
         "gala_worker.algorithms.returns": "gala_worker.algorithms.updates.returns",
         "gala_worker.algorithms.rmsprop": "gala_worker.algorithms.optimizers.rmsprop",
-        "gala_worker.algorithms.shared_statistics": "gala_worker.algorithms.allreduce.shared_statistics",
-        "gala_worker.algorithms.star": "gala_worker.algorithms.parameter_server.base",
-        "gala_worker.algorithms.synchronous": "gala_worker.algorithms.allreduce.a2c",
-        "gala_worker.algorithms.vtrace": "gala_worker.algorithms.updates.vtrace",
+        "gala_worker.algorithms.shared_statistics": "gala_worker.baselines.allreduce.shared_statistics",
+        "gala_worker.algorithms.star": "gala_worker.baselines.parameter_server.base",
+        "gala_worker.algorithms.synchronous": "gala_worker.baselines.allreduce.a2c",
+        "gala_worker.algorithms.vtrace": "gala_worker.baselines.parameter_server.vtrace",
         "gala_worker.background_evaluation": "gala_worker.evaluation.background",
         "gala_worker.best_model": "gala_worker.checkpointing.best_model",
         "gala_worker.checkpoint": "gala_worker.checkpointing.checkpoint",
@@ -381,10 +382,10 @@ MOVES: Final = Moves(
         },
     },
     members={
-        "gala_worker.algorithms.allreduce.a2c": {
+        "gala_worker.baselines.allreduce.a2c": {
             "SynchronousA2C": {"had_a_state": "on_state_lost", "has_reached": "is_run_complete"}
         },
-        "gala_worker.algorithms.allreduce.rendezvous": {
+        "gala_worker.baselines.allreduce.rendezvous": {
             "Quorum": {"dismiss": "disconnect", "welcome": "announce"},
             "RendezvousServer": {"gather": "wait_for_quorum"},
         },
@@ -402,9 +403,9 @@ MOVES: Final = Moves(
         "gala_worker.algorithms.gala": {
             "GossipAlgorithm": {"answer_joiners": "answer_state_requests", "saved": "on_saved"}
         },
-        "gala_worker.algorithms.parameter_server.a3c": {"ActorLearner": {"take": "sync_parameters"}},
-        "gala_worker.algorithms.parameter_server.a3c_payload": {"A3CPayload": {"seen": "moments"}},
-        "gala_worker.algorithms.parameter_server.base": {
+        "gala_worker.baselines.parameter_server.a3c": {"ActorLearner": {"take": "sync_parameters"}},
+        "gala_worker.baselines.parameter_server.a3c_payload": {"A3CPayload": {"seen": "moments"}},
+        "gala_worker.baselines.parameter_server.base": {
             "ParameterServer": {
                 "learned": "record_update",
                 "refuse": "reject",
@@ -417,8 +418,8 @@ MOVES: Final = Moves(
                 "take": "sync_parameters",
             },
         },
-        "gala_worker.algorithms.parameter_server.impala": {"ImpalaActor": {"take": "sync_parameters"}},
-        "gala_worker.algorithms.parameter_server.impala_rollouts": {"Batch": {"of": "from_rollout"}},
+        "gala_worker.baselines.parameter_server.impala": {"ImpalaActor": {"take": "sync_parameters"}},
+        "gala_worker.baselines.parameter_server.impala_rollouts": {"Batch": {"of": "from_rollout"}},
         "gala_worker.checkpointing.state": {"Counters": {"earned": "return_statistics"}},
         "gala_worker.environments.atari.emulator_pool": {"EmulatorPool": {"switch_off": "deactivate"}},
         "gala_worker.evaluation.evaluators": {
@@ -491,8 +492,8 @@ MOVES: Final = Moves(
             },
             "PushSumRule": {"hand_out": "enqueue", "keep_": "keep_rounding_error_"},
         },
-        "gala_worker.hub.client": {"HubClient": {"has_news": "has_new_parameters"}},
-        "gala_worker.hub.client_connection": {
+        "gala_worker.baselines.hub.client": {"HubClient": {"has_news": "has_new_parameters"}},
+        "gala_worker.baselines.hub.client_connection": {
             "ClientConnection": {
                 "arrived": "on_parameters",
                 "begin_parcel": "acquire_upload",
@@ -517,7 +518,7 @@ MOVES: Final = Moves(
                 "lineage": "server_incarnation",
             },
         },
-        "gala_worker.hub.client_registry": {
+        "gala_worker.baselines.hub.client_registry": {
             "ClientRegistry": {
                 "actor_left": "on_actor_left",
                 "arrived": "on_contribution",
@@ -539,11 +540,11 @@ MOVES: Final = Moves(
                 "wants": "wants_parameters",
             },
         },
-        "gala_worker.hub.parameters": {
+        "gala_worker.baselines.hub.parameters": {
             "Parameters": {"lineage": "server_incarnation"},
             "PublishedSnapshot": {"holders": "refcount"},
         },
-        "gala_worker.hub.settings": {"HubSettings": {"member": "member_rank", "objection_to": "check_hello"}},
+        "gala_worker.baselines.hub.settings": {"HubSettings": {"member": "member_rank", "objection_to": "check_hello"}},
         "gala_worker.model.cache.activations": {"Activations": {"part": "select"}},
         "gala_worker.model.cache.background": {
             "Background": {"active_share": "changed_share", "is_still": "is_mostly_static", "renew": "update"}
@@ -654,15 +655,15 @@ MOVES: Final = Moves(
         "gala_worker.transport.timeouts": {"StallDetector": {"was_away": "was_stalled"}},
     },
     parameters={
-        "gala_worker.algorithms.allreduce.rendezvous": {
+        "gala_worker.baselines.allreduce.rendezvous": {
             "Quorum.__init__": {"guests": "participants", "own": "local"},
             "RendezvousServer.wait_for_quorum": {"own": "local"},
         },
-        "gala_worker.algorithms.parameter_server.a3c_payload": {
+        "gala_worker.baselines.parameter_server.a3c_payload": {
             "A3CPayload.__init__": {"seen": "moments"},
             "PayloadLayout.encode": {"seen": "moments"},
         },
-        "gala_worker.algorithms.parameter_server.base": {"ParameterServer.reject": {"what": "reason"}},
+        "gala_worker.baselines.parameter_server.base": {"ParameterServer.reject": {"what": "reason"}},
         "gala_worker.checkpointing.state": {"Counters.__init__": {"earned": "return_statistics"}},
         "gala_worker.environments.atari.emulator_pool": {"EmulatorPool.__init__": {"consoles": "emulators"}},
         "gala_worker.evaluation.episodes": {"evaluate": {"watch": "on_progress"}},
@@ -696,18 +697,18 @@ MOVES: Final = Moves(
             "AverageRule.__init__": {"hood": "neighbours"},
             "MixingRule.__init__": {"hood": "neighbours"},
         },
-        "gala_worker.hub.client_connection": {
+        "gala_worker.baselines.hub.client_connection": {
             "ClientConnection.__init__": {"terms": "settings"},
             "ClientConnection.discard": {"parcel": "upload"},
             "ClientConnection.enqueue": {"parcel": "upload"},
             "ClientSession.__init__": {"host": "owner"},
         },
-        "gala_worker.hub.client_registry": {
+        "gala_worker.baselines.hub.client_registry": {
             "ClientRegistry.__init__": {"terms": "settings"},
             "ClientRegistry.release_snapshot": {"edition": "snapshot"},
             "ServerSession.__init__": {"host": "owner"},
         },
-        "gala_worker.hub.parameters": {
+        "gala_worker.baselines.hub.parameters": {
             "Parameters.__init__": {"lineage": "server_incarnation"},
             "PublishedSnapshot.__init__": {"holders": "refcount"},
             "Publisher.hold": {"edition": "snapshot"},

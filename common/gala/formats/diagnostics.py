@@ -4,7 +4,7 @@
     start-<incarnation>.safetensors               the parameters at the start of that incarnation
     snapshot-<incarnation>-<version>.safetensors  parameters and gradient at one version, 12 digits
 
-Written by `gala_worker.gossip.diagnostics`, read by `gala.report.analysis.traces`.
+Written by `gala_worker.gossip.diagnostics`, read by `gala.studies.analysis.traces`.
 None of these files is needed to resume a run.
 
 A trace's first line is an object: `format`, `rank`, `incarnation`, `version` (the learner's update count at its start;
@@ -49,3 +49,7 @@ def start_file(incarnation: int) -> str:
 def snapshot_file(incarnation: int, version: int) -> str:
     """Return the file name of a snapshot."""
     return f"snapshot-{incarnation}-{version:012d}.safetensors"
+
+
+class TraceError(Exception):
+    """A trace or snapshot is unusable. The message names the file and the problem."""

@@ -3,13 +3,12 @@
     read, thinning, clock, experiment  run and experiment directories -> records on a shared wall-clock
     metrics, events, comparison, facts records -> the account that the dashboard shares; no numpy
     series, energy, hardware           records -> drawable curves and further numbers
-    analysis/                          bootstrap statistics, the epsilon-ball, gradient correlation
+    disagreement_bound                 the epsilon-ball's bound from a run's metrics
     render/                            building blocks for SVG, HTML and formatted numbers
     run_figures/                       plots and tables of runs
-    experiment_figures/                plots and tables of an experiment
-    page, experiment_page              the HTML page
-    files                              an experiment's figures/ directory
+    page                               the HTML page
 
+`gala.studies` draws an experiment's figures and page from these parts.
 matplotlib is imported only when a report is written, so that all other commands work without it.
 """
 
@@ -74,10 +73,10 @@ def is_experiment(directory: Path) -> bool:
 
 def _write_experiment(directory: Path, output: Path) -> Path:
     """Write an experiment's page and its figures/ directory."""
-    from gala.report import page
     from gala.report.experiment import read_experiment
-    from gala.report.experiment_figures.registry import draw_figures
-    from gala.report.files import FIGURES_DIRECTORY, SUMMARY_FILE, find_obsolete_files, render_files
+    from gala.studies import page
+    from gala.studies.figures.registry import draw_figures
+    from gala.studies.files import FIGURES_DIRECTORY, SUMMARY_FILE, find_obsolete_files, render_files
 
     experiment = read_experiment(directory)
     sections = draw_figures(experiment)

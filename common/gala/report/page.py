@@ -9,9 +9,7 @@ from collections.abc import Iterator, Sequence
 from importlib import resources
 
 from gala.formats.worker_status import INFO, SUCCESS_RATE
-from gala.report import experiment_page
-from gala.report.analysis.disagreement_bound import DisagreementBound, compute_disagreement_bound
-from gala.report.experiment import Experiment
+from gala.report.disagreement_bound import DisagreementBound, compute_disagreement_bound
 from gala.report.facts import (
     RunFacts,
     compute_run_facts,
@@ -35,7 +33,6 @@ from gala.report.render.formats import (
     format_timestamp,
 )
 from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
-from gala.report.render.section import FigureSection
 from gala.report.run_figures import compare, plots, tables, time_shares, timeline
 from gala.support.safe_json import text
 
@@ -62,11 +59,6 @@ def render_runs(runs: Sequence[Run]) -> str:
                 summary = f"<summary>{render_swatch(get_swatch_class(i))}{escape(label)}</summary>"
                 body += f'<details class="run">{summary}{_render_header(run, fact)}{_render_body(run, fact)}</details>'
     return render_document(title, body)
-
-
-def render_experiment(experiment: Experiment, sections: Sequence[FigureSection]) -> str:
-    """Return the HTML page about an experiment."""
-    return render_document(experiment.name, experiment_page.render_body(experiment, sections))
 
 
 def render_document(title: str, body: str) -> str:

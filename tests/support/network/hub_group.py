@@ -8,7 +8,7 @@ from typing import Any
 import torch
 
 from gala.plan import RunPlan
-from gala_worker.hub import Contribution, HubClient, HubServer, Identity
+from gala_worker.baselines.hub import Contribution, HubClient, HubServer, Identity
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.stats import EdgeStats

@@ -80,7 +80,7 @@ class FakeProcessGroupNCCL:
 
 def install(fault_file, connect_seconds):
     """Install the stand-in after `fake_cuda.install`, and shorten the worker's deadline for connecting."""
-    from gala_worker.algorithms.allreduce import process_group
+    from gala_worker.baselines.allreduce import process_group
 
     process_group.NCCL_CONNECT_SECONDS = connect_seconds
     FakeProcessGroupNCCL.fault_file = Path(fault_file)

@@ -11,7 +11,6 @@ import torch
 
 from gala.plan import RunPlan
 from gala_worker.algorithms.base import PolicySetup, Setup
-from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore_training_state
@@ -21,6 +20,7 @@ from gala_worker.model import ActorCritic, make_policy
 from gala_worker.rollout import Collector
 from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.system.loop_thread import LoopThread
+from gala_worker.training.algorithm_factory import make_algorithm
 from waiting import PATIENCE_SECONDS
 
 CPU = torch.device("cpu")

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import pytest
 
-from gala.report.analysis.correlation import compute_correlation
-from gala.report.analysis.radius import compute_epsilon_ball
 from gala.report.read import read_run
+from gala.studies.analysis.correlation import compute_correlation
+from gala.studies.analysis.radius import compute_epsilon_ball
 
 if TYPE_CHECKING:
     from conftest import LiveRun

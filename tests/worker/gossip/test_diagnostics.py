@@ -12,9 +12,9 @@ import pytest
 import torch
 
 from gala.formats import diagnostics as names
-from gala.report.analysis.traces import MixedMessage, read_traces
 from gala.report.read import read_run
 from gala.spec import parse
+from gala.studies.analysis.traces import MixedMessage, read_traces
 from gala_worker.gossip.diagnostics import DiagnosticsRecorder, open_diagnostics
 
 

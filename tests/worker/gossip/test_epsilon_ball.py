@@ -13,10 +13,10 @@ import torch
 
 from gala import names
 from gala.formats.diagnostics import DIRECTORY
-from gala.report.analysis.propagation import UpdateWeights, propagate
-from gala.report.analysis.radius import EpsilonBall, compute_epsilon_ball
-from gala.report.analysis.traces import index_snapshots, read_traces
 from gala.report.read import read_run
+from gala.studies.analysis.propagation import UpdateWeights, propagate
+from gala.studies.analysis.radius import EpsilonBall, compute_epsilon_ball
+from gala.studies.analysis.traces import index_snapshots, read_traces
 from gala_worker.gossip.diagnostics import DiagnosticsRecorder
 from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 

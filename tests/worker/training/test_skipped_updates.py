@@ -16,11 +16,11 @@ from gala.errors import SimulatorError
 from gala.plan import plan
 from gala.spec import Environment, Hyperparameters, Policy, parse
 from gala_worker.algorithms.base import Algorithm
-from gala_worker.algorithms.parameter_server import a3c, impala
-from gala_worker.algorithms.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
-from gala_worker.algorithms.parameter_server.impala_update import Impala
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
+from gala_worker.baselines.parameter_server import a3c, impala
+from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
+from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState

@@ -1,4 +1,4 @@
-"""The training algorithms: GALA, its baselines, and the losses, targets and optimisers that they share.
+"""GALA, and the losses, targets and optimisers that it shares with `gala_worker.baselines`.
 
-`base.Algorithm` is the interface that a worker drives, and `factory` selects the implementation for a rank.
+`base.Algorithm` is the interface that a worker drives.
 """

@@ -23,7 +23,6 @@ from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
 from gala.spec.checks.advice import find_window_obstacle
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
-from gala_worker.algorithms.factory import make_algorithm
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, make_simulators
@@ -41,6 +40,7 @@ from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
 from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.system.device import choose_compute_type, choose_threads
+from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.fresh_policy import Blueprint
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck

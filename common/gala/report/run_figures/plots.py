@@ -16,7 +16,7 @@ from matplotlib.ticker import NullLocator
 
 from gala.algorithms import A3C, IMPALA
 from gala.formats.worker_status import INFO, SUCCESS_RATE
-from gala.report.analysis.disagreement_bound import DisagreementBound
+from gala.report.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas, Plot, get_colour

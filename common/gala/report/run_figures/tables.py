@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import yaml
 
-from gala.report.analysis.disagreement_bound import DisagreementBound, compute_pairwise_bound, compute_radius_bound
+from gala.report.disagreement_bound import DisagreementBound, compute_pairwise_bound, compute_radius_bound
 from gala.report.facts import LearnerFacts, RunFacts, get_latest_scores, group_by_seed
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.report.render.canvas import get_swatch_class

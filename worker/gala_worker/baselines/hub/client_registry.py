@@ -1,0 +1,402 @@
+"""The hub's side of the protocol: admitting actors, queueing their contributions and sending parameters. No I/O.
+
+`ClientRegistry` owns one `ActorRecord` per rank and one `ServerSession` per stream. They run on the transport thread.
+State shared with the learner thread is guarded by `ClientRegistry.lock`, which is held only for bookkeeping.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from torch import Tensor
+
+from gala.errors import MessageError
+from gala.plan import RunPlan
+from gala_worker.baselines.hub.contributions import BufferPool, Contribution, ContributionQueue
+from gala_worker.baselines.hub.messages import (
+    MAX_UNPROCESSED,
+    HubChunk,
+    HubFrame,
+    HubHeader,
+    HubHeartbeat,
+    HubHello,
+    HubWelcome,
+    Kind,
+    Taken,
+    Want,
+)
+from gala_worker.baselines.hub.parameters import PublishedSnapshot, Publisher
+from gala_worker.baselines.hub.settings import HubSettings
+from gala_worker.transport.base import Link, Transport
+from gala_worker.transport.codec import Reassembler, as_bytes, split
+from gala_worker.transport.event_log import EventLog
+from gala_worker.transport.messages import Leave, Leaving, Progress, Reason, Refusal, StateRequest
+from gala_worker.transport.sessions import Acceptor, InboundSession, RemoteRank
+from gala_worker.transport.stats import EdgeCounters, EdgeStats, GossipStats
+from gala_worker.transport.timeouts import StallDetector
+
+log = logging.getLogger(__name__)
+
+
+class ActorRecord(RemoteRank):
+    """The hub's record of one current or former actor."""
+
+    session: ServerSession | None
+
+    def __init__(self, rank: int) -> None:
+        super().__init__(rank)
+        self.contributions, self.parameters = EdgeCounters(), EdgeCounters()
+        self.received = 0
+        """The serial of the last complete contribution from this incarnation."""
+        self.gone = False
+        """Whether it disconnected without a leave message."""
+
+    def stats(self) -> tuple[EdgeStats, EdgeStats]:
+        """Return the statistics as two directed edges: in for contributions, out for parameters."""
+        inward, outward = ("live", "open") if self.session else ("gone", "closed")
+        return self.contributions.stats(self.rank, "in", inward), self.parameters.stats(self.rank, "out", outward)
+
+
+class ServerSession(InboundSession[HubFrame]):
+    """The hub's end of one stream from an actor; a `Session`."""
+
+    _hello_type = HubHello
+
+    def __init__(self, owner: ClientRegistry, link: Link, now: float) -> None:
+        super().__init__(link, now)
+        self.actor: ActorRecord | None = None
+        """None until a hello is accepted."""
+        self.has_left = False
+        """Whether the actor has sent a leave message."""
+        self._owner = owner
+        # Contributions, from the actor.
+        self._reassembler = Reassembler[HubHeader](owner.settings.contribution_bytes)
+        self._header: HubHeader | None = None
+        self._arriving: bytearray | None = None
+        self._taken: deque[Taken] = deque()
+        # Parameters, to the actor.
+        self.wants_parameters = True
+        self._snapshot: PublishedSnapshot | None = None
+        self._chunks: Iterator[HubChunk] | None = None
+        self._last_serial = 0
+
+    def return_credit(self, serial: int, refused: Reason | None = None) -> None:
+        """Tell the actor that a contribution was taken or refused, so that it may send another. Thread-safe."""
+        self._taken.append(Taken(serial, refused))
+        self.link.wake()
+
+    # ---------------------------------------------------------------- sending
+
+    def _next_frame(self, now: float) -> HubFrame | None:
+        """Return the next credit, parameter chunk, leave message or heartbeat, if one is due."""
+        if self.finished or self.actor is None:
+            self.finished = self.finished or self._leaving is not None
+            return None
+        if self._taken:
+            return self._taken.popleft()
+        chunk = self._next_chunk(self.actor)
+        if chunk is not None:
+            return chunk
+        if self._leaving is not None:
+            self.finished = True
+            return Leave(self._leaving, self._owner.progress())
+        if now - self._last_sent_at >= self._owner.settings.heartbeat:
+            return HubHeartbeat(self._owner.progress())
+        return None
+
+    def _next_chunk(self, actor: ActorRecord) -> HubChunk | None:
+        if self._chunks is not None:
+            chunk = next(self._chunks, None)
+            if chunk is not None:
+                actor.parameters.bytes += len(chunk.payload)
+                return chunk
+            actor.parameters.messages += 1
+            self._release_snapshot()
+        snapshot = self._owner.acquire_snapshot(self._last_serial, asked=self.wants_parameters)
+        if snapshot is None:
+            return None
+        self.wants_parameters = False
+        self._snapshot, self._last_serial = snapshot, snapshot.serial
+        payload = as_bytes(snapshot.buffer)
+        header = HubHeader(len(payload), snapshot.version, progress=dict(snapshot.progress), finished=snapshot.finished)
+        self._chunks = split(payload, header, partial(HubChunk, snapshot.serial, kind=Kind.PARAMETERS))
+        chunk = next(self._chunks)
+        actor.parameters.bytes += len(chunk.payload)
+        return chunk
+
+    def _release_snapshot(self) -> None:
+        self._chunks = None
+        if self._snapshot is not None:
+            self._owner.release_snapshot(self._snapshot)
+            self._snapshot = None
+
+    # ---------------------------------------------------------------- receiving
+
+    def receive(self, frame: HubFrame, now: float) -> None:
+        """Handle a frame: first a hello, then contributions, requests, heartbeats and a leave message."""
+        self.last_received_at = now
+        if self.finished or self.rejected:
+            return
+        actor = self.actor
+        if actor is None:
+            self._handshake(frame, now)
+            return
+        match frame:
+            case HubChunk(kind=Kind.CONTRIBUTION):
+                self._on_chunk(actor, frame)
+            case Want():
+                if frame.serial > self._last_serial:
+                    raise MessageError(f"request for parameters after serial {frame.serial}, which was not sent")
+                self.wants_parameters = True
+                self.link.wake()
+            case HubHeartbeat():
+                pass
+            case Leave():
+                self.finished = self.has_left = True
+                self._owner.on_actor_left(actor, frame.why)
+                self.link.wake()
+            case _:
+                raise MessageError(f"unexpected {type(frame).__name__} frame from an actor")
+
+    def _answer_hello(self, hello: HubHello, now: float) -> HubWelcome | Refusal:
+        verdict = self._owner.admit(self, hello, now)
+        if isinstance(verdict, HubWelcome):
+            self._reassembler = Reassembler[HubHeader](self._owner.settings.contribution_bytes, verdict.received)
+        return verdict
+
+    def _on_chunk(self, actor: ActorRecord, chunk: HubChunk) -> None:
+        if not self._reassembler.in_progress:
+            self._header = self._reassembler.begin(chunk)
+            if self._owner.num_held(actor) >= MAX_UNPROCESSED:
+                raise MessageError(f"contribution {chunk.number} was sent without credit")
+            self._arriving = self._owner.acquire_buffer()
+            self._reassembler.set_target(chunk.number, memoryview(self._arriving))
+        complete = self._reassembler.add(chunk)
+        actor.contributions.bytes += len(chunk.payload)
+        if not complete:
+            return
+        buffer, header = self._arriving, self._header
+        assert buffer is not None
+        assert header is not None
+        refusal = self._owner.inspect(memoryview(buffer))
+        if refusal is not None:
+            self._abandon()
+            actor.contributions.refused += 1
+            actor.received = chunk.number
+            why = f": {refusal.detail}" if refusal.detail else ""
+            self._owner.record_refusal(refusal.reason, actor.rank, f"contribution {chunk.number}{why}")
+            self.return_credit(chunk.number, refusal.reason)
+            return
+        self._arriving = None
+        self._owner.on_contribution(
+            actor,
+            Contribution(
+                rank=actor.rank,
+                incarnation=actor.incarnation,
+                serial=chunk.number,
+                version=header.version,
+                steps=header.steps,
+                payload=memoryview(buffer),
+                received_at=time.monotonic(),
+                give_back=self._owner.release_buffer,
+                buffer=buffer,
+            ),
+        )
+
+    def _abandon(self) -> None:
+        if self._arriving is not None:
+            self._owner.release_buffer(self._arriving)
+            self._arriving = None
+
+    def _on_malformed(self, problem: str) -> None:
+        if self.actor is not None:
+            self.actor.contributions.refused += 1
+        self._release_snapshot()
+        self._owner.record_refusal(Reason.MALFORMED, None if self.actor is None else self.actor.rank, problem)
+
+    def ended(self, now: float, why: str) -> None:
+        """Release the session's buffers and notify the owner."""
+        self.finished = True
+        self._abandon()
+        self._release_snapshot()
+        self._owner.on_session_ended(self, now, why)
+
+
+class ClientRegistry(Acceptor[ServerSession]):
+    """All actors and sessions of the hub; the `Endpoint` of its transport."""
+
+    def __init__(
+        self,
+        settings: HubSettings,
+        *,
+        transport: Transport,
+        make_buffer: Callable[[], Tensor],
+        inspect: Callable[[memoryview], Refusal | None],
+    ) -> None:
+        super().__init__(partial(ServerSession, self), self.record_refusal, EventLog(log))
+        self.settings = settings
+        self.lock = threading.Condition()
+        self.queue = ContributionQueue()
+        self.publisher = Publisher(make_buffer)
+        self.inspect = inspect
+        self.actors: dict[int, ActorRecord] = {}
+        self._buffers = BufferPool(settings.contribution_bytes)
+        self._buffers.keep = MAX_UNPROCESSED * len(settings.actors)
+        self._transport = transport
+        self._departed: set[int] = set()
+        self._stall_detector = StallDetector()
+
+    # ---------------------------------------------------------------- commands, on the transport thread
+
+    def set_plan(self, plan: RunPlan) -> None:
+        """Switch to a newer plan and disconnect the removed actors. Ignores older plans and plans of other runs."""
+        if plan.epoch <= self.settings.plan.epoch or plan.run_uid != self.settings.plan.run_uid:
+            return
+        self.settings = HubSettings(plan, self.settings.identity, self.settings.contribution_bytes)
+        self._buffers.keep = MAX_UNPROCESSED * len(self.settings.actors)
+        # Keep their records, so that an actor that is added again continues without sending anything twice.
+        for rank, actor in self.actors.items():
+            if rank not in self.settings.actors and actor.session is not None:
+                actor.session.leave(Leaving.REKNIT)
+        with self.lock:
+            self.lock.notify_all()
+
+    # ---------------------------------------------------------------- Endpoint
+
+    def tick(self, now: float) -> None:
+        """Close timed-out streams."""
+        if self._stall_detector.was_stalled(now, self.settings.timeout):
+            for session in self.sessions:
+                session.last_received_at = now
+        self._abort_silent(now, self.settings.timeout)
+
+    def state_requested(self, request: StateRequest, answer: Callable[[bytes | Reason], None]) -> None:
+        """Refuse the request. The hub serves no state, because actors need only the parameters."""
+        answer(Reason.NOTHING_YET)
+
+    # ---------------------------------------------------------------- for the sessions
+
+    def admit(self, session: ServerSession, hello: HubHello, now: float) -> HubWelcome | Refusal:
+        """Check a hello, register the actor if it is valid, and return the reply."""
+        actor = self.actors.get(hello.rank)
+        if refusal := self._claim_rank(hello, actor, self.settings, now):
+            return refusal
+        if actor is None:
+            actor = ActorRecord(hello.rank)
+        if actor.gone:
+            self.event_log.record("peer-back", peer=actor.rank)
+        plan = self.settings.plan
+        with self.lock:
+            self.actors[hello.rank] = session.actor = actor
+            if hello.incarnation != actor.incarnation:
+                actor.incarnation, actor.received = hello.incarnation, 0
+            actor.session, actor.gone = session, False
+            self._departed.discard(actor.rank)
+            held = self.queue.held(actor.rank, actor.incarnation)
+            self.lock.notify_all()
+        return HubWelcome(plan.run_uid, self.settings.identity.incarnation, plan.epoch, actor.received, held)
+
+    def num_held(self, actor: ActorRecord) -> int:
+        """Return the number of queued contributions from the actor's current process."""
+        with self.lock:
+            return len(self.queue.held(actor.rank, actor.incarnation))
+
+    def acquire_buffer(self) -> bytearray:
+        """Return a buffer for an arriving contribution."""
+        with self.lock:
+            return self._buffers.acquire()
+
+    def release_buffer(self, buffer: bytearray) -> None:
+        """Recycle a contribution buffer. Thread-safe."""
+        with self.lock:
+            self._buffers.give_back(buffer)
+
+    def on_contribution(self, actor: ActorRecord, contribution: Contribution) -> None:
+        """Queue a complete contribution and wake the learner."""
+        with self.lock:
+            actor.received = contribution.serial
+            actor.contributions.messages += 1
+            displaced = self.queue.put(contribution)
+            self.lock.notify_all()
+        if displaced is not None:
+            displaced.release()
+
+    def acquire_snapshot(self, serial: int, *, asked: bool) -> PublishedSnapshot | None:
+        """Return the newest snapshot if it is after `serial` and requested or final. The caller must release it."""
+        with self.lock:
+            newest = self.publisher.newest
+            if newest is None or newest.serial <= serial or not (asked or newest.finished):
+                return None
+            return self.publisher.hold(newest)
+
+    def release_snapshot(self, snapshot: PublishedSnapshot) -> None:
+        """Release a snapshot that has been sent or abandoned."""
+        with self.lock:
+            self.publisher.release(snapshot)
+
+    def progress(self) -> Progress:
+        """Return the step counts of the newest snapshot."""
+        with self.lock:
+            return {} if self.publisher.newest is None else dict(self.publisher.newest.progress)
+
+    def on_actor_left(self, actor: ActorRecord, why: Leaving) -> None:
+        """Handle an actor's leave message."""
+        self.event_log.record("peer-gone", peer=actor.rank, reason=why.name.lower())
+        with self.lock:
+            self._departed.add(actor.rank)
+            self.lock.notify_all()
+
+    def on_session_ended(self, session: ServerSession, now: float, why: str) -> None:
+        """Handle the closing of a stream by either side."""
+        self.sessions.discard(session)
+        actor = session.actor
+        if actor is None or actor.session is not session:
+            return
+        if not session.has_left:
+            actor.gone = True
+            self.event_log.record("peer-gone", peer=actor.rank, reason=why)
+        with self.lock:
+            actor.session, actor.ended_at = None, now
+            self.lock.notify_all()
+
+    def record_refusal(self, reason: Reason, rank: int | None, text: str) -> None:
+        """Count a refusal and log it, rate-limited. `rank` is None for an unidentified client."""
+        sender = "an unidentified client" if rank is None else f"rank {rank}"
+        line = f"refusing {sender}: {reason.text} ({text})"
+        self.event_log.record_refusal(reason.name, rank, line, self._transport.now())
+
+    # ---------------------------------------------------------------- for the learner thread
+
+    def take(self) -> Contribution | None:
+        """Remove the next contribution and return its credit to the actor. The caller holds the lock."""
+        contribution = self.queue.take()
+        if contribution is not None:
+            actor = self.actors.get(contribution.rank)
+            if actor is not None and actor.session is not None and actor.incarnation == contribution.incarnation:
+                actor.session.return_credit(contribution.serial)
+        return contribution
+
+    def wake_sessions(self, *, everybody: bool) -> None:
+        """Wake the sessions that have requested parameters, or all sessions if `everybody` is set."""
+        with self.lock:
+            sessions = [actor.session for actor in self.actors.values() if actor.session is not None]
+        for session in sessions:
+            if everybody or session.wants_parameters:
+                session.link.wake()
+
+    def remaining_actors(self) -> set[int]:
+        """Return the plan's actors that have not sent a leave message. The caller holds the lock."""
+        return set(self.settings.actors) - self._departed
+
+    def stats(self) -> GossipStats:
+        """Return a consistent snapshot of the statistics."""
+        with self.lock:
+            present = [self.actors[rank] for rank in sorted(self.actors) if rank in self.settings.actors]
+            live = tuple(actor.rank for actor in present if actor.session is not None)
+            edges = tuple(edge for actor in present for edge in actor.stats())
+            return GossipStats(in_peers=live, out_peers=live, edges=edges, refusals=self.event_log.counts)
