@@ -15,9 +15,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from contenders import BENCHMARKS, SAMPLE_FACTORY_PYTHON, START_SECONDS, Contender, LaunchPlan
-from sleeping_simulators import LEARNERS, SIMULATORS, STEP_SECONDS, Times
+from sleeping_simulators import LEARNERS, SIMULATORS, STEP_SECONDS, TIMINGS, Times
 
+SINGLE: Final = "GALA-PPO, one learner, independent"
 INDEPENDENT: Final = "GALA-PPO, Ring, independent"
+COMPLETE: Final = "GALA-PPO, Complete, independent"
 RING: Final = "GALA-PPO, Ring"
 ONE_PEER: Final = "GALA-PPO, OnePeerExponential"
 SYNCHRONOUS: Final = "PPO"
@@ -41,13 +43,19 @@ class Task(NamedTuple):
     """For eight learners or more."""
     sample_factory_rate: float = 1e-2
     stable_baselines3_rate: float = 3e-3
+    pooled_rate: float = 1e-2
+    """That of one learner with all 64 independent simulators."""
 
     def choose_rate(self, contender: str, learners: int) -> float:
         """Return the learning rate. That of synchronous PPO grows geometrically from one learner to eight."""
         if contender == SYNCHRONOUS:
             share = min(1.0, math.log(learners, LEARNERS))
             return float(f"{self.single_rate ** (1 - share) * self.synchronous_rate**share:.2g}")
-        others = {STABLE_BASELINES3: self.stable_baselines3_rate, SAMPLE_FACTORY: self.sample_factory_rate}
+        others = {
+            SINGLE: self.pooled_rate,
+            STABLE_BASELINES3: self.stable_baselines3_rate,
+            SAMPLE_FACTORY: self.sample_factory_rate,
+        }
         return others.get(contender, self.single_rate)
 
 
@@ -71,19 +79,19 @@ class Entry(NamedTuple):
     max_bytes_per_second: int | None = None
 
 
-def write_run(folder: Path, entry: Entry, times: Times) -> Path:
-    """Write a contender's GalaRun, with the simulators' module beside it."""
-    shutil.copy(BENCHMARKS / "sleeping_simulators.py", folder)
+def describe_run(folder: Path, entry: Entry, times: Times) -> dict[str, Any]:
+    """Return a contender's GalaRun. `SINGLE` has the simulators of all the entry's learners."""
     task, name = TASKS[entry.task], entry.contender
+    learners, is_independent = 1 if name == SINGLE else entry.learners, name in (SINGLE, INDEPENDENT, COMPLETE)
     run = {
         "algorithm": "PPO" if name in (SYNCHRONOUS, STABLE_BASELINES3) else "GALA-PPO",
         "environment": {
-            "id": f"sleeping_simulators:{'make_for_learner' if name == INDEPENDENT else 'SleepingBatch'}",
-            "independent": name == INDEPENDENT,
-            "simulators": SIMULATORS,
+            "id": f"sleeping_simulators:{'make_independent' if is_independent else 'SleepingBatch'}",
+            "independent": is_independent,
+            "simulators": SIMULATORS * entry.learners // learners,
             "kwargs": {"task": entry.task, "folder": str(folder), "times": times},
         },
-        "learners": entry.learners,
+        "learners": learners,
         "totalSteps": 10**9,
         "seed": entry.seed,
         "hyperparameters": {
@@ -95,23 +103,29 @@ def write_run(folder: Path, entry: Entry, times: Times) -> Path:
             "recomputeAdvantages": name != STABLE_BASELINES3,
         },
         "policy": {"initialLogStd": task.initial_log_std},
-        "topology": {"type": "OnePeerExponential" if name == ONE_PEER else "Ring"},
+        "topology": {"type": {ONE_PEER: "OnePeerExponential", COMPLETE: "Complete"}.get(name, "Ring")},
         # Learners wait for the peer timeout for the other contenders to start.
-        "gossip": {"peerTimeoutSeconds": 180, "maxBytesPerSecond": entry.max_bytes_per_second},
+        # The simulators take an index only for their times, so the relay is safe.
+        "gossip": {
+            "peerTimeoutSeconds": 180,
+            "relay": name not in (SYNCHRONOUS, STABLE_BASELINES3) or None,
+            "maxBytesPerSecond": entry.max_bytes_per_second,
+        },
         "worker": {"gpus": 0},
         "evaluation": {"everySteps": 0},
         "code": {"path": "."},
     }
-    file = folder / "run.yaml"
-    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "timed"}, "spec": run}
-    file.write_text(json.dumps(document))
-    return file
+    if seconds := TIMINGS[times].sample_seconds:
+        run["callbacks"] = [{"id": "sleeping_simulators:CostlyUpdates", "kwargs": {"sample_seconds": seconds}}]
+    return {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "timed"}, "spec": run}
 
 
 def start_contender(folder: Path, entry: Entry, times: Times) -> Contender:
     """Start a contender in a new folder. It waits before its first step."""
     folder.mkdir()
-    file = str(write_run(folder, entry, times))
+    shutil.copy(BENCHMARKS / "sleeping_simulators.py", folder)
+    file = str(folder / "run.yaml")
+    Path(file).write_text(json.dumps(describe_run(folder, entry, times)))
     if entry.contender == STABLE_BASELINES3:
         command = [sys.executable, str(BENCHMARKS / "stable_baselines3_sleeping.py"), file]
     elif entry.contender == SAMPLE_FACTORY:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, SupportsFloat
@@ -25,7 +26,7 @@ SIMULATORS: Final = 8
 """Simulators per learner."""
 STEP_SECONDS: Final = 0.15
 
-Times = Literal["even", "uneven", "resets", "slow", "none"]
+Times = Literal["even", "uneven", "resets", "slow", "costly", "none"]
 
 
 class Timing(NamedTuple):
@@ -37,6 +38,8 @@ class Timing(NamedTuple):
     """Times are log-normal around their means. At 0.7, one in a hundred takes four times the mean."""
     slow_factor: float = 1.0
     """The factor on the last learner's times."""
+    sample_seconds: float = 0.0
+    """The time of an optimiser step for each of its samples; see `CostlyUpdates`."""
 
     def count_steps_per_second(self, learners: int, episode_steps: float) -> float:
         """Return the steps per second of a run whose simulators never wait."""
@@ -49,6 +52,7 @@ TIMINGS: Final[dict[Times, Timing]] = {
     "uneven": Timing(reset_seconds=1.0, sigma=0.7, slow_factor=2.0),
     "resets": Timing(reset_seconds=5.0),
     "slow": Timing(slow_factor=10.0),
+    "costly": Timing(reset_seconds=1.0, sigma=0.7, slow_factor=2.0, sample_seconds=5e-4),
     "none": Timing(step_seconds=0.0),
 }
 
@@ -56,14 +60,15 @@ TIMINGS: Final[dict[Times, Timing]] = {
 class TimedSimulator(gym.Wrapper):
     """Records a task's episodes and adds up the time that it should have taken. Continuous actions are in [-1, 1]."""
 
-    def __init__(self, task: str, folder: str, learner: int, times: Times) -> None:
+    def __init__(self, task: str, learner: int, times: Times, record: Callable[[int, float], None]) -> None:
+        """`record` takes each episode's steps and return, which is NaN if the episode was shortened."""
         simulator = gym.make(task).unwrapped
         if isinstance(simulator.action_space, gym.spaces.Box):
             simulator = gym.wrappers.RescaleAction(simulator, np.float32(-1), np.float32(1))
         super().__init__(simulator)
         self._episode_steps = gym.spec(task).max_episode_steps or 0
         self.owed_seconds = 0.0
-        self._folder = Path(folder)
+        self._record = record
         self._timing = TIMINGS[times]
         self._slowness = self._timing.slow_factor if learner == LEARNERS - 1 else 1.0
         self._has_started = False
@@ -86,7 +91,7 @@ class TimedSimulator(gym.Wrapper):
         self._owe(self._timing.step_seconds)
         if terminated or self._steps == self._limit:
             score = self._return if terminated or self._steps == self._episode_steps else math.nan
-            _append(self._folder / "episodes", f"{time.time():.3f} {self._steps} {score:.1f}\n")
+            self._record(self._steps, score)
         return observation, reward, terminated, self._steps == self._limit, info
 
     def _owe(self, mean_seconds: float) -> None:
@@ -97,6 +102,10 @@ class TimedSimulator(gym.Wrapper):
 
 class SleepingSimulator(TimedSimulator):
     """One simulator for a process of its own."""
+
+    def __init__(self, task: str, folder: str, learner: int, times: Times) -> None:
+        self._folder = Path(folder)
+        super().__init__(task, learner, times, partial(_record_episode, self._folder))
 
     def reset(self, **arguments: Any) -> tuple[Any, dict[str, Any]]:
         result = super().reset(**arguments)
@@ -119,7 +128,9 @@ class SleepingBatch(gym.vector.SyncVectorEnv):
         self._trains = num_envs == SIMULATORS  # the check before training makes one
         self._has_started = False
         _stay_absent(self._folder)
-        make = partial(TimedSimulator, task, folder, _find_learner(simulator_index), times)
+        make = partial(
+            TimedSimulator, task, _find_learner(simulator_index), times, partial(_record_episode, self._folder)
+        )
         super().__init__([make] * num_envs, autoreset_mode=gym.vector.AutoresetMode.SAME_STEP)
 
     def step(self, actions: Any) -> Any:
@@ -132,11 +143,32 @@ class SleepingBatch(gym.vector.SyncVectorEnv):
         return result
 
 
-def make_for_learner(task: str, folder: str, times: Times, simulator_index: int) -> TimedSimulator:
-    """Create one of a GALA learner's simulators. That of the check before training neither waits nor sleeps."""
+class CostlyUpdates:
+    """A callback that makes a learner's optimiser steps sleep, as if it had a large network and a core to itself."""
+
+    def __init__(self, sample_seconds: float) -> None:
+        from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient  # Sample Factory has no GALA
+
+        differentiate = NumpyGradient.differentiate
+
+        def differentiate_slowly(gradient: Any, chosen: Any, objective: Any) -> Any:
+            time.sleep(sample_seconds * len(chosen))  # stands for its computation
+            return differentiate(gradient, chosen, objective)
+
+        NumpyGradient.differentiate = differentiate_slowly  # type: ignore[assignment,method-assign]
+
+    def on_start(self, learner: Any) -> None:
+        """Do nothing: a callback needs a hook."""
+
+
+def make_independent(
+    task: str, folder: str, times: Times, simulator_index: int, dense_simulator_index: int
+) -> TimedSimulator:
+    """Create one of GALA's independent simulators. That of the check before training neither waits nor sleeps."""
     _stay_absent(Path(folder))
-    learner = _find_learner(simulator_index)
-    return (TimedSimulator if learner < 0 else SleepingSimulator)(task, folder, learner, times)
+    if _find_learner(simulator_index) < 0:
+        return TimedSimulator(task, 0, times, lambda steps, score: None)
+    return SleepingSimulator(task, folder, dense_simulator_index // SIMULATORS, times)
 
 
 def _find_learner(simulator_index: int) -> int:
@@ -160,6 +192,10 @@ def _wait_for_start(folder: Path, simulators: int) -> None:
     while not (folder / "start").exists():
         time.sleep(STEP_SECONDS)  # another process creates the file
     time.sleep(max(0.0, float((folder / "start").read_text()) - time.time()))  # nobody gets a head start
+
+
+def _record_episode(folder: Path, steps: int, score: float) -> None:
+    _append(folder / "episodes", f"{time.time():.3f} {steps} {score:.1f}\n")
 
 
 def _append(file: Path, text: str) -> None:

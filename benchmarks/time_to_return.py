@@ -2,19 +2,21 @@
 
     python benchmarks/time_to_return.py [--task TASK] [--conditions ...] [--only ...] [--seeds 1 2 3] [--output FILE]
 
-Each contender has 64 `sleeping_simulators`: GALA-PPO and PPO in eight learners, Stable-Baselines3 and Sample Factory in
-a process each. They mostly sleep, so all run side by side, from a common start. Sample Factory gets a core to itself.
+Each contender has 64 `sleeping_simulators`: GALA-PPO in one learner or in eight, PPO in eight, Stable-Baselines3 and
+Sample Factory in a process each. They mostly sleep, so they can run side by side, from a common start; two
+cores hold two of them. Sample Factory gets a core to itself.
 The clock stops when the last 64 training episodes have the task's mean return. The conditions are:
 
     even      every step takes 0.15 s
     uneven    steps and resets take log-normal times with means of 0.15 s and 1 s, and twice that for one learner
     resets    even steps, and every reset takes 5 s
     slow      even steps, but one learner's take ten times as long
+    costly    uneven, and an optimiser step of GALA's takes 0.5 ms for each sample
     losses    even steps; every 60 s a learner is killed, and it starts again 25 s later
 
 Stable-Baselines3 and Sample Factory do not survive the loss of a simulator. They are frozen for the 25 s instead, as if
 they restarted from a checkpoint of that very moment. `ppo_figures` draws the results, with the limit: the time that
-synchronous PPO's steps take at the simulators' full rate.
+the fewest steps of any contender take at the simulators' full rate.
 Requires `pip install -e '.[benchmark,mujoco]'` and `make sample-factory`.
 """
 
@@ -34,10 +36,12 @@ from typing import Final, NamedTuple, cast
 from algorithms import find_worker_pid
 from contenders import Contender, check_dependencies
 from ppo_contenders import (
+    COMPLETE,
     INDEPENDENT,
     ONE_PEER,
     RING,
     SAMPLE_FACTORY,
+    SINGLE,
     STABLE_BASELINES3,
     SYNCHRONOUS,
     TASKS,
@@ -49,13 +53,13 @@ from ppo_contenders import (
 )
 from sleeping_simulators import LEARNERS, Times
 
-CONDITIONS: Final = ("even", "uneven", "resets", "slow", "losses")
+CONDITIONS: Final = ("even", "uneven", "resets", "slow", "costly", "losses")
 LOSS_PERIOD_SECONDS: Final = 60.0
 ABSENCE_SECONDS: Final = 25.0
 """About the time in which a pod starts on a node that has its image."""
 LIMIT_SECONDS: Final = 3000.0
 FROZEN: Final = (STABLE_BASELINES3, SAMPLE_FACTORY)
-CONTENDERS: Final = (INDEPENDENT, RING, ONE_PEER, SYNCHRONOUS, *FROZEN)
+CONTENDERS: Final = (SINGLE, INDEPENDENT, COMPLETE, RING, ONE_PEER, SYNCHRONOUS, *FROZEN)
 
 
 class Result(NamedTuple):
@@ -83,7 +87,7 @@ def lose_learner(name: str, contender: Contender, rank: int, until: float) -> No
         contender.freeze()
     else:
         (contender.folder / "absent").write_text(str(until))
-        os.kill(find_worker_pid(contender.folder / "runs" / "timed", rank), signal.SIGKILL)
+        os.kill(find_worker_pid(contender.folder / "runs" / "timed", 0 if name == SINGLE else rank), signal.SIGKILL)
 
 
 @contextlib.contextmanager
@@ -101,6 +105,7 @@ def choosing_cores(name: str, names: list[str]) -> Iterator[None]:
 def race(task: str, condition: str, seed: int, names: list[str], options: argparse.Namespace) -> list[Result]:
     """Run the contenders side by side until each has reached the threshold. `options` are the command line's."""
     learners, rate = options.learners, options.rate
+    names = [name for name in names if condition != "costly" or name not in FROZEN]
     times = cast("Times", "even" if condition == "losses" else condition)
     rates = {name: rate or TASKS[task].choose_rate(name, learners) for name in names}
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:

@@ -16,6 +16,7 @@ spec:
     totalSteps: 10000000
     hyperparameters: {learningRate: 1.4e-3}
     diagnostics: {everyUpdates: 100}
+    gossip: {relay: false}
     evaluation: {everySteps: 0, episodes: 10}
   matrix:
     topology: [Ring, Exponential]
@@ -41,6 +42,7 @@ spec:
         entropyCoefficient: 0
         normalizeRewards: false  # as in the published runs
       diagnostics: {everyUpdates: 10}
+      gossip: {relay: false}
       evaluation: {everySteps: 0, episodes: 5}
     matrix: {learners: [4, 8], seed: [1..3]}
 

@@ -15,6 +15,7 @@ spec:
     totalSteps: 10000000
     hyperparameters: {learningRate: 1.4e-3}
     diagnostics: {everyUpdates: 100}
+    gossip: {relay: false}
     evaluation: {everySteps: 0, episodes: 10}
   matrix:
     algorithm: [GALA-A2C, A2C]
@@ -36,6 +37,7 @@ spec:
         entropyCoefficient: 0
         normalizeRewards: false  # as in the published runs
       diagnostics: {everyUpdates: 20}
+      gossip: {relay: false}
       evaluation: {everySteps: 0, episodes: 5}
     matrix: {seed: [1..10]}
 
@@ -45,5 +47,6 @@ spec:
       learners: 2
       totalSteps: 3000
       diagnostics: {everyUpdates: 5}
+      gossip: {relay: false}
       evaluation: {everySteps: 0, episodes: 1}
     matrix: {seed: [1]}

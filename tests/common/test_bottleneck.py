@@ -3,6 +3,7 @@
 import pytest
 
 from gala.display.bottleneck import find_bottleneck
+from gala.formats.notices import WAITS_FOR_SIMULATORS, Notice
 from gala.formats.worker_status import TimeShares, WorkerStatus
 
 
@@ -11,8 +12,10 @@ def learner(*shares, gpu=None):
 
 
 def test_the_bottleneck_is_the_largest_mean_share():
-    found = find_bottleneck([learner(0.8, 0.1, 0.1, 0, gpu=0.1), learner(0.2, 0.1, 0.6, 0.1, gpu=0.3), WorkerStatus()])
-    assert str(found).startswith("simulators (50% of the time): give the learners more CPU")
+    found = find_bottleneck(
+        [learner(0.8, 0.1, 0.1, 0, gpu=0.1), learner(0.2, 0.1, 0.6, 0.1, gpu=0.3), WorkerStatus()], {}, ()
+    )
+    assert str(found).startswith("simulators (50% of the time): ")
     assert found.describe_shares() == "simulators 50%, acting 10%, learning 35%, gossip 5%; GPU utilisation 20%"
 
 
@@ -26,7 +29,7 @@ def test_the_bottleneck_is_the_largest_mean_share():
     ],
 )
 def test_the_advice_depends_on_the_bottleneck_and_the_gpu(document, name, advice):
-    found = find_bottleneck([document])
+    found = find_bottleneck([document], {}, ())
     assert found.name == name
     assert advice in found.advice
 
@@ -36,4 +39,23 @@ def test_the_advice_depends_on_the_bottleneck_and_the_gpu(document, name, advice
     [WorkerStatus(), WorkerStatus.read({"timeShares": {"acting": 1}}), learner(2, 0, 0, 0), learner(0, 0, 0, 0)],
 )
 def test_missing_or_malformed_shares_name_no_bottleneck(document):
-    assert find_bottleneck([document]) is None
+    assert find_bottleneck([document], {}, ()) is None
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "environment", "advice"),
+    [
+        ("GALA-PPO", {"id": "shop:Shop"}, "environment.independent"),
+        ("GALA-A2C", {"id": "shop:Shop"}, "environment.processes"),
+        ("GALA-PPO", {"id": "shop:Shop", "independent": True}, "CPU cores"),
+        ("GALA-A2C", {"id": "ALE/Pong-v5"}, "CPU cores"),
+    ],
+)
+def test_cores_are_advised_only_for_simulators_that_can_use_them_and_a_learners_notice_wins(
+    algorithm, environment, advice
+):
+    learners, spec = [learner(0.9, 0.1, 0, 0)], {"algorithm": algorithm, "environment": environment}
+    found = find_bottleneck(learners, spec, ()).advice
+    assert advice in found
+    assert ("CPU cores" in found) == (advice == "CPU cores")
+    assert find_bottleneck(learners, spec, [Notice(WAITS_FOR_SIMULATORS, "measured")]).advice == "measured"

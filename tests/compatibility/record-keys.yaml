@@ -190,3 +190,7 @@
       globalSteps, human, learners, network, network.description, network.name, network.parameters, notices, run,
       schema, seed, sha256, spec, uid, versions, versions.ale_py, versions.gala, versions.gymnasium, versions.numpy,
       versions.python, versions.torch, wallSeconds]
+'dbe1425a':  # beyond those of f0dba93f
+  GALA-A2C: {}
+  GALA-PPO:
+    train: [updateKl]

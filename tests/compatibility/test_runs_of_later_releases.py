@@ -24,6 +24,7 @@ RUNS = {
     "a2f1c27c": ("momentum", "ppo", "a3c", "stored", "notebook"),
     "387e7f80": ("outer", "synchronous", "frozen", "stored"),
     "f0dba93f": ("window", "sde", "stored"),
+    "dbe1425a": ("independent", "auxiliary"),
 }
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
 STOPPED = ("f0dba93f", "window")
@@ -133,6 +134,12 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
         assert [record["measures"]["starts"] for record in read_records(run) if "measures" in record][-1] >= 2
     if (release, name) == ("f0dba93f", "stored"):
         assert open_plan(run).spec.environment.conventions == UNWRAPPED
+    if name == "independent":
+        assert "mode: rolling window, independent simulators" in (run / "learner-0/log.txt").read_text()
+    if name == "auxiliary":
+        assert [record for record in read_records(run) if record["kind"] == "train"][-1]["measures"][
+            "auxiliaryLoss"
+        ] > 0
     if name == "frozen":
         before, after = (
             load_file(folder / "final/model.safetensors") for folder in (HERE / "runs-387e7f80/frozen", run)

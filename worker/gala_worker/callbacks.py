@@ -68,7 +68,7 @@ class Context:
 
     @property
     def steps(self) -> int:
-        """The steps of all learners, as far as this one knows. A rollout counts once its update is made."""
+        """The steps of all learners, as far as this one knows. A whole rollout counts once its update is made."""
         return self._parts.counters.global_steps
 
     @property

@@ -36,7 +36,6 @@ from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.plan_file import PlanFile, describe_conventions
 from gala_worker.rollout import Collector, RolloutInterrupted
-from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.startup import fetch_other_states, load_frozen_tensors
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.system import stop_signals
@@ -52,6 +51,7 @@ from gala_worker.training.endless_episodes import EndlessEpisodes
 from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
 from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.skipped_updates import SkippedUpdates
+from gala_worker.training.slow_learners import SlowLearnerCheck
 from gala_worker.training.waiting import WaitingCheck
 from gala_worker.transport.grpc.tls import MutualTls
 
@@ -60,7 +60,7 @@ log = logging.getLogger(__name__)
 TICK_SECONDS = 1.0
 """Interval at which the plan file is polled and /status is refreshed."""
 RECORD_SECONDS = 5.0
-"""Longest interval between `train` records in metrics.jsonl, unless updates are slower."""
+"""Longest interval between `train` records in metrics.jsonl, unless whole rollouts are slower."""
 MEASURE_EVERY_UPDATES = 20
 """Interval at which the update norm is measured; measuring costs a pass over the parameters."""
 
@@ -107,7 +107,8 @@ class Learner:
         """None unless this rank acts with a policy."""
         self._waiting: WaitingCheck | None = None
         """None unless this rank's simulators could be independent."""
-        self._next_record = 0.0
+        self._next_record, self._next_report = 0.0, math.inf
+        """The times of the next `train` record, and of the next report from within an update."""
         self._algorithm = agent.make_algorithm(
             Setup(
                 plan=plan,
@@ -121,6 +122,7 @@ class Learner:
                 make_state=self._serialize_state,
                 take_state=self._take_state,
                 on_superseded=partial(exit_superseded, config.rank),
+                traits=agent.traits,
                 tls=tls,
             )
         )
@@ -132,6 +134,7 @@ class Learner:
         )
         monitor.telemetry.network = describe_network(agent.flat.schema)
         self._avoided_success = AvoidedSuccess(plan.spec.environment, monitor.notices)
+        self._slow_learners = SlowLearnerCheck(config.rank, monitor.notices)
         self._callbacks = Callbacks(plan.spec, monitor.notices.add)
         if storage:
             storage.keep_trying(monitor.metrics.paused)
@@ -166,6 +169,7 @@ class Learner:
             self._start_training(training, generator_state)
             with suppress(RolloutInterrupted):
                 self._train()
+            self._algorithm.refresh_progress()  # the run may have reached its total steps during a stopped rollout
             self._finish()
         return True
 
@@ -223,10 +227,10 @@ class Learner:
             self._generator = self._collector.generator
             if isinstance(self._agent, Agent):
                 self._checks = self._agent.make_checks(self._collector, self.monitor.notices)
-                self._waiting = self._agent.make_waiting_check(self._algorithm, self.monitor.notices)
+            self._collector.while_waiting = self._while_waiting
             if self._plan.spec.callbacks:
                 self._collector.after_rollout = self._after_rollout
-            if self._callbacks.changes_rewards and isinstance(self._collector, StreamingCollector):  # PPO's
+            if self._callbacks.changes_rewards:
                 self._collector.training_rewards = self._callbacks.compute_rewards
             if self._collector.max_episode_steps is None:
                 self._endless = EndlessEpisodes(self._plan.spec.environment, self._counters, self.monitor.notices)
@@ -238,6 +242,8 @@ class Learner:
         self.monitor.training_since = time.monotonic()
         self._algorithm.begin(self._collector, self._counters)
         self.monitor.telemetry.publish(self._counters, self._algorithm.stats())
+        if isinstance(self._agent, Agent) and self._collector is not None:
+            self._waiting = self._agent.make_waiting_check(self._algorithm, self.monitor.notices, self._counters.steps)
         self._announce_setup()
         self.monitor.telemetry.state = "training"
         self.monitor.metrics.event(
@@ -252,17 +258,32 @@ class Learner:
         )
 
     def _after_rollout(self) -> None:
-        assert self._collector is not None
-        episodes = self._collector.pop_episodes()
+        self._take_episodes()
+        self._callbacks.after_rollout()
+
+    def _take_episodes(self) -> None:
+        """Pass on the episodes that have ended since the last call."""
+        episodes = (self._collector or self._algorithm).pop_episodes()
         self.monitor.telemetry.on_update(None, episodes, self._counters)
         self._avoided_success.add(episodes)
-        self._callbacks.after_rollout(episodes)
+        self._callbacks.add_episodes(episodes)
+
+    def _announce_mode(self) -> None:
+        """Log the mode if it has changed, and publish what the run's file asks for in vain."""
+        mode, _, warnings = self._algorithm.decision
+        if mode != self.monitor.telemetry.mode:
+            log.info("mode: %s", mode)
+            self.monitor.telemetry.mode = mode
+            self.monitor.telemetry.window.by_simulator.is_balanced = mode.stepping == "independent"
+            for warning in warnings:
+                self.monitor.notices.add(warning)
 
     def _announce_setup(self) -> None:
         """Log the network, and publish the notices on the treatment of the environment."""
         if (network := self.monitor.telemetry.network) is not None:
             log.info("network: %s", worker_status.network({worker_status.NETWORK: network}))
             self.monitor.metrics.event("network", **network)
+        self._announce_mode()
         self.monitor.notices.add(describe_conventions(self._plan))
         if isinstance(self._agent, Agent) and self._agent.sees_images:
             self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
@@ -278,11 +299,20 @@ class Learner:
         self._warnings.publish(self.monitor.notices)
 
     def _between_steps(self) -> None:
-        """Beat and check the stop flag. With slow simulators, a rollout can outlast the hang and stop timeouts."""
+        """Record a sign of life. With slow simulators, a rollout can outlast the hang and stop timeouts."""
         self.monitor.heartbeat.beat()
         self.monitor.stalls.on_step()
+        self._while_waiting()
+
+    def _while_waiting(self) -> None:
+        """Check the stop flag, and report the progress of an update that takes long."""
         if self._stop.is_set():
             raise RolloutInterrupted
+        if (now := time.monotonic()) >= self._next_report:
+            self._algorithm.refresh_progress()
+            self._take_episodes()
+            self.monitor.telemetry.on_update(update := self._algorithm.peek_update(), (), self._counters)
+            self._tick(now, may_record=update is not None)
 
     def _train(self) -> None:
         """Step the algorithm until the run is complete, this rank is removed from the plan, or a stop is requested."""
@@ -294,15 +324,14 @@ class Learner:
         if self._checkpoints:
             self._checkpoints.set_plan(self._plan, counters)
         self.monitor.stalls.start(counters.updates)
+        self._next_report = time.monotonic() + TICK_SECONDS
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
-            self.monitor.telemetry.window.by_simulator.is_balanced = algorithm.steps_independently
             update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
             skipped.check_update(update, self._collector, counters)
-            episodes = self._collector.pop_episodes() if self._collector else algorithm.pop_episodes()
-            self.monitor.telemetry.on_update(update, episodes, counters)
-            self._avoided_success.add(episodes)
-            if has_callbacks and update is not None:
-                self._callbacks.after_update(episodes)
+            if not (has_callbacks and self._collector):  # otherwise later episodes wait for the next `on_rollout`
+                self._take_episodes()
+            self.monitor.telemetry.on_update(update, (), counters)
+            self._callbacks.after_update(is_made=update is not None)
             if self._checks:
                 self._checks.after_update()
             algorithm.answer_state_requests()
@@ -344,21 +373,27 @@ class Learner:
             )
         self._algorithm.on_saved()
 
-    def _tick(self, now: float) -> None:
+    def _tick(self, now: float, *, may_record: bool = True) -> None:
         """Log the algorithm's events, refresh /status, and write a `train` record if one is due."""
+        # Later than the next tick between short updates, so that those have no reports from within.
+        self._next_report = now + 1.5 * TICK_SECONDS
+        pending_steps = self._collector.pending_steps if self._collector else 0
+        self._announce_mode()
         for event in self._algorithm.events():
             self.monitor.metrics.event(**event)
         self._warnings.publish(self.monitor.notices)
         if self._endless:
             self._endless.check(self._counters)
-        if self._waiting:
-            self._waiting.check(self._counters.updates)
+        if self._waiting and not pending_steps:
+            self._waiting.check(self._counters.steps)
+        if self._algorithm.mode.could_relay:
+            self._slow_learners.check(self._counters.progress, time.monotonic())
         stats = self._algorithm.stats()
-        self.monitor.telemetry.publish(self._counters, stats)
+        self.monitor.telemetry.publish(self._counters, stats, pending_steps)
         self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.
         is_due = now >= self._next_record or self.monitor.telemetry.has_advanced(self._counters)
-        if is_due and self._counters.updates:
+        if is_due and may_record and (self._counters.updates or self.monitor.telemetry.update):
             self._next_record = now + RECORD_SECONDS
             self.monitor.metrics.train(self.monitor.telemetry.record(self._counters, stats, self._agent.flat.trainable))
 

@@ -131,9 +131,10 @@ MOVES: Final = Moves(
         "gala_worker.algorithms.algorithm": {"Acting": "PolicySetup", "Outcome": "UpdateResult"},
         "gala_worker.algorithms.assembly": {"Assembly": "GroupBuilder", "SLOW_FACTOR": "TIMEOUT_FACTOR"},
         "gala_worker.algorithms.gala": {
-            "GATHER_SECONDS": "START_BARRIER_SECONDS",
+            "CAUGHT_UP_MIXES": "gala_worker.algorithms.ring:CAUGHT_UP_MIXES",
+            "GATHER_SECONDS": "gala_worker.algorithms.ring:START_BARRIER_SECONDS",
             "Gossiping": "GossipAlgorithm",
-            "LATE_SECONDS": "LATE_JOIN_SECONDS",
+            "LATE_SECONDS": "gala_worker.algorithms.gossiping:LATE_JOIN_SECONDS",
         },
         "gala_worker.algorithms.hub": {"Octets": "BytesLike"},
         "gala_worker.algorithms.hub.attendance": {"Attendance": "ClientConnection", "Parcel": "PendingUpload"},
@@ -400,7 +401,7 @@ MOVES: Final = Moves(
             }
         },
         "gala_worker.algorithms.custom": {"CustomLearner": {"kept": "checkpoint_tensors"}},
-        "gala_worker.algorithms.gala": {
+        "gala_worker.algorithms.gossiping": {
             "GossipAlgorithm": {"answer_joiners": "answer_state_requests", "saved": "on_saved"}
         },
         "gala_worker.baselines.parameter_server.a3c": {"ActorLearner": {"take": "sync_parameters"}},

@@ -174,6 +174,7 @@ class LearnerStatus(Record):
     device: str | None = field("Device that it computes on, such as cpu or cuda:0.", maxLength=MAX_DEVICE)
     gpu_problem: str | None = field("Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE)
     steps: Count64 | None = field("Environment steps of this learner.")
+    pending_steps: Count64 | None = field("Its steps in a rollout in progress, which count once they are learned from.")
     steps_per_second: Number | None = field("Environment steps per second of this learner.")
     sent_bytes_per_second: Number | None = field("Payload that it sends to other ranks, in bytes per second.")
     mean_return: Number | None = field("Mean return of its recent episodes.")
@@ -357,6 +358,9 @@ class RunStatus(Record):
         " files are served only with the run's token. A run keeps those that it started with; absent = it started"
         " under an earlier operator.",
         maxItems=16,
+    )
+    mode: str | None = field(
+        "How the learners update, step and mix, with the cause of each fallback.", maxLength=MAX_CAUSE
     )
     network: str | None = field("The policy network and its number of parameters.", maxLength=MAX_CAUSE)
     notices: list[OnErrorOmit[_Notice]] | None = field(

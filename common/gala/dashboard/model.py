@@ -55,7 +55,7 @@ class RunRow:
             algorithm=snapshot.algorithm,
             environment=snapshot.environment,
             learners=len(snapshot.learners),
-            steps=snapshot.global_steps,
+            steps=snapshot.made_steps,
             total_steps=snapshot.total_steps,
             steps_per_second=snapshot.steps_per_second if is_training else None,
             sent_bytes_per_second=sum(sent) if sent and is_training and not snapshot.blockers else None,

@@ -1,13 +1,17 @@
-"""Names a run's bottleneck from its learners' time shares, for `gala status` and the report."""
+"""Names a run's bottleneck from its learners' time shares, for `gala status`, the dashboard and the report."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
+from gala.algorithms import GALA_PPO
+from gala.formats.notices import WAITS_FOR_SIMULATORS, Notice
 from gala.formats.worker_status import TimeShares
+from gala.spec.defaults import names_atari_game
+from gala.support.safe_json import mapping, text
 
 BUSY_GPU: Final = 0.8
 """The utilisation from which more learners on a GPU gain little."""
@@ -23,6 +27,7 @@ class Bottleneck:
     """The mean over the learners."""
     gpu_utilization: float | None
     """The mean over the learners that report one, 0 to 1."""
+    simulator_advice: str
 
     @property
     def share(self) -> float:
@@ -35,7 +40,7 @@ class Bottleneck:
         if self.name == "gossip":
             return "the learners exchange data or wait for each other; look for a slow learner or a slow network"
         if self.name == "simulators":
-            return "give the learners more CPU cores, or add learners"
+            return self.simulator_advice
         if self.gpu_utilization is None:
             return "add learners and CPU cores, or use a GPU if the network is large"
         if self.gpu_utilization >= BUSY_GPU:
@@ -61,12 +66,26 @@ class Usage(Protocol):
     def gpu_utilization(self) -> float | None: ...
 
 
-def find_bottleneck(learners: Collection[Usage]) -> Bottleneck | None:
-    """Return the bottleneck of a run, or None if no learner has measured its time."""
+def find_bottleneck(
+    learners: Collection[Usage], spec: Mapping[str, Any], notices: Iterable[Notice]
+) -> Bottleneck | None:
+    """Return the bottleneck of a run, or None if no learner has measured its time. `spec` need not be valid."""
     measured = [each.time_shares for each in learners if each.time_shares is not None and any(each.time_shares)]
     if not measured:
         return None
     mean = TimeShares(*map(fmean, zip(*measured, strict=True)))
     gpus = [each.gpu_utilization for each in learners if each.gpu_utilization is not None]
     name = TimeShares._fields[mean.index(max(mean))]
-    return Bottleneck(name=name, shares=mean, gpu_utilization=fmean(gpus) if gpus else None)
+    advice = next((each.message for each in notices if each.kind == WAITS_FOR_SIMULATORS), _advise_on_simulators(spec))
+    return Bottleneck(name=name, shares=mean, gpu_utilization=fmean(gpus) if gpus else None, simulator_advice=advice)
+
+
+def _advise_on_simulators(spec: Mapping[str, Any]) -> str:
+    """Return the advice while no learner has measured what independent simulators would gain."""
+    environment = mapping(spec, "environment")
+    is_async = text(environment, "kwargs", "vectorization_mode") == "async"
+    is_atari = names_atari_game(text(environment, "id")) and not environment.get("wrappers")
+    if is_async or is_atari or environment.get("independent") or environment.get("processes"):
+        return "add learners, and more CPU cores if the simulators compute"
+    field = "independent" if text(spec, "algorithm") == GALA_PPO else "processes"
+    return f"they step in the learner's process; add learners, or set spec.environment.{field} if a step is slow"

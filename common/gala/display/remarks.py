@@ -1,4 +1,4 @@
-"""Lines that are shown once per run: its network and its notices. No I/O."""
+"""Lines that are shown once per run: its network, its mode and its notices. No I/O."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import Any, Final
 
 from gala.formats import worker_status
 from gala.formats.notices import read_notices
+from gala.support.safe_json import text
 
 NETWORK_PREFIX: Final = "network: "
+MODE_PREFIX: Final = "mode: "
 NOTICE_PREFIX: Final = "notice: "
 
 
@@ -19,9 +21,16 @@ def list_remarks(document: Mapping[str, Any], messages: dict[str, str] | None = 
         messages: the first message by `Notice.key`, which is updated. Learners' notices of one kind then give one line.
     """
     first = {} if messages is None else messages
-    network = " ".join(worker_status.network(document).split())
     notices = (format_notice(first.setdefault(notice.key, notice.message)) for notice in read_notices(document))
-    return [*([NETWORK_PREFIX + network] if network else []), *notices]
+    mode = text(document, worker_status.MODE, "description")
+    return [*describe_setup(worker_status.network(document), mode), *notices]
+
+
+def describe_setup(network: str, mode: str) -> list[str]:
+    """Return a line for each of the two that is known."""
+    return [
+        prefix + " ".join(words.split()) for prefix, words in ((NETWORK_PREFIX, network), (MODE_PREFIX, mode)) if words
+    ]
 
 
 def format_notice(notice: str) -> str:

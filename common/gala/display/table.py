@@ -46,6 +46,8 @@ class LearnerRow:
     """A worker's state (starting, training, waiting, stopping, finished), the supervisor's phase, silent, stalled."""
     steps: int | None = None
     """The steps of this learner alone."""
+    pending_steps: int = 0
+    """The part of `steps` that is in a rollout in progress."""
     steps_per_second: float | None = None
     mean_return: float | None = None
     """The mean raw return of its recent episodes."""
@@ -70,7 +72,7 @@ class LearnerRow:
         fields: dict[str, Any] = {
             "rank": status.rank,
             "state": "stalled" if status.stalled_seconds else status.state or "training",
-            "steps": status.steps if has_figures else None,
+            "steps": status.steps + status.pending_steps if has_figures else None,
             "steps_per_second": status.steps_per_second if has_figures else None,
             "detail": status.complaints[-1].message if status.complaints else "",
             **{name: getattr(status, name) for name in _REPORTED},
@@ -84,7 +86,7 @@ class LearnerRow:
 
 
 _REPORTED: Final = (
-    *("mean_return", "staleness", "disagreement", "sent_bytes_per_second"),
+    *("pending_steps", "mean_return", "staleness", "disagreement", "sent_bytes_per_second"),
     *("time_shares", "gpu_utilization", "out_peers", "is_isolated"),
 )
 
@@ -142,15 +144,21 @@ class RunSnapshot:
         return math.fsum(known) / len(known) if known else None
 
     @property
+    def made_steps(self) -> int:
+        """`global_steps`, and the steps of the rollouts in progress as far as the run needs them."""
+        pending = sum(row.pending_steps for row in self.learners if row.state in ACTIVE_STATES)
+        return max(self.global_steps, min(self.global_steps + pending, self.total_steps))
+
+    @property
     def eta_seconds(self) -> float | None:
         """The remaining time at the current throughput; None while that is zero."""
         rate = self.steps_per_second
-        return max(0, self.total_steps - self.global_steps) / rate if rate > 0 else None
+        return max(0, self.total_steps - self.made_steps) / rate if rate > 0 else None
 
     @property
     def share(self) -> float:
         """The completed fraction of the total steps, in [0, 1]."""
-        return min(1.0, self.global_steps / max(1, self.total_steps))
+        return min(1.0, self.made_steps / max(1, self.total_steps))
 
     @property
     def num_active(self) -> int:
@@ -193,7 +201,7 @@ def build_live_view(snapshot: RunSnapshot, max_rows: int = 1024) -> RenderableTy
         Text(format_return(snapshot), style="magenta"),
         Text(f"ETA {format_duration(snapshot.eta_seconds)}"),
     )
-    so_far = f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} steps"
+    so_far = f"{format_count(snapshot.made_steps)} of {format_count(snapshot.total_steps)} steps"
     hint = snapshot.note or snapshot.hint
     footer = Text(f"{so_far} in {format_duration(snapshot.wall_seconds)}; ").append(
         hint, "yellow" if snapshot.note else "dim"
@@ -224,7 +232,7 @@ def format_progress_line(snapshot: RunSnapshot) -> str:
     learners = f"{snapshot.num_active or finished} of {len(snapshot.learners)} learners"
     learners += " finished" if finished and not snapshot.num_active else ""
     return snapshot.evaluation or (
-        f"{format_count(snapshot.global_steps)} of {format_count(snapshot.total_steps)} steps "
+        f"{format_count(snapshot.made_steps)} of {format_count(snapshot.total_steps)} steps "
         f"({snapshot.share:.1%}), {format_count(snapshot.steps_per_second)}/s, "
         f"{format_return(snapshot)}, "
         f"{learners}, ETA {format_duration(snapshot.eta_seconds)}"

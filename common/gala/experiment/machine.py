@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from gala.display.remarks import NETWORK_PREFIX, NOTICE_PREFIX
+from gala.display.remarks import MODE_PREFIX, NETWORK_PREFIX, NOTICE_PREFIX
 from gala.experiment.backend import RunStatus
 from gala.experiment.folder import ExperimentFolder
 from gala.experiment.matrix import PlannedRun
@@ -47,7 +47,7 @@ class LocalBackend:
         found = self._folder.read_status(run)
         if code is None:
             events = (line.partition(" ")[2] for line in process.last_lines())  # without the time
-            remarks = tuple(event for event in events if event.startswith((NETWORK_PREFIX, NOTICE_PREFIX)))
+            remarks = tuple(event for event in events if event.startswith((MODE_PREFIX, NETWORK_PREFIX, NOTICE_PREFIX)))
             return RunStatus(state="running", steps=found.steps, wall_seconds=found.wall_seconds, remarks=remarks)
         del self._processes[run.name]
         self._slots.pop(run.name, None)

@@ -22,6 +22,8 @@ EVENT_KIND: Final = "noticeKind"
 GENERAL: Final = "General"
 ENVIRONMENT_ON_GPU: Final = "EnvironmentOnGPU"
 """The kind of notice on which the operator gives the final evaluation a GPU."""
+WAITS_FOR_SIMULATORS: Final = "LearnerWaitsForSimulators"
+"""The kind of notice that recommends independent simulators."""
 MAX_NOTICES: Final = 16
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64

@@ -31,6 +31,8 @@ MEAN_RETURN: Final = "meanReturn"
 SUCCESS_RATE: Final = "successRate"
 INFO: Final = "info"
 NETWORK: Final = "network"
+MODE: Final = "mode"
+PENDING_STEPS: Final = "pendingSteps"
 STALENESS_UPDATES: Final = "stalenessUpdates"
 RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
 IN_PEERS: Final = "inPeers"
@@ -164,6 +166,8 @@ class WorkerStatus:
     epoch: int = 0
     """Of the plan that the learner follows."""
     steps: int = 0
+    pending_steps: int = 0
+    """Those of its whole rollout in progress. They count once it has learned from them, and a stop discards them."""
     global_steps: int = 0
     """Steps of all learners, as far as this one knows."""
     total_steps: int = 0
@@ -199,6 +203,8 @@ class WorkerStatus:
     """The share of recent time, 0 to 1, in which its GPU ran a kernel of any process."""
     network: str = ""
     """See the function `network`."""
+    mode: str = ""
+    """The description of its `Mode`."""
     notices: tuple[Notice, ...] = ()
     complaints: tuple[Notice, ...] = ()
     storage: StorageStatus | None = None
@@ -220,6 +226,7 @@ class WorkerStatus:
             start=Start(origin, began) if origin in get_args(Origin) and began is not None else None,
             epoch=count(get(EPOCH)) or 0,
             steps=count(get(STEPS)) or 0,
+            pending_steps=count(get(PENDING_STEPS)) or 0,
             global_steps=count(get(GLOBAL_STEPS)) or 0,
             total_steps=count(get(TOTAL_STEPS)) or 0,
             steps_per_second=number(get(STEPS_PER_SECOND)) or 0.0,
@@ -241,6 +248,7 @@ class WorkerStatus:
             time_shares=TimeShares.read(get(TIME_SHARES)),
             gpu_utilization=read_fraction(get(GPU_UTILIZATION)),
             network=network(answer),
+            mode=text(get(MODE), "description")[:MAX_CAUSE],
             notices=read_notices(answer),
             complaints=read_complaints(answer),
             storage=storage(answer),

@@ -12,7 +12,7 @@ from gala import names
 from gala.algorithms import GALA_A2C
 from gala.crd.status_schema import ENDED, GPU_UNUSED, ConditionType, LastFailure, LearnerStatus, RunStatus
 from gala.display.bottleneck import find_bottleneck
-from gala.display.remarks import NETWORK_PREFIX, list_remarks
+from gala.display.remarks import describe_setup, list_remarks
 from gala.display.table import (
     LOST_STATES,
     LearnerRow,
@@ -196,9 +196,9 @@ class RunView:
 
     @property
     def remarks(self) -> list[str]:
-        """The lines about the run's network and its notices."""
-        network = _text(self.status, "network")  # one line here, unlike in a worker's status
-        return [*([NETWORK_PREFIX + network] if network else []), *list_remarks(self.status)]
+        """The lines about the run's network, its mode and its notices."""
+        # Each is one line here, unlike in a worker's status.
+        return [*describe_setup(_text(self.status, "network"), _text(self.status, "mode")), *list_remarks(self.status)]
 
     @property
     def missing_score(self) -> str:
@@ -325,7 +325,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         availability: replaces the plain `gala fetch` after the final model's scores; see `ModelAvailability.describe`.
     """
     shown = build_snapshot(run, now)
-    total = f"{shown.global_steps:,} of {shown.total_steps:,} steps"
+    total = f"{shown.made_steps:,} of {shown.total_steps:,} steps"
     setup = shown.topology if shown.topology.startswith(run.algorithm) else f"{run.algorithm}, {shown.topology}"
     lines = [
         f"{run.name}: {run.state}" + (f", {run.message}" if run.message else ""),
@@ -342,7 +342,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         is_available = run.recorded.condition("StorageAvailable").status
         health = {"True": ", available", "False": ", unavailable"}.get(is_available, "")
         lines.append(f"  storage      {run.storage_uri}{'' if run.ended else health}")
-    if bottleneck := find_bottleneck(shown.learners):
+    if bottleneck := find_bottleneck(shown.learners, run.spec, read_notices(run.status)):
         lines += [f"  time shares  {bottleneck.describe_shares()}", f"  bottleneck   {bottleneck}"]
     lines += [f"  {label:<12} {words}" for label, _, words in (remark.partition(": ") for remark in run.remarks)]
     if not run.observed:
@@ -434,7 +434,8 @@ def _build_rows(run: RunView) -> list[LearnerRow]:
         row = LearnerRow(
             rank=entry.rank or 0,
             state=state,
-            steps=entry.steps,
+            steps=None if entry.steps is None else entry.steps + (entry.pending_steps or 0),
+            pending_steps=entry.pending_steps or 0,
             steps_per_second=entry.steps_per_second,
             mean_return=entry.mean_return,
             staleness=entry.staleness,

@@ -149,9 +149,14 @@ def get_network(run: Run) -> str:
 
 
 def get_notices(run: Run) -> list[str]:
+    """Return the messages of `read_notices`."""
+    return [notice.message for notice in read_notices(run)]
+
+
+def read_notices(run: Run) -> list[notices.Notice]:
     """Return the distinct notices of the learners and of the final evaluation."""
     of_learners = filter(None, (notices.read_event(event) for one in run.learners for event in one.events))
-    return [notice.message for notice in notices.select_notices((*of_learners, *notices.read_notices(run.card)))]
+    return notices.select_notices((*of_learners, *notices.read_notices(run.card)))
 
 
 def get_evaluation_error(run: Run) -> str:

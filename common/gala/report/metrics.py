@@ -126,7 +126,11 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
             for i, process in enumerate(processes)
         ]
         series.append(Series(xs, ys, until))
-    return combine(series, thin(places, limit))
+    # The curve begins when the learners that report at about the same time have all done so. Their order means nothing.
+    first = min(series, key=lambda each: each.x[0])
+    second = first.x[1] if len(first.x) > 1 else math.inf
+    start = max(each.x[0] for each in series if each.x[0] < second)
+    return combine(series, thin([at for at in places if not first.x[0] <= at < start], limit))
 
 
 def combine(series: Sequence[Series], places: Iterable[float]) -> list[Point]:

@@ -33,10 +33,14 @@ _ATARI: Final = re.compile(
 )
 
 
+def names_atari_game(environment_id: str) -> bool:
+    """Return whether an id is that of an Atari game. `Blackjack` alone is Gymnasium's card game."""
+    return _ATARI.fullmatch(environment_id) is not None and environment_id != "Blackjack"
+
+
 def trains_on_images(spec: Mapping[str, Any]) -> bool:
     """Return whether a spec, which need not be valid, names an Atari game or the network for images."""
-    name = text(spec, "environment", "id")
-    is_atari = _ATARI.fullmatch(name) is not None and name != "Blackjack"  # alone, that is Gymnasium's card game
+    is_atari = names_atari_game(text(spec, "environment", "id"))
     return is_atari or at(spec, "policy", "network") == "nature-32" or at(spec, "policy", "normalizeImages") is True
 
 

@@ -79,6 +79,12 @@ class Gossip(Section):
         " messages and uneven speeds.",
         json_schema_extra=IMMUTABLE,
     )
+    relay: Switch | None = Field(
+        default=None,
+        description="Whether a slow or waiting learner forwards the ring's messages, and so does not hold the others"
+        " back. Its data then has little weight. Unset = true, unless the learners' data may differ: with a custom"
+        " trainer, or an environment that takes simulator_index or dense_simulator_index.",
+    )
     max_bytes_per_second: Annotated[Integer, Field(ge=1, le=10**12)] | None = Field(
         default=None,
         description="Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No effect"

@@ -38,6 +38,13 @@ def test_slow_simulators_do_not_make_the_curve_one_learners(tmp_path: Path, time
     assert {point.mean for point in curve if point.x >= learners[2][1]["time"] - 1000} == {100}
 
 
+def test_the_order_of_the_first_records_does_not_show_but_a_late_learner_hides_nothing(tmp_path: Path) -> None:
+    starts = {60.0: 9, 60.1: 0, 60.2: 0, 200.0: 3}
+    learners = [[event(0, "started"), *(train(at + 60 * k, value) for k in range(5))] for at, value in starts.items()]
+    curve = build(tmp_path, *learners).curve
+    assert (curve[0].x, {point.mean for point in curve[:8]}) == (pytest.approx(60.2), {3})
+
+
 def test_a_long_curve_is_thinned_and_keeps_its_end(tmp_path: Path) -> None:
     curve = build(tmp_path, [train(second, second) for second in range(0, 10_000, 5)]).curve
     assert (len(curve) <= history.MAX_POINTS, curve[-1].mean) == (True, 9995)

@@ -71,6 +71,13 @@ def test_status_shows_the_traffic_and_the_learners_of_a_lost_node(gala: Gala, cl
     assert re.search(r"\n0 +training .* 36.6 kB/s +0\n1 +lost ", out)
 
 
+def test_status_shows_the_mode_and_the_steps_of_rollouts_in_progress(gala: Gala, cluster: Any) -> None:
+    learners = [{"rank": rank, "state": "training", "steps": 100, "pendingSteps": 21} for rank in range(2)]
+    cluster.add_run("pole", SPEC, cluster.status("Running", learnerStatuses=learners, steps=200, mode="whole rollouts"))
+    out = gala("status", "pole")[1]
+    assert re.search(r"progress +242 of .*mode +whole rollouts.*\n0 +training .* 121 ", out, re.DOTALL)
+
+
 def test_status_names_each_learners_node(gala: Gala, cluster: Any) -> None:
     learners = [{"rank": 0, "state": "training", "node": "gpu-7"}, {"rank": 1, "state": "pending"}]
     cluster.add_run("pole", SPEC, cluster.status("Degraded", learnerStatuses=learners))

@@ -25,7 +25,7 @@ def test_a_partly_fetched_run_shows_mean_shares_and_the_bottleneck(tmp_path):
         path.write_text("".join(json.dumps(record) + "\n" for record in records) + '{"kind": "tra')
     page = write(tmp_path, run)
     assert_self_contained(page)
-    assert "Bottleneck: simulators (60% of the time): give the learners more CPU cores" in page.text
+    assert "Bottleneck: simulators (60% of the time): add learners, and more CPU cores" in page.text
     assert "All 60 % 10 % 5 % 1 % 24 % 20 % 0 50 % 10 % 5 % 1 % 34 % 20 % 1 70 % 10 % 5 % 1 % 14 % –" in page.text
 
 

@@ -36,6 +36,17 @@ def test_the_network_and_each_notice_are_shown_once_and_outlive_their_learner(sc
     check(dict(run.status), STATUS)
 
 
+def test_the_status_follows_the_mode_and_keeps_a_rollout_in_progress_out_of_the_steps(scene):
+    run = scene().start()
+    for description in ("whole rollouts", "rolling window"):
+        for rank in range(3):
+            respond(run, rank, mode={"description": description}, pendingSteps=7)
+        run.step(after=60)
+        assert run.status["mode"] == description
+    assert (run.entry(0)["pendingSteps"], run.status["steps"]) == (7, 300)
+    check(dict(run.status), STATUS)
+
+
 def test_a_failed_environment_check_ends_the_run_without_restarts_and_keeps_the_whole_remedy(scene):
     run = scene().create()
     message = f"spec.environment: {'the shapes differ; ' * 20}use this remedy{' with care' * 20}"

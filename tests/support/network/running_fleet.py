@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from gala.spec.mode import Traits, choose_mode
 from gala_worker.testing.fleet import Fleet, small_plan
 
 GOSSIP = {"peerTimeoutSeconds": 2}
@@ -14,3 +15,10 @@ def running_fleet(learners: int, **kwargs) -> Fleet:
         fleet.run(rank, period_seconds=0.02)
     fleet.network.advance(0.5)
     return fleet
+
+
+def use_window(fleet):
+    """Give the learners the mode that GALA-PPO's rolling window has with the fleet's gossip settings."""
+    spec = fleet.plan.spec.model_copy(update={"algorithm": "GALA-PPO"})
+    for learner in fleet.learners.values():
+        learner.peer.mode = choose_mode(spec, Traits()).mode

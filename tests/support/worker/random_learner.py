@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -17,8 +18,7 @@ from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rewards import ReturnStatistics, RewardNormalisation
-from gala_worker.rollout import Rollout
-from gala_worker.rollout.streaming import StreamingCollector
+from gala_worker.rollout import Collector, Rollout
 from plain_path import plain_path
 
 ACTIONS: dict[str, spaces.Space[Any]] = {
@@ -31,6 +31,14 @@ ACTIONS: dict[str, spaces.Space[Any]] = {
 }
 VECTOR = spaces.Box(-np.inf, np.inf, (5,), np.float32)
 IMAGE = spaces.Box(0, 3, (1, 2, 3), np.uint8)
+NO_RING = SimpleNamespace(
+    num_contributors=1,
+    is_complete=False,
+    add_steps=lambda steps, update_steps: None,
+    end_update=lambda: None,
+    exchange=lambda is_due: None,
+)
+"""The ring of a single learner, for a `RollingUpdate`."""
 
 
 class RandomSimulators:
@@ -119,7 +127,7 @@ class Learner:
             self.rule: A2C | PPO = A2C(self.policy, self.flat, hyper)
             if algorithm == "PPO":
                 self.rule = PPO(self.policy, self.flat, hyper, compute_type=torch.float32, seed=seed)
-            self.collector = StreamingCollector(
+            self.collector = Collector(
                 self.simulators,
                 self.policy,
                 rollout_length=hyper.rollout_length,

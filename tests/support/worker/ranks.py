@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 from gala.plan import RunPlan
+from gala.spec.mode import Traits
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing import checkpoint
@@ -18,7 +19,6 @@ from gala_worker.environments import make_simulators
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.rollout import Collector
-from gala_worker.rollout.streaming import StreamingCollector
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.training.algorithm_factory import make_algorithm
 from waiting import PATIENCE_SECONDS
@@ -43,7 +43,7 @@ class Agent:
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
 
     def collector(self, seed: int, **options: Any) -> Collector:
-        return StreamingCollector(
+        return Collector(
             self.simulators,
             self.policy,
             rollout_length=self.run.spec.hyperparameters.rollout_length,
@@ -86,6 +86,7 @@ class Rank(Agent):
             stopping=stopping,
             make_state=self.state,
             take_state=self.take_state,
+            traits=Traits.guess(run.spec),
         )
         self.acting = PolicySetup(
             policy=self.policy,

@@ -68,12 +68,13 @@ def test_a_learner_stopped_during_a_rollout_knows_the_latest_progress(
     one, other = pair
 
     def collect() -> None:
-        other.until(lambda: one.algorithm._gossip.progress().get(1, 0) > 0)
+        other.until(lambda: one.algorithm._peer.progress().get(1, 0) > 0)
         raise RolloutInterrupted
 
     monkeypatch.setattr(one.algorithm._collector, "collect", collect)
     with pytest.raises(RolloutInterrupted):
         one.step()
+    one.algorithm.refresh_progress()
     assert one.counters.progress[1] > 0
 
 
@@ -120,7 +121,7 @@ def test_a_learner_without_state_waits_for_one_that_resumes(loop_thread: LoopThr
 def test_learners_that_begin_together_have_missed_nothing(pair: list[Rank]) -> None:
     one, other = pair
     other.step()
-    eventually(lambda: one.algorithm._gossip.progress().get(1))
+    eventually(lambda: one.algorithm._peer.progress().get(1))
     one.step()
     assert one.counters.progress[1] > 0
     assert one.counters.uncounted == 0
@@ -139,7 +140,7 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
             learner.begin()
         eventually(lambda: all(learner.algorithm.stats().out_peers for learner in (first, late)))
         late.step()
-        assert late.counters.global_steps == late.algorithm._history.total < 10_000
+        assert late.counters.global_steps == late.algorithm.ring.progress.history.total < 10_000
         assert late.counters.steps >= 70_000, "it continues the step count of its rank"
         first.until(lambda: any(edge.messages for edge in first.algorithm.stats().edges if edge.direction == "in"))
         first.step()
@@ -184,10 +185,10 @@ def test_a_learner_without_an_in_peer_reports_that_it_is_isolated(
 
 def test_a_state_request_during_the_last_save_is_answered(pair: list[Rank]) -> None:
     there, joining = pair
-    there.algorithm._gossip.join(version=1)  # so that it has a state to share
+    there.algorithm._peer.join(version=1)  # so that it has a state to share
     with ThreadPoolExecutor() as aside:
         state = aside.submit(joining.algorithm.fetch_state, 30.0)
-        eventually(lambda: there.algorithm._gossip._neighbours.state_requests)
+        eventually(lambda: there.algorithm._peer._neighbours.state_requests)
         there.algorithm.on_saved()
         there.close()
         assert state.result() is not None
@@ -239,7 +240,7 @@ def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_
                 winner.algorithm.answer_state_requests()
             caught_up.result()
         assert [event["peer"] for event in loser.algorithm.events() if event["event"] == "caught-up"] == [longer]
-        winner.until(lambda: all(learner.algorithm._gossip.mixed_steps for learner in learners), loser)
+        winner.until(lambda: all(learner.algorithm.ring.progress.history.mixed_steps for learner in learners), loser)
         loser.step()
         for learner in learners:
             assert sum(learner.counters.progress.values()) > 120_000
@@ -249,7 +250,7 @@ def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_
         eventually(lambda: not loser.algorithm.stats().in_peers)
         loser.step()
         assert not loser.algorithm.is_run_complete(loser.counters), "its neighbour has only stopped"
-        loser.algorithm._history.add_update(200_000, loser.algorithm.plan, 0.0)
+        loser.algorithm.ring.progress.history.add_update(200_000, loser.algorithm.plan, 0.0)
         loser.counters.steps += 200_000
         loser.step()
         assert loser.counters.uncounted > 49_000, "they count again as a small share of the run"

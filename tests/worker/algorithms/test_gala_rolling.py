@@ -8,7 +8,6 @@ import torch
 
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala.spec.checks.advice import list_warnings
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import OUTER_MOMENTUM, ROLLING_WINDOW
 from ports import hold_port
@@ -57,7 +56,7 @@ def start(loop_thread, tmp_path):
 def rolls(learner):
     """Make an update, and return whether it tried to exchange more than once."""
     before = learner.algorithm.stats()
-    learner.algorithm._pacer = FreePacer()
+    learner.algorithm.ring._pacer = FreePacer()
     learner.step()
     after = learner.algorithm.stats()
     return after.skips + after.mixes - before.skips - before.mixes > 1
@@ -93,26 +92,10 @@ def test_it_is_the_default_for_several_learners(start, spec, tmp_path):
     assert (record["format"], record["features"]) == ("gala-checkpoint/7", [ROLLING_WINDOW])
 
 
-@pytest.mark.parametrize(
-    ("spec", "obstacle"),
-    [
-        ({"hyperparameters": {"momentumWeight": 0}}, "momentumWeight"),
-        ({"hyperparameters": {"rolloutLength": 3}}, "rolloutLength below 4"),
-        ({"gossip": {"maxStaleness": 5}}, "maxStaleness"),
-        ({"gossip": {"everyUpdates": 2}}, "gossip.everyUpdates"),
-        ({"diagnostics": {"everyUpdates": 2}}, "diagnostics.everyUpdates"),
-        ({"policy": {"recurrent": True}}, "recurrent"),
-    ],
-)
-def test_some_settings_keep_whole_rollouts_and_asking_for_the_window_then_warns(start, spec, obstacle):
-    learner = start(**spec)
+def test_a_setting_that_needs_whole_rollouts_keeps_them(start):
+    learner = start(diagnostics={"everyUpdates": 2})
     assert not rolls(learner)
     assert ROLLING_WINDOW not in stop(learner).tensors
-    assert not list_warnings(make_run(**spec))
-    asking = spec | {"hyperparameters": spec.get("hyperparameters", {}) | {"rollingWindow": True}}
-    [warning] = list_warnings(make_run(**asking))
-    assert warning.startswith("spec.hyperparameters.rollingWindow")
-    assert obstacle in warning
 
 
 @pytest.mark.slow
@@ -128,29 +111,9 @@ ASYNC = {"id": "CartPole-v1", "simulators": 2, "kwargs": {"vectorization_mode": 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("spec", "is_independent"),
-    [
-        ({}, False),
-        ({"environment": ASYNC}, True),
-        ({"environment": ASYNC, "learners": 1}, False),
-        ({"environment": ASYNC | {"independent": False}}, False),
-        ({"environment": ASYNC, "policy": {"recurrent": True}}, False),
-        ({"environment": ASYNC | {"kwargs": {}, "independent": True}, "learners": 1}, True),
-    ],
-)
-def test_simulators_are_independent_in_a_new_ring_with_processes_or_on_request(start, spec, is_independent):
-    learner = start(**spec)
-    assert learner.algorithm.steps_independently == is_independent
-    assert start(resumes=stop(learner), **spec).algorithm.steps_independently == is_independent
-
-
-@pytest.mark.slow
-def test_a_run_that_began_in_lockstep_stays_so_and_a_request_that_cannot_be_met_warns(start):
-    assert not start(resumes=stop(start()), environment=ASYNC).algorithm.steps_independently
-    [warning] = list_warnings(make_run(environment=ASYNC | {"independent": True}, policy={"recurrent": True}))
-    assert warning.startswith("spec.environment.independent")
-    assert "policy.recurrent" in warning
+@pytest.mark.parametrize(("environment", "stepping"), [(ASYNC, "independent"), (ASYNC | {"kwargs": {}}, "lockstep")])
+def test_a_checkpoint_keeps_the_stepping_that_the_run_began_with(start, environment, stepping):
+    assert start(resumes=stop(start(environment=environment)), environment=ASYNC).algorithm.mode.stepping == stepping
 
 
 @pytest.mark.slow

@@ -35,7 +35,7 @@ class Learner(Rank):
         def connected(stats: GossipStats) -> bool:
             return stats.in_peers == self.setup.me.in_peers and stats.out_peers == self.setup.me.out_peers
 
-        return bool(self.algorithm._gossip.wait(connected, PATIENCE_SECONDS))
+        return bool(self.algorithm._peer.wait(connected, PATIENCE_SECONDS))
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Learning on a GPU makes the host wait once per update, and gives the results of the CPU."""
 
 import math
-import types
 
 import pytest
 import torch
@@ -17,8 +16,8 @@ from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.rollout import Collector
-from gala_worker.rollout.streaming import StreamingCollector
 from gpu_process import on_fake_gpu, on_gpu
+from random_learner import NO_RING
 
 pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.usefixtures("gpu_processes")]
 
@@ -69,12 +68,11 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str) -> None:
     hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True)
     ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
     options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
-    collector = StreamingCollector(simulators, policy, device=device, record=True, **options)
-    rolling = RollingUpdate(ppo, hyper, 4)
-    ring = types.SimpleNamespace(num_contributors=2, add_steps=lambda steps: None, exchange=lambda is_due: None)
-    rolling.update(collector, ring, 0.0)
+    collector = Collector(simulators, policy, device=device, record=True, **options)
+    rolling = RollingUpdate(ppo, hyper, collector)
+    rolling.update(NO_RING, 0.0, independent=False)
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
-    assert not rolling.update(collector, ring, 0.0).is_skipped
+    assert not rolling.update(NO_RING, 0.0, independent=False).is_skipped
     assert fake_cuda.count_host_waits() - start == 2 * T + 1  # the last is for the update's KL
     assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
     simulators.close()

@@ -10,8 +10,8 @@ import torch
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.returns import compute_targets
-from gala_worker.algorithms.updates.rolling import MAX_RATE_FACTOR, RollingUpdate, adapt_rate_factor, split_rollout
-from gala_worker.algorithms.updates.window import Window
+from gala_worker.algorithms.updates.rolling import MAX_RATE_FACTOR, RollingUpdate, adapt_rate_factor
+from gala_worker.algorithms.updates.window import Window, split_rollout
 from gala_worker.model.batch import forward_batch
 from random_learner import ACTIONS, VECTOR, Learner
 
@@ -25,12 +25,17 @@ class Roller(Learner):
         settings = {"inner": VECTOR, "simulators": 4, "rollout_length": 12, "epochs": 4, "minibatches": 3}
         settings |= {"discount": 0.9, "gae_lambda": 0.8}
         super().__init__("PPO", actions, seed, plain=plain, **settings | changes)
-        self.rolling = RollingUpdate(self.rule, self.hyper, self.simulators.num_simulators)
+        self.rolling = RollingUpdate(self.rule, self.hyper, self.collector)
         self.steps = self.exchanges = self.due = 0
         self.on_exchange = lambda: False
 
-    def add_steps(self, steps):
+    is_complete = False
+
+    def add_steps(self, steps, update_steps):
         self.steps += steps
+
+    def end_update(self):
+        pass
 
     def exchange(self, *, is_due):
         self.due += is_due
@@ -39,7 +44,7 @@ class Roller(Learner):
 
     def roll(self, learners=1, progress=0.0):
         self.num_contributors = learners
-        return self.rolling.update(self.collector, self, progress, measure_update=True)
+        return self.rolling.update(self, progress, independent=False, measure_update=True)
 
     @property
     def optimizer_steps(self):
@@ -66,11 +71,12 @@ def test_a_rollout_is_split_evenly_into_a_segment_for_each_epoch(length, epochs,
 @both_paths
 def test_the_window_holds_what_one_rollout_of_its_last_steps_would(plain):
     whole = Learner("PPO", "masked", 1, plain=plain, inner=VECTOR, rollout_length=60).collector.collect()
-    collector = Learner("PPO", "masked", 1, plain=plain, inner=VECTOR, rollout_length=7).collector
-    window, end = Window(7, collector.observations.shape[0], trace=0.0), 0
-    for length in [1, 3, 7, 2, 2, 5, 7, 7, 1, 1, 6, 4]:
-        segment = collector.collect_segment(length * len(collector.observations), lambda rows, steps: None)
-        (held, samples), end = window.append(segment), end + length
+    learner = Learner("PPO", "masked", 1, plain=plain, inner=VECTOR, rollout_length=7, discount=0.0)
+    collector, end = learner.collector, 0
+    window = Window(learner.hyper, len(collector.observations))
+    for length in split_rollout(learner.hyper) * 8:
+        segment = collector.collect_segment(window.next_rows, lambda rows, steps: None, independent=False)
+        (held, samples, _), end = window.append(segment), end + length
         start = max(0, end - 7)
         assert samples.tolist() == list(range((end - start) * len(collector.observations)))
         for name in ("actions", "terminated", "truncated", "valid"):
@@ -114,7 +120,7 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
     settings = {"clip_range": 0.02, "normalize_advantages": False, "loss_reduction": "mean", "gae_lambda": 0.8}
     settings |= {"minibatches": 1, "recompute_advantages": recomputes, "learning_rate": 0.01}
     learner = Roller(plain=plain, **settings)
-    policy, hyper, acted, expected, clipped = learner.policy, learner.hyper, [], [], []
+    policy, hyper, acted, expected, clipped, compared = learner.policy, learner.hyper, [], [], [], []
 
     def note_acting_policy(step):  # no optimiser step comes between a step's end and the next action
         with torch.no_grad():
@@ -136,6 +142,9 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
         clipped.append(bool(((ratio - 1).abs() > 0.02)[window.valid].any()))
 
     def compare():
+        if len(compared) == len(expected):
+            return False
+        compared.append(None)
         torch.testing.assert_close(learner.flat.gradient, expected[-1], rtol=1e-3, atol=1e-5)
         return False
 
@@ -145,7 +154,7 @@ def test_a_step_follows_the_gradient_of_the_objective_clipped_against_the_policy
     learner.watch(differentiate_by_hand)
     for _ in range(3):
         learner.roll()
-    assert learner.exchanges == len(expected) >= 9
+    assert len(compared) == len(expected) >= 9
     assert sum(clipped) >= 5
 
 
@@ -267,4 +276,13 @@ def test_four_exchanges_of_an_update_are_due_whatever_they_cost():
     learner.roll()
     learner.due = learner.exchanges = 0
     learner.roll()
-    assert (learner.due, learner.exchanges) == (4, 12)
+    assert (learner.due, learner.exchanges) == (4, 24)
+
+
+def test_an_update_ends_with_the_run():
+    learner = Roller()
+    learner.simulators.end_rate = 0.0
+    learner.roll()
+    learner.on_exchange = lambda: setattr(learner, "is_complete", learner.steps >= 17 * 4) or False
+    assert learner.roll().record()["approxKl"] > 0
+    assert learner.steps == 17 * 4

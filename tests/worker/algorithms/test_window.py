@@ -1,7 +1,7 @@
 """The steps that PPO learns from: each simulator's share, the reach of credit, and users' losses and rewards."""
 
-import types
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -9,19 +9,19 @@ import torch
 
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
+from gala_worker.algorithms.updates.credit import CreditGuard
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
-from gala_worker.algorithms.updates.window import CreditGuard, Window
+from gala_worker.algorithms.updates.window import Window
 from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
-from gala_worker.rollout import RolloutInterrupted
-from gala_worker.rollout.streaming import StreamingCollector
+from gala_worker.rollout import Collector, RolloutInterrupted
 from gpu_process import on_fake_gpu
+from random_learner import NO_RING
 
 ENVIRONMENTS = str(Path(__file__).parents[2] / "support/environments")
-RING = types.SimpleNamespace(num_contributors=1, add_steps=lambda steps: None, exchange=lambda is_due: None)
 RAW = {"normalize_observations": False}
 both_updates = pytest.mark.parametrize("rolls", [False, True], ids=["whole rollouts", "window"])
 
@@ -46,8 +46,7 @@ class Trainer:
         self.flat = FlatState(self.policy, self.policy.gossiped_buffers())
         self.hyper = hyper = Hyperparameters(**{"rollout_length": 8, "minibatches": 2, "gae_lambda": 0.5} | settings)
         self.ppo = PPO(self.policy, self.flat, hyper, compute_type=torch.float32)
-        self.rolling = RollingUpdate(self.ppo, hyper, num)
-        self.collector = StreamingCollector(
+        self.collector = Collector(
             self.simulators,
             self.policy,
             rollout_length=hyper.rollout_length,
@@ -58,10 +57,12 @@ class Trainer:
             discount=hyper.discount,
             record=True,
         )
-        self.collector.configure(independent=bool(processes), stopping=lambda: False)
+        self.rolling, self.independent = RollingUpdate(self.ppo, hyper, self.collector), bool(processes)
 
     def update(self, *, rolls):
-        return self.rolling.update(self.collector, RING, 0.0) if rolls else self.ppo.update(self.collector.collect(), 0)
+        if rolls:
+            return self.rolling.update(NO_RING, 0.0, independent=self.independent)
+        return self.ppo.update(self.collector.collect(), 0)
 
     def __enter__(self):
         return self
@@ -71,13 +72,14 @@ class Trainer:
 
 
 def check_columns(policy, device="cpu"):
-    """Assert that every column of the window holds the last steps of its simulator, whatever the speeds are."""
+    """Assert that every view of the window holds consecutive steps of one simulator, whatever the speeds are."""
     options = {"kwargs": {"slow": [1, 2]}, "processes": 3, "policy": policy | RAW, "device": device}
     with Trainer("Clock", 4, **options) as trainer:
-        window, made = Window(8, 4, trace=0.0), np.zeros(4, int)
+        window, made, views = Window(trainer.hyper.model_copy(update={"discount": 0.0}), 4), np.zeros(4, int), set()
         while made.min() < 12 or made.max() < made.min() + 8:
-            segment = trainer.collector.collect_segment(10, lambda rows, steps: None)
-            (held, samples), made = window.append(segment), made + segment.lengths
+            segment = trainer.collector.collect_segment(10, lambda rows, steps: None, independent=True)
+            made += segment.lengths
+            held, samples, _ = window.append(segment)
             observations, rewards, actions, valid, ended, samples = (
                 each.cpu().numpy()
                 for each in (
@@ -89,16 +91,19 @@ def check_columns(policy, device="cpu"):
                     samples,
                 )
             )
-            assert np.bincount(samples % 4, minlength=4).tolist() == np.minimum(made, 8).tolist()
             assert samples.tolist() == np.flatnonzero(valid).tolist()
-            for index, count in enumerate(np.minimum(made, 8)):
-                rows, steps = slice(len(valid) - count, len(valid)), np.arange(made[index] - count, made[index] + 1)
-                seen, ends = observations[rows.start :, index], ended[rows, index]
+            for column, (index, end) in enumerate(observations[-1, :, :2].astype(int).tolist()):
+                count = min(end, 8)
+                views.add((index, end))
+                assert valid[:, column].sum() == count
+                rows, steps = slice(len(valid) - count, len(valid)), np.arange(end - count, end + 1)
+                seen, ends = observations[rows.start :, column], ended[rows, column]
                 assert (seen[:, 0].tolist(), seen[:, 1].tolist()) == ([index] * (count + 1), steps.tolist())
                 assert ends.tolist() == (steps[1:] % (3 + index) == 0).tolist()
-                assert actions[rows, index][~ends].tolist() == seen[1:, 2][~ends].tolist()
-                bootstrapped = rewards[rows, index] != 100 * index + steps[1:]
+                assert actions[rows, column][~ends].tolist() == seen[1:, 2][~ends].tolist()
+                bootstrapped = rewards[rows, column] != 100 * index + steps[1:]
                 assert bootstrapped.tolist() == (ends & (index % 2 == 1)).tolist()
+        assert views == {(index, end) for index in range(4) for end in range(2, made[index] + 1, 2)}
         assert not trainer.update(rolls=True).is_skipped
         assert trainer.collector.collect().valid.all(), "whole rollouts take over, as when a run shrinks to one learner"
 
@@ -121,20 +126,19 @@ def test_independent_simulators_do_so_on_a_gpu():
 
 
 @pytest.mark.slow
-def test_an_update_has_its_rows_and_optimiser_steps_and_a_stop_does_not_wait_for_a_simulator(tmp_path):
+def test_an_update_has_its_rows_and_a_stop_does_not_wait_for_a_simulator(tmp_path):
     kwargs = {"slow": [1], "gate": str(tmp_path / "gate")}
     with Trainer("Clock", 2, kwargs=kwargs, processes=2, epochs=3) as trainer:
         while min(trainer.rolling._window._end) < 8:
             trainer.update(rolls=True)
-        counts = trainer.rolling._window._end.sum(), int(trainer.ppo.optimizer.state["optimizer.steps"])
+        rows = trainer.rolling._window._end.sum()
         for _ in range(10):
             trainer.update(rolls=True)
-        assert trainer.rolling._window._end.sum() - counts[0] == pytest.approx(10 * 8 * 2, abs=1)
-        assert 60 <= int(trainer.ppo.optimizer.state["optimizer.steps"]) - counts[1] <= 70
+        assert trainer.rolling._window._end.sum() - rows == pytest.approx(10 * 8 * 2, abs=1)
         gates = [tmp_path / f"gate-{index}" for index in range(2)]
         for gate in gates:
             gate.touch()
-        trainer.collector.configure(independent=True, stopping=lambda: True)
+        trainer.collector.while_waiting = mock.Mock(side_effect=RolloutInterrupted)
         with pytest.raises(RolloutInterrupted):
             trainer.update(rolls=True)
         for gate in gates:
@@ -219,6 +223,17 @@ def test_an_auxiliary_loss_trains_its_parameters_on_real_transitions_and_is_reco
     assert torch.equal(after[~ended], torch.stack([before[:, 0], before[:, 1] + 1, actions], 1)[~ended])
     assert ended.any()
     assert torch.equal(after[ended], before[ended])
+
+
+def test_the_gradient_of_an_auxiliary_loss_scales_with_its_coefficient():
+    def differentiate(coefficient):
+        policy = RAW | {"network": "unequal:Forecaster"}
+        with Trainer("Clock", 2, policy=policy, auxiliary_coefficient=coefficient, epochs=1, minibatches=1) as trainer:
+            trainer.update(rolls=False)
+            return float(trainer.flat.gradient_of(trainer.policy.trunk.body.forecast.bias))
+
+    assert differentiate(3.0) == pytest.approx(6 * differentiate(0.5), rel=1e-4)
+    assert differentiate(0.5) != 0
 
 
 @pytest.mark.parametrize(

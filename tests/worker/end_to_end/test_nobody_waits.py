@@ -46,6 +46,7 @@ def test_a_learner_beside_a_far_slower_one_learns_no_worse_than_alone(live_run):
             "algorithm": "GALA-PPO",
             "environment": {"id": "unequal:Aim", "simulators": 8, "kwargs": {"delay": 0.01}},
             "hyperparameters": {"rolloutLength": 32, "epochs": 4, "learningRate": 0.001, "discount": 0.5},
+            "gossip": {"relay": True},  # the environment takes its index only for the delay
         }
         return live_run(lasting("aim", learners=learners, totalSteps=20_000, worker={"gpus": 0}, **spec))
 

@@ -8,6 +8,7 @@ import torch
 from gala_worker.gossip import pacing
 from gala_worker.gossip.pacing import ExchangePacer
 from gala_worker.testing.fleet import Fleet, small_plan
+from running_fleet import use_window
 
 PERIOD = 0.01
 
@@ -18,13 +19,14 @@ def start_fleet(learners, topology, mixing, delay, update):
     fleet, draw = Fleet(plan, num_elements=4, latency_seconds=delay * PERIOD), random.Random(0)
     if learners > 2:  # some links are slow, whatever the others are
         fleet.network.slowness[0] = max(1.0, 3 / delay)
+    use_window(fleet)
     fleet.connect(seconds=20.0)
 
     def run(learner, period):
         fleet.network.schedule(period * draw.uniform(0.5, 1.5), lambda: run(learner, period))
         update(learner)
         learner.updates += 1
-        if mixed := learner.peer.mix_and_offer(learner.vector, version=learner.updates, steps=learner.updates):
+        if mixed := learner.peer.exchange(learner.vector, version=learner.updates, steps=learner.updates):
             learner.mixings.append(mixed)
 
     for rank, learner in fleet.learners.items():
@@ -73,15 +75,16 @@ def test_every_step_size_that_is_stable_alone_is_stable_in_a_ring(removed, delay
 
 def test_an_offer_is_not_queued_behind_one_that_has_not_been_taken():
     fleet = Fleet(small_plan(learners=2), latency_seconds=0.1)
+    use_window(fleet)
     fleet.connect()
     sender, receiver = fleet.learners.values()
     for version in (1, 2, 3):
-        sender.peer.mix_and_offer(sender.vector, version=version, steps=version)
+        sender.peer.exchange(sender.vector, version=version, steps=version)
         fleet.network.advance(0.01)
     fleet.network.advance(1.0)
     assert receiver.mix().versions == (1,)
     fleet.network.advance(1.0)
-    sender.peer.mix_and_offer(sender.vector, version=4, steps=4)
+    sender.peer.exchange(sender.vector, version=4, steps=4)
     fleet.network.advance(1.0)
     assert receiver.mix().versions == (4,)
 

@@ -7,9 +7,10 @@ training, and the others show whose steps have arrived.
 import pytest
 
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
-from gala_worker.algorithms.updates.whole_rollouts import MIN_CONTRIBUTORS
+from gala_worker.algorithms.updates.rolling import MIN_CONTRIBUTORS
 from gala_worker.gossip.history import History
 from gala_worker.testing.fleet import Fleet, small_plan
+from running_fleet import use_window
 
 STEP = 0.1
 
@@ -18,6 +19,8 @@ def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topol
     """Start learners that step every `periods[rank]` times `STEP`, until a test changes that."""
     plan = small_plan(learners=len(periods), topology={"type": topology}, gossip=gossip)
     fleet = Fleet(plan, num_elements=elements)
+    if frequent:
+        use_window(fleet)
     fleet.connect()
 
     def step(learner):
@@ -26,10 +29,7 @@ def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topol
         learner.updates += 1
         learner.peer.history.add_update(1, plan, 0.0, update_steps=1000)
         options = {"version": learner.updates * plan.spec.gossip.every_updates, "steps": learner.updates}
-        if frequent:
-            learner.peer.mix_and_offer(learner.vector, **options, is_due=is_due)
-        else:
-            learner.peer.offer_and_mix(learner.vector, **options)
+        learner.peer.exchange(learner.vector, **options, is_due=is_due)
 
     def poll(learner):
         fleet.network.schedule(learner.peer.relay.poll(), lambda: poll(learner))
@@ -63,7 +63,23 @@ def test_a_slow_learner_does_not_set_the_others_back(fast, slowness, frequent):
     # A second learner lengthens the steps by this factor. With more, forwarding delays the messages a little.
     assert beside[-1] >= (1 / MIN_CONTRIBUTORS if fast == 1 else 0.85) * without[-1]
     assert beside[fast - 1] >= 0.5 * without[fast - 1], "the training of the learner before the slow one arrives"
-    assert slowness > 100 or beside[fast] > 0, "so does the slow one's"
+    assert slowness > 100 or beside[fast] > 0.03 * beside[-1], "so does the slow one's"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("slowness", "share"), [(3, 0.23), (10, 0.08)])
+@pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
+def test_without_the_relay_a_slow_learner_has_more_than_its_steps_share_of_the_model(frequent, slowness, share):
+    vector = measure([1, 1, slowness], frequent=frequent, relay=False)
+    assert vector[2] / vector[-1] == pytest.approx(share, rel=0.25)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("relay", [True, False])
+@pytest.mark.parametrize("topology", ["Complete", "Exponential"])
+def test_more_in_peers_do_not_average_the_training_away(topology, relay):
+    ring, denser = (measure([1] * 8, topology=each, relay=relay)[-1] for each in ("Ring", topology))
+    assert denser > 0.8 * ring
 
 
 @pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
@@ -105,12 +121,6 @@ def test_a_learner_that_exchanges_every_few_updates_is_not_late_in_between():
     fleet = start([1, 1], frequent=False, everyUpdates=5)
     fleet.network.advance(20 * STEP)
     assert all(count_sent(learner) <= learner.updates for learner in fleet.learners.values())
-
-
-@pytest.mark.parametrize("gossip", [{"mixing": "push-sum"}, {"mixing": "plain-average"}, {"maxStaleness": 3}])
-def test_rules_that_account_for_every_message_have_no_relay(gossip):
-    assert Fleet(small_plan(learners=2)).learners[0].peer.may_relay
-    assert not Fleet(small_plan(learners=2, gossip=gossip)).learners[0].peer.may_relay
 
 
 @pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])

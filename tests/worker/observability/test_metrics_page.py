@@ -100,7 +100,7 @@ def events_in_source():
         for node in ast.walk(ast.parse(file.read_text())):
             if isinstance(node, ast.Call) and node.args and getattr(node.func, "attr", "") in ("event", "record"):
                 yield from ((name, {word.arg for word in node.keywords} - {None}) for name in strings(node.args[0]))
-            elif isinstance(node, ast.Dict) and {"algorithms", "gossip"} & set(file.parts):
+            elif isinstance(node, ast.Dict) and {"algorithms", "baselines", "gossip"} & set(file.parts):
                 entries = {
                     getattr(key, "value", None): value for key, value in zip(node.keys, node.values, strict=True)
                 }

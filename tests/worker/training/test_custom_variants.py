@@ -17,7 +17,7 @@ from torch import nn
 
 from gala.errors import SimulatorError
 from gala.spec import RunSpec, parse
-from gala_worker.algorithms.gala import LATE_JOIN_SECONDS
+from gala_worker.algorithms.gossiping import LATE_JOIN_SECONDS
 from gala_worker.config import WorkerConfig
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import EvaluationResult

@@ -21,7 +21,9 @@ import torch
 from torch import Tensor
 
 from gala.errors import UsageError
+from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
+from gala.spec.mode import Marks, Traits, choose_mode
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.flat import FlatState
@@ -52,6 +54,7 @@ class Setup:
     """Returns whether a stop was requested. Every wait polls it."""
     make_state: Callable[[], bytes]
     """Returns this learner's current state, serialised for a joining learner."""
+    traits: Traits = Traits()  # noqa: RUF009 it is frozen
     tls: MutualTls | None = None
     """The TLS credentials for gRPC; None for plaintext."""
     take_state: Callable[[bytes], None] = lambda state: None
@@ -108,15 +111,20 @@ class Algorithm(ABC):
         """Build everything that needs neither the network nor simulators."""
         self.setup = setup
         self.plan = setup.plan
+        self.decide_mode(None)
+
+    def decide_mode(self, began: Marks | None) -> None:
+        """Decide the mode for the present plan, in a run that is new or `began` with these marks."""
+        self._began, self.decision = began, choose_mode(self.plan.spec, self.setup.traits, began)
+
+    @property
+    def mode(self) -> Mode:
+        """The way in which this rank trains at present."""
+        return self.decision.mode
 
     @property
     def records(self) -> bool:
         """Whether rollouts must keep their observations: `Collector(record=True)`."""
-        return False
-
-    @property
-    def steps_independently(self) -> bool:
-        """Whether this rank's simulators now step each at its own pace."""
         return False
 
     @property
@@ -187,6 +195,14 @@ class Algorithm(ABC):
     def set_plan(self, plan: RunPlan) -> None:
         """Switch to a plan of a newer epoch that still includes this rank."""
         self.plan = plan
+        self.decide_mode(self._began)
+
+    def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
+        """Bring the counters up to date with the other ranks' steps, also during a rollout."""
+
+    def peek_update(self) -> UpdateResult | None:
+        """Return the result so far of an update that learns while its simulators step; else None."""
+        return None
 
     def on_saved(self) -> None:  # noqa: B027 an optional hook
         """React to the last checkpoint and, at the end of the run, the final model being on disk.

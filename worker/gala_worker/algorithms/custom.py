@@ -19,7 +19,7 @@ from torch import Tensor
 
 from gala.errors import CheckpointError, RunError, SimulatorError, describe_exception
 from gala_worker.algorithms.base import Setup, UpdateResult
-from gala_worker.algorithms.gala import LATE_JOIN_SECONDS, GossipAlgorithm
+from gala_worker.algorithms.gossiping import LATE_JOIN_SECONDS, GossipAlgorithm
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
@@ -116,8 +116,11 @@ class CustomLearner(GossipAlgorithm):
         if not isinstance(result, Mapping):
             raise SimulatorError(f"{FIELD}: update() returned {result!r:.80}; return a dictionary with {STEPS!r}")
         measures = dict(result)
-        self.add_steps(_parse_steps(measures.pop(STEPS, None)))
+        steps = _parse_steps(measures.pop(STEPS, None))
         self._episodes += (Episode(value, 0) for value in iter_floats("a return", measures.pop(RETURNS, ())))
+        self.ring.add_steps(steps)
+        self.ring.end_update()
+        self.ring.exchange()
         return CustomUpdate(measures, norm)
 
     def _update(self, progress: float) -> Any:

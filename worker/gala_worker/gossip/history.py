@@ -47,6 +47,8 @@ class History:
         self._rank = rank
         self.steps = dict(steps)
         """The steps in the parameters, by rank."""
+        self.mixed_steps = 0
+        """The steps that mixing has added, without those made while the learner was late."""
         self._near_steps = self._young_steps = 0
         self._fraction = MAX_LAG_FRACTION
         self._began_at: float | None = None

@@ -4,7 +4,7 @@
     peer.start(); state = peer.fetch_state(10.0); peer.join()
     while training:
         ...one update...
-        mixing = peer.offer_and_mix(vector, version=updates, steps=steps)    # in place; None = nothing to mix
+        mixing = peer.exchange(vector, version=updates, steps=steps)    # in place; None = nothing to mix
         peer.answer_state_requests(make_state)
     peer.close()
 
@@ -22,23 +22,22 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-import torch
 from torch import Tensor
 
+from gala.formats.mode import Mode
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers, ParameterSnapshot, ReceivedMessage
-from gala_worker.gossip.history import History, Standing
-from gala_worker.gossip.mixing import Distance, average_, distance, mix_
+from gala_worker.gossip.history import History
+from gala_worker.gossip.mixing import Distance, distance
 from gala_worker.gossip.neighbourhood import Neighbourhood
 from gala_worker.gossip.out_peers import OutEdge
 from gala_worker.gossip.pacing import ByteBudget
 from gala_worker.gossip.relay import Held, Relay
 from gala_worker.gossip.rules import AverageRule, MessageWeight, MixingRule, PushSumRule, TakenMessages
 from gala_worker.transport.base import Transport
-from gala_worker.transport.codec import is_finite
 from gala_worker.transport.membership import Identity
 from gala_worker.transport.messages import Leaving, Precision, Progress, Reason, StateRequest
 from gala_worker.transport.stats import GossipStats, Mixing
@@ -111,7 +110,6 @@ class GossipPeer:
             else AverageRule(self._neighbours, self._num_parameters)
         )
         self.relay = Relay(self._neighbours, self._forward)
-        """Its owner starts it if the learner `may_relay`, and has a `history`."""
         self._budget = ByteBudget(transport.now)
         self._default_bytes_per_second = math.inf if is_local_run else DEFAULT_BYTES_PER_SECOND
         self._distance = Distance(0.0, 0.0)
@@ -121,12 +119,19 @@ class GossipPeer:
         self._started = False
         self.is_waiting = False
         """Whether the learner is blocked by its staleness bound. Any thread may read it."""
-        self.uncounted = 0
-        """The known steps that do not count towards the run's total; see `Counters.uncounted`."""
         self.history: History | None = None
         """The history of the vector, to which the learner adds its updates. With None, every message is mixed."""
-        self.mixed_steps = 0
-        """The steps that mixing has added to the history, without those made while this learner was late."""
+        self.plan = plan
+        """The learner's newest plan. The transport adopts it a little later."""
+
+    @property
+    def mode(self) -> Mode:
+        """The learner's mode. Until it is set, that of the first plan with default traits."""
+        return self._state.mode
+
+    @mode.setter
+    def mode(self, mode: Mode) -> None:
+        self._state.mode = mode
 
     # ---------------------------------------------------------------- start and end
 
@@ -186,84 +191,76 @@ class GossipPeer:
         self._state.has_started |= state is not None
         return state
 
-    def join(self, *, version: int = 0) -> None:
+    def join(self, *, version: int = 0, history: History | None = None) -> None:
         """Open the edges to the out-peers.
 
         Args:
             version: the update count of the restored or fetched state. If positive, state requests are served.
+            history: that of the vector. With it, the relay starts, and works while the `mode` has one.
         """
         with self._condition:
             self._state.version = version
         self._transport.call_soon(self._neighbours.join)
+        if history is not None:
+            self.history, self.relay.steps = history, history.total
+            self.relay.start()
 
     def set_plan(self, plan: RunPlan) -> None:
         """Reconfigure the topology for a newer plan. Ignores older plans and plans of other runs. Thread-safe."""
+        self.plan = plan
         self._transport.call_soon(lambda: self._neighbours.set_plan(plan))
 
-    def close(self, graceful: bool = True) -> None:
+    def close(self, graceful: bool = True, *, is_finished: bool | None = None) -> None:
         """Close all streams, after sending leave messages if `graceful`. Idempotent.
 
-        Returns quickly, except that a state transfer in progress gets a few seconds to complete.
+        Returns quickly, except that a state transfer in progress gets a few seconds to complete. The
+        messages say whether the run `is_finished`; by default, whether the known steps have reached its total.
         """
         if not self._started:
             return
         self._started = False
         self.relay.close()
-        finished = self.global_steps() - self.uncounted >= self._state.plan.total_steps
+        finished = self.global_steps() >= self.plan.total_steps if is_finished is None else is_finished
         why = (Leaving.FINISHED if finished else Leaving.STOPPED) if graceful else None
         self._transport.call_soon(lambda: self._neighbours.leave(why))
         self._transport.close(CLOSE_SECONDS if graceful else 0.0)
 
-    @property
-    def may_relay(self) -> bool:
-        """Whether messages may be forwarded. The other rules, and the bounds from diagnostics, count every mixing."""
-        spec = self._state.plan.spec
-        is_exact = spec.gossip.max_staleness is not None or spec.diagnostics.every_updates is not None
-        return spec.gossip.mixing == "average" and not is_exact
-
     # ---------------------------------------------------------------- every update
 
-    def offer_and_mix(
-        self, vector: Tensor, *, version: int, steps: int, give_up: Callable[[], bool] = lambda: False
+    def exchange(
+        self,
+        vector: Tensor,
+        *,
+        version: int,
+        steps: int,
+        is_due: bool = True,
+        is_affordable: bool = True,
+        give_up: Callable[[], bool] = lambda: False,
     ) -> Mixing | None:
-        """Call `offer` and then `mix`, after a whole update. A late learner continues from the relay's message instead.
+        """Call `offer` and `mix`. A late learner first continues from the last message that its relay has forwarded.
 
-        The version is raised if the relay has used it.
-        """
-        with self._exchanging(vector) as rejoined:
-            if self._may_send(is_due=True):
-                self.offer(vector, version=max(version, self._state.version + 1), steps=steps, give_up=give_up)
-            else:
-                self._forget_offers()
-            return rejoined or self.mix(vector, give_up)
-
-    def mix_and_offer(
-        self, vector: Tensor, *, version: int, steps: int, is_due: bool = True, is_affordable: bool = True
-    ) -> Mixing | None:
-        """Call `mix` and then `offer`, for a learner that exchanges every few optimiser steps. Never blocks.
-
-        Its messages can be many exchanges late, and correcting their delay would then diverge. They are averaged by
-        their `History.weigh`, which keeps the result between the inputs at any delay. Mixing first passes news on a
-        round sooner. The version is raised above the last one.
+        A rolling window exchanges every few optimiser steps. It mixes first, which passes news on a round sooner.
 
         Args:
+            version: raised above the last one if necessary.
             is_due: offer unless `gossip.maxBytesPerSecond` is set and forbids it.
             is_affordable: the CPU time allows an offer that is not due.
         """
-        with self._exchanging(vector) as rejoined:
-            self._forget_offers()
-            mixing = self.mix(vector, by_steps=self.may_relay)
+        is_frequent, mixing = self.mode.update == "window", None
+        with self.relay.paused() as held:
+            rejoined = None if held is None else self._rejoin(vector, held)
+            if is_frequent:
+                mixing = self.mix(vector)
             is_due |= rejoined is not None  # the next forwarded message will lack this learner's steps
             if (is_due or is_affordable) and self._may_send(is_due=is_due):
-                self.offer(vector, version=max(version, self._state.version + 1), steps=steps, queues=bool(rejoined))
-            return rejoined if rejoined and (rejoined.is_replacement or not mixing) else mixing
-
-    @contextlib.contextmanager
-    def _exchanging(self, vector: Tensor) -> Iterator[Mixing | None]:
-        """Pause the relay. If it has forwarded messages, continue from the last one, and yield that mixing."""
-        with self.relay.paused() as held:
-            yield None if held is None else self._rejoin(vector, held)
+                version, queues = max(version, self._state.version + 1), not is_frequent or rejoined is not None
+                self.offer(vector, version=version, steps=steps, give_up=give_up, queues=queues)
+            else:
+                self._forget_offers()
+            if not (is_frequent or rejoined):
+                mixing = self.mix(vector, give_up)
             self.relay.steps = 0 if self.history is None else self.history.total
+        return rejoined if rejoined and (rejoined.is_replacement or not mixing) else mixing
 
     def _forget_offers(self) -> None:
         with self._condition:
@@ -342,26 +339,17 @@ class GossipPeer:
             if (session := edge.session) is not None:
                 session.on_offer(now)
 
-    def mix(
-        self, vector: Tensor, give_up: Callable[[], bool] = lambda: False, *, by_steps: bool = False
-    ) -> Mixing | None:
+    def mix(self, vector: Tensor, give_up: Callable[[], bool] = lambda: False) -> Mixing | None:
         """Mix the in-peers' messages into the vector in place. Return the mixing's record, or None if none was mixed.
 
-        Averaging computes x <- x + sum of (m_j - o_j) / (1 + number of messages) once every live in-peer has sent a
-        fresh message; o_j is this learner's vector when m_j was sent (see `rules.AverageRule`).
-
-        Push-sum computes z <- (w z + sum of w_j z_j) / (w + sum of w_j) over all fresh messages. It also adds back
-        messages that their receivers did not take, even if the result is None.
-
-        With a `history`, a message that is far behind is dropped, and one that is far ahead replaces the vector.
+        `rules` has the arithmetic. Push-sum may change the vector even if the result is None.
 
         If the staleness bound requires it, this waits up to `peerTimeoutSeconds` for messages. An in-peer that times
         out is not waited for again until its next message.
 
         Args:
-            vector: [N] float32. With averaging, it is unchanged if the result is None.
+            vector: [N] float32.
             give_up: polled several times a second while waiting. If it returns True, the available messages are mixed.
-            by_steps: average by `History.weigh` instead.
         """
         began = time.perf_counter()
         try:
@@ -370,7 +358,7 @@ class GossipPeer:
             self._rule.settle_(vector, self.history)
             with self._condition:
                 taken = self._rule.take()
-            mixing = self._use(vector, taken, by_steps=by_steps) if taken else None
+            mixing = self._use(vector, taken) if taken else None
             self._skips += mixing is None
             return mixing
         finally:
@@ -483,86 +471,36 @@ class GossipPeer:
 
     # ---------------------------------------------------------------- mixing; the lock is not held
 
-    def _use(self, vector: Tensor, taken: TakenMessages, *, by_steps: bool) -> Mixing | None:
-        """Mix the messages that are near the vector, or take over the one that is furthest ahead. Release them all."""
-        history, near, ahead = self.history, [], []
-        for edge, message in taken:
-            standing = history.compare(message.history, edge.rank) if history and message.history else Standing.NEAR
-            if history and message.history and self.may_relay and not history.weigh(message.history):
-                continue  # this learner's own parameters, which relays have passed around the ring
-            if standing is Standing.NEAR:
-                near.append((edge, message))
-            elif standing is Standing.AHEAD:
-                ahead.append((edge, message))
-        used = [max(ahead, key=lambda found: sum(found[1].history.values()))] if ahead else near
-        if ahead or len(near) < len(taken):
-            self._rule.skip([message for edge, message in taken if ahead or (edge, message) not in near])
-        mixing = self._mix(vector, used, replaces=bool(ahead), by_steps=by_steps) if used else None
+    def _use(self, vector: Tensor, taken: TakenMessages) -> Mixing | None:
+        """Let the rule mix the messages that it selects, and release them all."""
+        (used, replaces), mixing = self._rule.select(taken, self.history), None
+        if used:
+            edges, messages = zip(*used, strict=True)
+            if self._mixes % MEASURE_EVERY == 0:
+                self._measure_distance(vector, [message.buffer for message in messages])
+            shares = self._rule.apply_(vector, messages, self.history, replaces=replaces)
+            mixing = self._record([edge.rank for edge in edges], messages, shares, replaces=replaces)
         with self._condition:
             for edge, message in taken:
                 edge.inbox.release(message)
             self._rule.on_mixed()
-            if ahead:
+            if replaces:
                 self._rule.forget_offers()
-            if mixing is not None:
-                self._mixes += 1
-                self._last = mixing
         return mixing
-
-    def _mix(self, vector: Tensor, taken: TakenMessages, *, replaces: bool, by_steps: bool) -> Mixing:
-        edges, messages = zip(*taken, strict=True)
-        buffers, history = [message.buffer for message in messages], self.history
-        if self._mixes % MEASURE_EVERY == 0:
-            measured = slice(self._num_parameters)
-            self._distance = distance(vector[measured], [buffer[measured] for buffer in buffers])
-        shares: Sequence[MessageWeight]
-        if history and replaces:
-            with torch.no_grad():
-                vector.copy_(buffers[0])
-            history.replace(messages[0].history)
-            shares = [MessageWeight(None if self._state.push_sum else 1.0)]
-        else:
-            if history and by_steps:
-                weights = [history.weigh(message.history) if message.history else 1.0 for message in messages]
-                fractions = [weight / (1 + sum(weights)) for weight in weights]
-                average_(vector, buffers, fractions)
-                shares = [MessageWeight(fraction) for fraction in fractions]
-            else:
-                shares = self._rule.blend_(vector, messages)
-            if history:
-                before = history.total
-                for message in messages:  # an earlier release sends no history, and is taken to be up to date
-                    history.merge(message.history or self.progress())
-                self.mixed_steps += history.total - before
-        return self._describe([edge.rank for edge in edges], messages, shares, replaces=replaces)
 
     def _rejoin(self, vector: Tensor, held: Held) -> Mixing:
-        """Continue from the relay's last message, with the change that the learner has made since its last offer.
-
-        Without that offer the two are averaged by their steps. A message that is far ahead replaces the vector.
-        """
-        history, snapshot = self.history, held.snapshot
-        assert history is not None
+        """Continue from the relay's last message."""
+        assert self.history is not None
         assert isinstance(self._rule, AverageRule)
-        trained, rest = slice(self._num_parameters), slice(self._num_parameters, None)
-        weight, offered, share = history.weigh(snapshot.history), self._rule.last_offer, 1.0
-        self._distance = distance(vector[trained], [snapshot.buffer[trained]])
-        if replaces := history.compare(snapshot.history, held.peer) is Standing.AHEAD:
-            vector.detach().copy_(snapshot.buffer)
-            history.replace(snapshot.history)
-        elif offered is None or not is_finite(offered):
-            average_(vector, [snapshot.buffer], [share := weight / (1 + weight)])
-        else:
-            mix_(vector[trained], [snapshot.buffer[trained]], [offered[trained]], [share])
-            vector[rest].detach().copy_(snapshot.buffer[rest])
-        history.merge(snapshot.history)
-        mixing = self._describe([held.peer], [held.message], [MessageWeight(share)], replaces=replaces)
-        with self._condition:
-            self._rule.forget_offers()
-            self._mixes, self._last = self._mixes + 1, mixing
-        return mixing
+        self._measure_distance(vector, [held.snapshot.buffer])
+        share, replaces = self._rule.rejoin_(vector, held.snapshot, held.peer, self.history)
+        self._forget_offers()
+        return self._record([held.peer], [held.message], [share], replaces=replaces)
 
-    def _describe(
+    def _measure_distance(self, vector: Tensor, others: Sequence[Tensor]) -> None:
+        self._distance = distance(vector[: self._num_parameters], [other[: self._num_parameters] for other in others])
+
+    def _record(
         self,
         peers: Sequence[int],
         messages: Sequence[ReceivedMessage],
@@ -571,7 +509,7 @@ class GossipPeer:
         replaces: bool,
     ) -> Mixing:
         now, version = self._transport.now(), self._state.version
-        return Mixing(
+        mixing = Mixing(
             peers=tuple(peers),
             versions=tuple(message.version for message in messages),
             incarnations=tuple(message.incarnation for message in messages),
@@ -583,3 +521,6 @@ class GossipPeer:
             relative_disagreement=self._distance.relative,
             is_replacement=replaces,
         )
+        with self._condition:
+            self._mixes, self._last = self._mixes + 1, mixing
+        return mixing

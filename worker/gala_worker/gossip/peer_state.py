@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 
 from gala.plan import RunPlan
+from gala.spec.mode import Traits, choose_mode
 from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.mailbox import ORDERED_STORES
 from gala_worker.gossip.push_sum import WeightAccount, is_acceptable
@@ -46,6 +47,8 @@ class PeerState:
         self.now = now
         self.account = WeightAccount(buffers.pool)
         """The learner's push-sum weight; stays 1.0 with other mixing rules."""
+        self.mode = choose_mode(plan.spec, Traits()).mode
+        """The learner's mode, which selects the arithmetic of averaging."""
         self.version = 0
         """The learner's update count at its last offer, or at its start."""
         self.has_started = False

@@ -74,6 +74,8 @@ class Relay:
 
     def poll(self) -> float:
         """Forward the newest message if the learner is late. Return the seconds until the next call."""
+        if not self._state.mode.relay:
+            return POLL_SECONDS[1]
         if not self._lock.acquire(blocking=False):
             return MIN_LATE_SECONDS
         try:

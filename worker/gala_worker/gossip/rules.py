@@ -150,6 +150,40 @@ class MixingRule(ABC):
         outboxes = (edge.outbox for edges in self._out_peers.routes for edge in edges)
         return not self._is_synchronous or not any(outbox.is_waiting and not outbox.timed_out for outbox in outboxes)
 
+    def select(self, taken: TakenMessages, history: History | None) -> tuple[TakenMessages, bool]:
+        """Return the messages to use, and whether they replace the vector.
+
+        Those near its `history` are mixed, unless one is far ahead: the one furthest ahead then replaces it.
+        """
+        near: list[tuple[InEdge, ReceivedMessage]] = []
+        ahead = near.copy()
+        for edge, message in taken:
+            if history is None or not message.history:
+                near.append((edge, message))
+            elif self._state.mode.relay and not history.weigh(message.history):
+                continue  # this learner's own parameters, which relays have passed around the ring
+            elif (standing := history.compare(message.history, edge.rank)) is not Standing.BEHIND:
+                (near if standing is Standing.NEAR else ahead).append((edge, message))
+        if ahead or len(near) < len(taken):
+            self.skip([message for edge, message in taken if ahead or (edge, message) not in near])
+        return ([max(ahead, key=lambda found: sum(found[1].history.values()))], True) if ahead else (near, False)
+
+    def apply_(
+        self, vector: Tensor, messages: Sequence[ReceivedMessage], history: History | None, *, replaces: bool
+    ) -> Sequence[MessageWeight]:
+        """Mix the selected messages into the vector [N] and its history, and return each one's weight."""
+        if history is None:
+            return self.blend_(vector, messages)
+        if replaces:
+            vector.detach().copy_(messages[0].buffer)
+            history.replace(messages[0].history)
+            return [MessageWeight(None if self._state.push_sum else 1.0)]
+        shares, before = self.blend_(vector, messages, history), history.total
+        for message in messages:  # an earlier release sends no history, and is taken to be up to date
+            history.merge(message.history or self._state.progress())
+        history.mixed_steps += history.total - before
+        return shares
+
     def on_mixed(self) -> None:
         """Record that the taken messages have been mixed."""
         self._mixed_version = self._state.version
@@ -187,7 +221,9 @@ class MixingRule(ABC):
         """Stop comparing messages with earlier offers, and average them plainly until there are new ones."""
 
     @abstractmethod
-    def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
+    def blend_(
+        self, vector: Tensor, messages: Sequence[ReceivedMessage], history: History | None = None
+    ) -> Sequence[MessageWeight]:
         """Mix the messages into the vector [N] and return each one's weight."""
 
 
@@ -195,7 +231,8 @@ class AverageRule(MixingRule):
     """Averaging: x <- x + sum of (m_j - o_j) / (1 + number of messages), once every counted in-peer has sent one.
 
     o_j is this learner's vector at the time that j sent m_j. `plain-average` uses x instead, so that every late message
-    undoes part of what the learner has learned since.
+    undoes part of what the learner has learned since. A rolling window's frequent exchanges use x too, and mix whatever
+    has arrived.
     """
 
     def __init__(self, neighbours: Neighbourhood, num_parameters: int) -> None:
@@ -205,10 +242,16 @@ class AverageRule(MixingRule):
         self._newest: ParameterSnapshot | None = None
         """The last two offers. Keeping older ones would correct longer delays but cost more memory."""
 
+    @property
+    def _is_frequent(self) -> bool:
+        return self._state.mode.update == "window"
+
     def has_receiver(self, edges: Sequence[OutEdge]) -> bool:
         return self._is_new_round and bool(edges)
 
     def new_snapshot(self) -> ParameterSnapshot:
+        if self._is_frequent:
+            self.forget_offers()
         if self._before is not None:  # release it first, so that the new snapshot reuses its memory
             self._state.buffers.pool.release(self._before)
         self._before, self._newest = self._newest, None
@@ -222,11 +265,6 @@ class AverageRule(MixingRule):
         self._newest = snapshot
         return carriers
 
-    @property
-    def last_offer(self) -> Tensor | None:
-        """The parameters [N] of the last offer, unless it has been forgotten."""
-        return None if self._newest is None else self._newest.buffer
-
     def forget_offers(self) -> None:
         for snapshot in filter(None, (self._before, self._newest)):
             self._state.buffers.pool.release(snapshot)
@@ -239,7 +277,9 @@ class AverageRule(MixingRule):
         if self._is_synchronous:
             return self._has_all_due()
         counted = self.counted_in_peers()
-        return not counted or (any if self._is_one_peer else all)(edge.inbox.is_fresh for edge in counted)
+        return not counted or (any if self._is_one_peer or self._is_frequent else all)(
+            edge.inbox.is_fresh for edge in counted
+        )
 
     def _is_overdue(self) -> bool:
         if self._bound is None or self._mixed_version is None:
@@ -257,7 +297,13 @@ class AverageRule(MixingRule):
         taken = [(edge, edge.inbox.take()) for edge in edges]
         return [(edge, received) for edge, received in taken if received is not None]
 
-    def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
+    def blend_(
+        self, vector: Tensor, messages: Sequence[ReceivedMessage], history: History | None = None
+    ) -> Sequence[MessageWeight]:
+        if self._is_frequent:
+            fractions = self._weigh(messages, history if self._state.mode.mixing == "by-steps" else None)
+            average_(vector, [message.buffer for message in messages], fractions)
+            return [MessageWeight(fraction) for fraction in fractions]
         share = 1 / (1 + len(messages))
         offers = [self._offer_at_send_time(message) for message in messages]
         if not any(offers):
@@ -278,10 +324,43 @@ class AverageRule(MixingRule):
             for weight, offer in zip(weights, offers, strict=True)
         ]
 
+    def _weigh(self, messages: Sequence[ReceivedMessage], history: History | None) -> list[float]:
+        """Return the messages' shares in a frequent exchange: equal to the learner's, or by their new steps.
+
+        With several in-peers, they get at most half in all. A message is older than the learner's last optimiser steps,
+        so the more the messages weigh, the more of every learner's steps is averaged away.
+        """
+        weights = [history.weigh(each.history) if history and each.history else 1.0 for each in messages]
+        if len(self._state.plan.learner(self._state.rank).in_peers) > 1 and not self._is_one_peer:
+            weights = [min(1.0, weight) / len(messages) for weight in weights]
+        return [weight / (1 + sum(weights)) for weight in weights]
+
+    def rejoin_(
+        self, vector: Tensor, held: ParameterSnapshot, sender: int, history: History
+    ) -> tuple[MessageWeight, bool]:
+        """Continue from the relay's last message, with the change that the learner has made since its last offer.
+
+        Without that offer the two are averaged by their steps. A message that is far ahead replaces the vector.
+
+        Returns: the message's weight, and whether it has replaced the vector.
+        """
+        trained, rest = slice(self._num_parameters), slice(self._num_parameters, None)
+        weight, offered, share = history.weigh(held.history), self._newest, 1.0
+        if replaces := history.compare(held.history, sender) is Standing.AHEAD:
+            vector.detach().copy_(held.buffer)
+            history.replace(held.history)
+        elif offered is None or not is_finite(offered.buffer):
+            average_(vector, [held.buffer], [share := weight / (1 + weight)])
+        else:
+            mix_(vector[trained], [held.buffer[trained]], [offered.buffer[trained]], [share])
+            vector[rest].detach().copy_(held.buffer[rest])
+        history.merge(held.history)
+        return MessageWeight(share), replaces
+
     def _offer_at_send_time(self, message: ReceivedMessage) -> ParameterSnapshot | None:
         """Return this learner's offer from when the message was sent, or None if x should be used."""
-        gossip, before, newest = self._state.plan.spec.gossip, self._before, self._newest
-        if gossip.mixing != "average" or self._is_synchronous:  # synchronous messages all belong to one round
+        before, newest = self._before, self._newest
+        if self._state.mode.mixing != "average" or self._is_synchronous:  # synchronous messages all belong to one round
             return None
         if before is None or newest is None or newest.version != self._state.version:
             return None
@@ -362,7 +441,9 @@ class PushSumRule(MixingRule):
         account, members = self._state.account, len(self._state.membership.ranks)
         account.weight = min(account.weight + sum(message.weight for message in messages), max_weight(members))
 
-    def blend_(self, vector: Tensor, messages: Sequence[ReceivedMessage]) -> Sequence[MessageWeight]:
+    def blend_(
+        self, vector: Tensor, messages: Sequence[ReceivedMessage], history: History | None = None
+    ) -> Sequence[MessageWeight]:
         account, members = self._state.account, len(self._state.membership.ranks)
         buffers, weights = [message.buffer for message in messages], [message.weight for message in messages]
         weight = push_sum_mix_(vector, account.weight, buffers, weights)

@@ -26,7 +26,7 @@ class SimulatorWindow:
     """The last episodes of each of B simulators: `EPISODES_IN_MEAN` / B of them, rounded up."""
 
     def __init__(self, num_simulators: int) -> None:
-        self._depth = math.ceil(EPISODES_IN_MEAN / num_simulators)
+        self._num_simulators, self._depth = num_simulators, math.ceil(EPISODES_IN_MEAN / num_simulators)
         self._size = self._depth * num_simulators
         self._counts: Counter[int | None] = Counter()
         self._episodes: dict[tuple[int | None, int], Episode] = {}
@@ -60,6 +60,11 @@ class SimulatorWindow:
         """The number of episodes so far, in windows."""
         return self._num_added / self._size
 
+    @property
+    def has_full_round(self) -> bool:
+        """Whether as many episodes have ended as there are simulators."""
+        return self._num_added >= self._num_simulators
+
     def sample(self) -> list[Episode]:
         """Return up to `EPISODES_IN_MEAN` episodes, oldest first. They are drawn at random, as tasks follow indices."""
         episodes = list(self.episodes)
@@ -85,8 +90,8 @@ class EpisodeWindow:
         self.by_simulator = SimulatorWindow(num_simulators)
         self._latest: deque[Episode] = deque(maxlen=EPISODES_IN_MEAN)
         self._has_many = num_simulators > MANY_SIMULATORS
-        self._is_restored: bool | None = None
-        """Whether the learner started with a training return; None before the first `extend`."""
+        self.is_current = False
+        """Whether `Counters.returns` has an episode of this process, and not only restored ones."""
 
     @property
     def _is_by_simulator(self) -> bool:
@@ -95,17 +100,18 @@ class EpisodeWindow:
     def extend(self, episodes: Collection[Episode], returns: deque[float]) -> None:
         """Add episodes, and update `Counters.returns`, whose mean is the training return.
 
-        With many or independent simulators, `returns` holds only that mean. A restored one stays until the
-        window has filled, because the first episodes to end are the short ones.
+        With many or independent simulators, `returns` holds only that mean. A restored one is replaced after a
+        full round of episodes, because the first to end are the short ones.
         """
         self._latest.extend(episodes)
         self.by_simulator.extend(episodes)
-        if not self._is_by_simulator:
-            returns.extend(episode.return_ for episode in episodes)
+        if not episodes:
             return
-        if self._is_restored is None:
-            self._is_restored = bool(returns)
-        if episodes and (not self._is_restored or self.by_simulator.turnover >= 1):
+        if not self._is_by_simulator:
+            self.is_current = True
+            returns.extend(episode.return_ for episode in episodes)
+        elif self.is_current or not returns or self.by_simulator.has_full_round:
+            self.is_current = True
             returns.clear()
             recent = self.episodes
             returns.append(sum(episode.return_ for episode in recent) / len(recent))

@@ -16,6 +16,7 @@ from torch import Tensor
 
 from gala.formats import worker_status
 from gala.formats.complaints import write_complaints
+from gala.formats.mode import Mode
 from gala.formats.notices import Notice, write_notices
 from gala.formats.worker_status import FinishRequest, Score, Start, TimeShares
 from gala.support.safe_json import number
@@ -48,6 +49,12 @@ class _Rate:
             rate, weight = (total - self._last[1]) / elapsed, 1.0 - 0.5 ** (elapsed / _RATE_HALF_LIFE_SECONDS)
             self.value = rate if self.value is None else self.value + weight * (rate - self.value)
         self._last = (now, total)
+
+    def estimate(self, pending: int, now: float) -> float:
+        """Return the value; until there is one, the rate of the `pending` growth since the last `update`."""
+        if self.value is not None or self._last is None or now <= self._last[0]:
+            return self.value or 0.0
+        return pending / (now - self._last[0])
 
 
 class Telemetry:
@@ -113,6 +120,7 @@ class Telemetry:
         """Whether a callback may have changed the simulators, so that evaluations play another task."""
         self.network: dict[str, Any] | None = None
         """See `describe_network`."""
+        self.mode: Mode | None = None
         self.notices: tuple[Notice, ...] = ()
         """Set by `Notices`."""
 
@@ -142,33 +150,26 @@ class Telemetry:
         """Return whether the run has made a `RECORDS_PER_RUN`-th of its steps since the last record."""
         return (counters.global_steps - self._recorded_steps) * RECORDS_PER_RUN >= self.total_steps
 
-    def publish(self, counters: Counters, stats: GossipStats) -> None:
-        """Refresh the counters in /status. Call it about once a second."""
-        now = self._clock()
-        self._speed.update(counters.steps - counters.adopted, now)
-        # An edge that leaves the plan takes its counter with it, and begins at 0 if it returns.
-        before, self._sent = self._sent, {edge.peer: edge.bytes for edge in stats.edges if edge.direction == "out"}
-        self._sent_total += sum(max(0, sent - before.get(peer, 0)) for peer, sent in self._sent.items())
-        self._traffic.update(self._sent_total, now)
-        shares = self._recent_shares.read()
-        self._usage = {
-            worker_status.TIME_SHARES: shares and TimeShares(**shares).to_json(),
-            worker_status.GPU_UTILIZATION: self._gpu.read(),
-        }
+    def publish(self, counters: Counters, stats: GossipStats, pending_steps: int = 0) -> None:
+        """Refresh the counters in /status. Call it about once a second, also during a rollout of `pending_steps`."""
+        now, returns = self._clock(), self._select_returns(counters)
+        if not pending_steps:  # the rates are those of whole updates
+            self._measure_rates(counters, stats, now)
         # A checkpoint does not say when its episodes ended, so spread them evenly over the steps before it.
-        for age in range(len(self._ended_at), len(counters.returns)):
+        for age in range(len(self._ended_at), len(returns)):
             self._ended_at.appendleft(int(counters.global_steps * max(0.0, 1 - age / max(1, counters.episodes))))
-        recent = zip(list(self._ended_at)[-len(counters.returns) :], counters.returns, strict=False)
+        recent = zip(list(self._ended_at)[-len(returns) :], returns, strict=False)
         self._status = {
             worker_status.EPOCH: counters.epoch,
             "updates": counters.updates,
             "skippedUpdates": counters.skipped_updates,
             worker_status.STEPS: counters.steps,
+            worker_status.PENDING_STEPS: pending_steps,
             worker_status.GLOBAL_STEPS: counters.global_steps,
             worker_status.TOTAL_STEPS: self.total_steps,
-            worker_status.STEPS_PER_SECOND: self._speed.value or 0.0,
+            worker_status.STEPS_PER_SECOND: self._speed.estimate(pending_steps, now),
             "sentBytesPerSecond": round(self._traffic.value or 0) if self._sent_total else None,
-            worker_status.MEAN_RETURN: _mean(counters.returns),
+            worker_status.MEAN_RETURN: _mean(returns),
             "recentReturns": [[steps, number(value)] for steps, value in recent],
             **summarise_info(self.window.episodes),
             "episodes": counters.episodes,
@@ -182,6 +183,22 @@ class Telemetry:
             **self._usage,
         }
 
+    def _measure_rates(self, counters: Counters, stats: GossipStats, now: float) -> None:
+        self._speed.update(counters.steps - counters.adopted, now)
+        # An edge that leaves the plan takes its counter with it, and begins at 0 if it returns.
+        before, self._sent = self._sent, {edge.peer: edge.bytes for edge in stats.edges if edge.direction == "out"}
+        self._sent_total += sum(max(0, sent - before.get(peer, 0)) for peer, sent in self._sent.items())
+        self._traffic.update(self._sent_total, now)
+        shares = self._recent_shares.read()
+        self._usage = {
+            worker_status.TIME_SHARES: shares and TimeShares(**shares).to_json(),
+            worker_status.GPU_UTILIZATION: self._gpu.read(),
+        }
+
+    def _select_returns(self, counters: Counters) -> Collection[float]:
+        """Return `Counters.returns`, unless they are restored ones and the learner has trained since."""
+        return counters.returns if self.window.is_current or self.update is None else ()
+
     def status(self) -> dict[str, Any]:
         """Return the /status response."""
         best = self.best
@@ -192,6 +209,7 @@ class Telemetry:
             **write_complaints(self.errors.copy()),
             "start": self.start and self.start.to_json(),
             worker_status.NETWORK: self.network,
+            worker_status.MODE: self.mode and self.mode.to_json(),
             **write_notices(self.notices),
             "evaluation": self.evaluation,
             worker_status.BEST: best
@@ -202,7 +220,7 @@ class Telemetry:
 
     def record(self, counters: Counters, stats: GossipStats, parameters: Tensor) -> dict[str, Any]:
         """Return a `train` record for metrics.jsonl. `parameters` [P] is used only for its norm."""
-        mixed, self._recorded_steps = stats.mixes > 0, counters.global_steps
+        mixed, returns, self._recorded_steps = stats.mixes > 0, self._select_returns(counters), counters.global_steps
         record: dict[str, Any] = {
             "epoch": counters.epoch,
             "updates": counters.updates,
@@ -210,9 +228,9 @@ class Telemetry:
             "steps": counters.steps,
             "globalSteps": counters.global_steps,
             "stepsPerSecond": self._speed.value,
-            "meanReturn": _mean(counters.returns),
+            "meanReturn": _mean(returns),
             # This learner's share of the run's latest episodes, which is comparable between numbers of learners.
-            "recentReturn": _mean(list(counters.returns)[-max(1, round(EPISODES_IN_MEAN / self.num_acting)) :]),
+            "recentReturn": _mean(list(returns)[-max(1, round(EPISODES_IN_MEAN / self.num_acting)) :]),
             "episodes": counters.episodes,
             # A custom trainer reports only returns.
             "meanEpisodeSteps": _mean([episode.steps for episode in self.window.episodes if episode.steps > 0]),

@@ -1,6 +1,6 @@
-"""Rollout collection: `collector` gathers whole rollouts, and `streaming` the segments of a rolling window."""
+"""Rollout collection: the `collector` steps the simulators, with actions from one of the `actors`."""
 
 from gala_worker.rollout.collector import Collector, RolloutInterrupted
-from gala_worker.rollout.records import Recording, Rollout
+from gala_worker.rollout.records import Recording, Rollout, Segment
 
-__all__ = ["Collector", "Recording", "Rollout", "RolloutInterrupted"]
+__all__ = ["Collector", "Recording", "Rollout", "RolloutInterrupted", "Segment"]

@@ -1,16 +1,18 @@
-"""The collector of whole rollouts: T steps of the current policy in B simulators.
+"""The collector, which steps B simulators with the current policy.
 
-An algorithm collects a rollout, updates the parameters from it (for example `algorithms.a2c`), and exchanges the
-result.
+    receive the steps that have ended -> act for those simulators -> start their next steps -> the caller may learn
+
+Each simulator fills its own column of a segment. In lockstep all steps end together, and are made when they are
+received; independent simulators each go at their own pace. A whole rollout is one segment of T steps in lockstep,
+without learning in between.
 """
 
 from __future__ import annotations
 
-import copy
 import logging
 import math
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -19,19 +21,22 @@ from torch import Tensor
 
 from gala_worker.environments import Episode, Simulators, Transition
 from gala_worker.environments.base import Flags
-from gala_worker.environments.spaces.tensors import is_tensor, map_leaves
+from gala_worker.environments.pool.simulators import PooledSimulators, Rows
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
-from gala_worker.model.distributions import ActionDistribution
-from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.model.transitions import Transitions, select_transitions
 from gala_worker.rewards import RewardNormalisation
-from gala_worker.rollout.records import Recording, Rollout
+from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
+from gala_worker.rollout.records import Recording, Rollout, Segment
 from gala_worker.system import time_shares
 from gala_worker.system.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
+
+IDLE_SECONDS: Final = 0.1
+"""Interval at which a collector that waits for independent simulators calls `while_waiting`."""
+_ALL: Final = slice(None)
 
 
 class _TimeLimit(NamedTuple):
@@ -47,13 +52,6 @@ class _TimeLimit(NamedTuple):
 
 class RolloutInterrupted(Exception):
     """A stop was requested during a rollout, which is discarded."""
-
-
-def _move_constants(distribution: ActionDistribution, device: torch.device) -> ActionDistribution:
-    """Return a copy whose `to_space` takes actions on the device instead of the CPU."""
-    moved = copy.copy(distribution)
-    vars(moved).update(map_leaves(lambda value: value.to(device) if is_tensor(value) else value, vars(distribution)))
-    return moved
 
 
 class Collector:
@@ -88,47 +86,48 @@ class Collector:
             between_steps: called before every step. An exception ends the rollout and propagates from `collect`.
         """
         shape = self._shape = (rollout_length, simulators.num_simulators)
-        self._simulators = simulators
+        self._simulators, self._policy, self._device = simulators, policy, device
         self.max_episode_steps = simulators.max_episode_steps
-        self._policy, self._compute_type = policy, compute_type
-        self._clip_rewards = clip_rewards
-        self._normalise_rewards = normalise_rewards
-        self._max_reward = max_reward
+        self._clip_rewards, self._normalise_rewards = clip_rewards, normalise_rewards
+        self._discount, self._max_reward, self._records = discount, max_reward, record
         self._between_steps = between_steps
         self.after_rollout: Callable[[], None] = lambda: None
         """Called at the end of every rollout, for the run's callbacks."""
+        self.while_waiting: Callable[[], None] = lambda: None
+        """Called like `between_steps` while no independent simulator ends a step."""
         self.training_rewards: Callable[[Transitions, Tensor], Tensor] | None = None
         """Maps recorded transitions and their raw rewards [N] to the rewards [N] to learn from, on the CPU."""
-        self._statistics = policy.normalisation if observe else None
-        self._is_first = True
-        self._last: Rollout | None = None
-        self._pending_vectors: list[Tensor] = []
-        self._shared_ends = 0
-        """The steps of this rollout after which all simulators started an episode."""
-        self._idle: Transition | None = None
-        """The result of the remaining steps of a rollout that has ended early; see `_end_early`."""
-        self._device = device
+        self.pending_steps = 0
+        """The valid steps of the whole rollout in progress."""
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
         self.generator = torch.Generator(device).manual_seed(derive_action_seed(seed))
-        self._starts = torch.ones(shape[1], dtype=torch.bool, device=device)
         first = simulators.reset(seed)
-        self._observations = self._to_device(first)
-        self._device_steps: tuple[VectorSimulators, ActionDistribution] | None = None
-        """Set if observations and actions stay on the GPU: the simulators, and the conversion of actions there."""
-        if (
-            device.type == "cuda"
-            and isinstance(simulators, VectorSimulators)
-            and simulators.prepare_device_steps(first)
-        ):
-            self._device_steps = simulators, _move_constants(policy.actions, device)
-        self._discount = discount
-        self._time_limits: list[_TimeLimit] = []
+        self._observations, self._starts = to_device(first, device), np.ones(shape[1], np.bool_)
+        self._step: Callable[[Any], Transition] = simulators.step
+        on_gpu = device.type == "cuda" and isinstance(simulators, VectorSimulators) and simulators
+        if steps_on_device := bool(on_gpu and on_gpu.prepare_device_steps(first)):
+            assert on_gpu
+            self._step = on_gpu.step_on_device
+        options: dict[str, Any] = {"compute_type": compute_type, "steps_on_device": steps_on_device}
+        self._actor: Actor = (
+            TorchActor(policy, self._cache, self.generator, num_simulators=shape[1], **options)
+            if self._cache.numpy_mlp is None
+            else NumpyActor(self._cache.numpy_mlp, self._cache, self.generator)
+        )
         self._has_vector = policy.extract_vector(self._observations) is not None
-        self._state = policy.initial_state(shape[1])
-        self._recorded: Tensor | None = None
-        if record:
-            self._recorded = self._observations.new_empty(rollout_length + 1, *self._observations.shape)
-            self._recorded_starts = torch.ones(rollout_length + 1, shape[1], dtype=torch.bool, device=device)
+        self._statistics = policy.normalisation if observe and self._has_vector else None
+        self._stores_observations = record or self._statistics is not None or self._cache.numpy_mlp is not None
+        self._buffers: dict[str, Any] = {"starts": np.ones((shape[0] + 1, shape[1]), np.bool_)}
+        """[T + 1, B, ...]: the starts, the observations and the fields of `Choice`, as far as they are needed."""
+        self._columns = np.arange(shape[1])
+        self._lengths: npt.NDArray[np.intp] | None = None
+        """The steps in each column of the last segment; None unless the actions after it have been chosen."""
+        self._pool: PooledSimulators | None = None
+        """The simulators, while they step independently."""
+        self._is_first = True
+        self._last: Rollout | None = None
+        self._pending_vectors: Tensor | None = None
+        self._time_limits: list[_TimeLimit] = []
 
     @property
     def observations(self) -> Tensor:
@@ -148,89 +147,196 @@ class Collector:
 
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
-        time_shares.switch(time_shares.ACTING)
-        self._clear_results()
-        self._shared_ends, self._idle = 0, None
-        self._update_statistics()
-        mlp = self._cache.numpy_mlp
-        rollout = self._assemble(*(self._act_in_torch() if mlp is None else self._act_in_numpy(mlp)))
-        time_shares.switch(time_shares.OTHER)
+        self._settle()
+        try:
+            rollout = self._collect(self._shape[0] * self._shape[1], None).rollout
+        finally:
+            self.pending_steps = 0
         self.after_rollout()
         return rollout
 
-    def _clear_results(self) -> None:
-        self._rewards = np.zeros(self._shape, np.float32)
-        self._flags = np.zeros((3, *self._shape), np.bool_)
+    def collect_segment(self, rows: int, meanwhile: Callable[[int, int], object], *, independent: bool) -> Segment:
+        """Collect until the simulators have made `rows` steps in all, or one of them T. Update the statistics then.
 
-    def _assemble(
-        self, actions: Tensor, values: Tensor, recording: Recording | None, present: Flags | None = None
-    ) -> Rollout:
-        """Return the stored results of as many steps as `actions` has, of which some may not be `present`."""
-        self._is_first = False
-        rewards, flags = self._rewards[: len(actions)], self._flags[:, : len(actions)]
-        if self.training_rewards is not None and recording is not None and len(valid_at := np.flatnonzero(flags[2])):
-            steps = recording.observations, actions, self._to_device(flags[0] | flags[1]), self._to_device(valid_at)
-            transitions = select_transitions(self._policy, *steps, normalised=False)
-            rewards.flat[valid_at] = self.training_rewards(transitions, self._to_device(rewards.flat[valid_at])).numpy()
-        if self._clip_rewards:
-            rewards = np.clip(rewards, -1.0, 1.0)
-        if self._normalise_rewards is not None:
-            rewards = self._normalise_rewards(rewards, flags[0] | flags[1], flags[2], present)
-        scaled = self._to_device(rewards)
-        if self._time_limits:
-            self._bootstrap_time_limits(scaled, values)
-        terminated, truncated, valid = map(self._to_device, flags)
-        num_steps = int(np.count_nonzero(flags[2]))
-        self._last = Rollout(self._cache, actions, values, scaled, terminated, truncated, valid, num_steps, recording)
-        return self._last
+        The collector must record, and the policy be feed-forward.
 
-    def _update_statistics(self) -> None:
-        if self._statistics is not None and (pending := self._pending_vectors):
-            self._statistics.update(pending[0] if len(pending) == 1 else torch.cat(pending))
-            pending.clear()
+        Args:
+            meanwhile: called whenever steps have ended and the next ones have begun, with the number of those that
+                ended and of the valid ones among them. It may change the parameters in place, and ends the segment
+                by returning True.
+            independent: step each of the simulators, which must be in worker processes, at its own pace.
+        """
+        if independent != (self._pool is not None):
+            self._settle()
+            self._pool = self._simulators if independent else None  # type: ignore[assignment]
+        segment = self._collect(rows, meanwhile)
+        self._update_statistics()
+        return segment
 
-    def _execute(self, actions: Any) -> Transition:
-        """Step all simulators."""
-        time_shares.switch(time_shares.SIMULATORS)
-        on_device = self._device_steps
-        step = self._simulators.step(actions) if on_device is None else on_device[0].step_on_device(actions)
+    def _collect(self, rows: int, meanwhile: Callable[[int, int], object] | None) -> Segment:
+        """Collect a segment. Without `meanwhile` it is a whole rollout, after which no action is chosen."""
         time_shares.switch(time_shares.ACTING)
-        return step
+        first_state, length, longest = self._actor.state, self._shape[0], 0
+        lengths = self._begin_segment(is_whole=meanwhile is None)
+        while rows > 0 and longest < length:
+            ready, step = self._receive()
+            t = longest if self._pool is None else lengths[ready].copy()
+            lengths[ready] += 1
+            longest = longest + 1 if self._pool is None else int(lengths.max())
+            rows -= len(step.valid)
+            self._store_results(t, ready, step)
+            observations, steps = self._read_observations(step), int(np.count_nonzero(step.valid))
+            self._act(t + 1, ready, observations, step.starts, chooses=meanwhile is not None or longest < length)
+            if meanwhile is None:
+                self.pending_steps += steps
+                self._end_early(longest, step)
+            elif meanwhile(len(step.valid), steps):
+                rows = 0
+            time_shares.switch(time_shares.ACTING)
+        segment = self._end_segment(lengths, observations, first_state)
+        self._lengths = None if meanwhile is None else lengths
+        time_shares.switch(time_shares.OTHER)
+        return segment
 
-    def _step_simulators(self, t: int, actions: Any) -> Transition:
-        """Execute the actions of step `t`, and store the rewards and flags."""
-        if self._idle is not None:
-            return self._idle
-        step = self._execute(actions)
-        self._store_results(t, slice(None), step)
-        if step.resets_at_once and self._recorded is not None and step.starts.all():
-            self._end_early(t + 1, step)
-        return step
+    def _begin_segment(self, *, is_whole: bool) -> npt.NDArray[np.intp]:
+        """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
+        self._rewards, self._flags = np.zeros(self._shape, np.float32), np.zeros((3, *self._shape), np.bool_)
+        self._shared_ends = 0
+        self._idle: Transition | None = None
+        self._update_statistics()
+        self._actor.begin(is_fixed=is_whole)
+        if self._lengths is None:
+            self._act(0, _ALL, self._actor.read(self._observations, None), self._starts)
+        else:
+            for buffer in self._buffers.values():
+                buffer[0] = buffer[self._index(buffer, self._lengths, self._columns)]
+        return np.zeros(self._shape[1], np.intp)
+
+    def _receive(self) -> tuple[Rows, Transition]:
+        """Return the rows whose step has ended, at least one, and its results."""
+        self._between_steps()
+        time_shares.switch(time_shares.SIMULATORS)
+        received: tuple[Rows, Transition] | None
+        if self._pool is None:
+            received = _ALL, self._idle or self._step(self._next_actions)
+        else:
+            while (received := self._pool.receive(IDLE_SECONDS)) is None:
+                self.while_waiting()
+            received = self._columns[received[0]], received[1]
+        time_shares.switch(time_shares.ACTING)
+        return received
+
+    def _store_results(self, t: Any, rows: Rows, step: Transition) -> None:
+        """Store the rewards and flags of K rows, at one step or at the steps `t` [K]."""
+        flags, self._rewards[t, rows] = self._flags, step.rewards
+        flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
+        if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
+            final = None if step.final_observations is None else self._upload(step.final_observations)
+            state = None if self._actor.state is None else self._actor.state[self._upload(cut)]
+            self._time_limits.append(_TimeLimit((t * self._shape[1] + self._columns[rows])[cut], final, state))
+
+    def _read_observations(self, step: Transition) -> Any:
+        """Return a step's observations [K, ...] for the actor, with zeros for terminal vectors.
+
+        No action depends on a terminal observation, so it may hold anything. The loss masks it, but NaN times a zero
+        gradient is still NaN.
+        """
+        over = step.terminated > step.starts
+        observations = self._actor.read(
+            step.observations, over if self._has_vector and np.count_nonzero(over) else None
+        )
+        if self._is_first and self._statistics is not None:
+            self._statistics.update(self._select_vectors(observations, ~over))
+        return observations
+
+    def _act(self, t: Any, rows: Rows, observations: Any, starts: Flags, *, chooses: bool = True) -> None:
+        """Store the inputs of some rows at `t`. If it `chooses`, add their actions, and start independent steps."""
+        self._buffers["starts"][t, rows] = starts
+        if self._stores_observations:  # first, because a user's network may change its input
+            self._store("observations", t, rows, observations)
+        if not chooses:
+            return
+        choice, self._next_actions = self._actor.act(observations, starts, rows)
+        for name, part in zip(choice._fields, choice, strict=True):
+            if part is not None:
+                self._store(name, t, rows, part)
+        if self._pool is not None:  # after the observations have been copied from the shared memory
+            self._pool.send(self._next_actions)
+
+    def _store(self, name: str, t: Any, rows: Rows, part: Any) -> None:
+        if (buffer := self._buffers.get(name)) is None:
+            shape = self._shape[0] + 1, self._shape[1], *part.shape[1:]
+            buffer = self._buffers[name] = (
+                part.new_zeros(shape) if isinstance(part, Tensor) else np.zeros(shape, part.dtype)
+            )
+        buffer[t if rows is _ALL else self._index(buffer, t, rows)] = part
+
+    def _index(self, buffer: Any, t: Any, rows: Any) -> tuple[Any, Any]:
+        """Return a buffer's index for the `rows` [K] at the steps `t` [K]."""
+        return (self._upload(t), self._upload(rows)) if isinstance(buffer, Tensor) else (t, rows)
 
     def _end_early(self, steps: int, step: Transition) -> None:
-        """Leave the rest of the rollout idle, if its length is that of whole episodes with one more step for each.
+        """Leave the rest of a whole rollout idle, if its length is that of whole episodes with one more step for each.
 
         Resets once took a step, so such a length was chosen to keep episodes whole. Filling it would cut nearly all.
         """
+        if not (step.resets_at_once and self._records and step.starts.all()):
+            return
         self._shared_ends += 1
         length, (episode, rest) = self._shape[0], divmod(steps, self._shared_ends)
         if steps + self._shared_ends == length and not rest and length % episode:
             nobody = np.zeros_like(step.starts)
             self._idle = Transition(step.observations, np.zeros_like(step.rewards), nobody, nobody, nobody, ~nobody)
 
-    def _store_results(self, t: Any, rows: Any, step: Transition) -> None:
-        """Store the rewards and flags of K rows, given as indices or a slice, at one step or at the steps `t` [K]."""
-        self._rewards[t, rows] = step.rewards
-        self._flags[0, t, rows], self._flags[1, t, rows], self._flags[2, t, rows] = (
-            step.terminated,
-            step.truncated,
-            step.valid,
-        )
-        if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
-            final = None if step.final_observations is None else self._to_device(step.final_observations)
-            state = None if self._state is None else self._state[self._to_device(cut)]
-            positions = t * self._shape[1] + np.arange(self._shape[1])[rows]
-            self._time_limits.append(_TimeLimit(positions[cut], final, state))
+    def _end_segment(self, lengths: npt.NDArray[np.intp], last: Any, first_state: Tensor | None) -> Segment:
+        """Return the stored steps. `last` are the observations that were received last."""
+        longest = int(lengths.max())
+        stored = {name: buffer[: longest + 1] for name, buffer in self._buffers.items()}
+        observations, starts = stored.get("observations"), stored["starts"]
+        if observations is not None:
+            last = observations[self._index(observations, lengths, self._columns)]
+        self._observations, self._starts = torch.as_tensor(last), starts[lengths, self._columns]
+        values = self._actor.compute_values(observations, stored.get("values"), self._observations, self._starts)
+        flags, present = self._flags[:, :longest], np.arange(longest)[:, None] < lengths
+        ended, actions, recording = flags[0] | flags[1], self._upload(stored["actions"][:-1]), None
+        if self._statistics is not None and not self._is_first:
+            assert observations is not None
+            rows = observations[1:].reshape(-1, *observations.shape[2:])
+            self._pending_vectors = self._select_vectors(rows, (present & (flags[0] <= starts[1:])).ravel())
+        if self._records:
+            parameters = self._upload(stored["parameters"][:-1])
+            recording = Recording(torch.as_tensor(observations), self._upload(starts), parameters, first_state)
+        rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
+        if self._time_limits:
+            self._bootstrap_time_limits(rewards, values)
+        terminated, truncated, valid = map(self._upload, flags)
+        num_steps, self._is_first = int(np.count_nonzero(flags[2])), False
+        self._last = Rollout(self._cache, actions, values, rewards, terminated, truncated, valid, num_steps, recording)
+        return Segment(self._last, lengths, ended)
+
+    def _compute_rewards(
+        self, actions: Tensor, recording: Recording | None, ended: Flags, present: Flags
+    ) -> npt.NDArray[np.float32]:
+        """Return the rewards [S, B] to learn from."""
+        rewards, valid = self._rewards[: len(ended)], self._flags[2, : len(ended)]
+        if self.training_rewards is not None and recording is not None and len(valid_at := np.flatnonzero(valid)):
+            steps = recording.observations, actions, self._upload(ended), self._upload(valid_at)
+            transitions = select_transitions(self._policy, *steps, normalised=False)
+            rewards.flat[valid_at] = self.training_rewards(transitions, self._upload(rewards.flat[valid_at])).numpy()
+        if self._clip_rewards:
+            rewards = np.clip(rewards, -1.0, 1.0)
+        return rewards if self._normalise_rewards is None else self._normalise_rewards(rewards, ended, valid, present)
+
+    def _select_vectors(self, observations: Any, counts: Flags) -> Tensor:
+        """Return the vectors of the observations [N, ...] that `counts` [N] selects for the statistics."""
+        vectors = self._policy.extract_vector(torch.as_tensor(observations))
+        assert vectors is not None
+        return vectors[self._upload(np.flatnonzero(counts))]
+
+    def _update_statistics(self) -> None:
+        if self._statistics is not None and self._pending_vectors is not None:
+            self._statistics.update(self._pending_vectors)
+            self._pending_vectors = None
 
     @torch.no_grad()
     def _bootstrap_time_limits(self, rewards: Tensor, values: Tensor) -> None:
@@ -250,100 +356,18 @@ class Collector:
             self._flags[0].flat[limit.positions], self._flags[1].flat[limit.positions] = True, False
 
     def _locate(self, limits: list[_TimeLimit]) -> Tensor:
-        return self._to_device(np.concatenate([each.positions for each in limits]))
+        return self._upload(np.concatenate([each.positions for each in limits]))
 
-    def _act_in_torch(self) -> tuple[Tensor, Tensor, Recording | None]:
-        """Run the steps with any policy, and return the `Rollout`'s actions, values and recording."""
-        actions, parameters = [], []
-        first_state = self._state
-        self._cache.begin()
-        for t in range(len(self._rewards)):
-            self._between_steps()
-            self._record_step(t)
-            output = self._cache.act(self._observations, self._starts)
-            self._state = output.state
-            actions.append(self._policy.actions.sample(output.parameters, self.generator))
-            parameters.append(output.parameters)
-            if self._device_steps is None:
-                step = self._step_simulators(t, self._policy.actions.to_environment(actions[-1]))
-            else:
-                step = self._step_simulators(t, self._device_steps[1].to_space(actions[-1]))
-            self._observations = self._to_device(step.observations, copy=False)
-            if output.state is not None or self._recorded is not None:
-                self._starts = self._to_device(step.starts)
-            if self._has_vector:
-                self._process_vectors(step)
-        self._record_step(len(self._rewards))
-        recording = None
-        if self._recorded is not None:
-            recording = Recording(self._recorded, self._recorded_starts, torch.stack(parameters), first_state)
-        return torch.stack(actions), self._cache.compute_values(self._observations, self._starts), recording
+    def _settle(self) -> None:
+        """Return to lockstep. Independent steps that are under way are awaited and discarded."""
+        if self._lengths is not None and self._pool is not None:
+            step = self._pool.receive_all()
+            self._observations, self._starts = self._upload(self._read_observations(step)), step.starts.copy()
+        self._lengths = self._pool = None
 
-    def _act_in_numpy(self, mlp: NumpyMlp) -> tuple[Tensor, Tensor, Recording | None]:
-        """Do what `_act_in_torch` does for the built-in MLP, with tensors only for the results."""
-        length, batch = self._rewards.shape
-        first = self._observations.numpy()
-        observations = np.empty((length + 1, *first.shape), first.dtype)
-        starts, over = np.empty((length + 1, batch), np.bool_), np.empty((length, batch), np.bool_)
-        observations[0], starts[0] = first, self._starts.numpy()
-        rows = observations.reshape(length + 1, batch, -1)
-        vectors = rows[1:, :, : mlp.num_inputs]
-        actions, parameters, inputs = [], [], []
-        mlp.refresh()
-        for t in range(length):
-            self._between_steps()
-            with np.errstate(all="ignore"):  # not around the simulators, whose warnings are the user's
-                columns, prepared = mlp.compute_parameters(observations[t])
-                actions.append(mlp.distribution.sample(columns, self.generator))
-            parameters.append(columns.T)
-            inputs.append(prepared)
-            step = self._step_simulators(t, mlp.distribution.to_environment(actions[-1]))
-            observations[t + 1], starts[t + 1] = step.observations, step.starts
-            if np.count_nonzero(np.greater(step.terminated, step.starts, out=over[t])):
-                observations[t + 1, over[t]] = 0  # see `_process_vectors`
-            if self._is_first and self._statistics is not None:
-                self._statistics.update(torch.from_numpy(vectors[t, ~over[t]]))
-                mlp.refresh()
-        if not self._is_first and self._statistics is not None:
-            self._pending_vectors.append(torch.from_numpy(vectors[~over]))
-        self._observations, self._starts = torch.from_numpy(observations[-1]), torch.from_numpy(starts[-1])
-        with np.errstate(all="ignore"):
-            joined = np.concatenate([*inputs, mlp.prepare(observations[-1])[0]])
-            values = mlp.critic.forward(joined.T)[-1].reshape(length + 1, batch)
-        masks = rows[:-1, :, mlp.num_inputs :].reshape(length * batch, -1)
-        self._cache.store_inputs(
-            torch.from_numpy(joined[:-batch]), torch.from_numpy(masks != 0) if masks.size else None
-        )
-        recording = None
-        if self._recorded is not None:
-            self._recorded = torch.from_numpy(observations)
-            recording = Recording(
-                self._recorded, torch.from_numpy(starts), torch.from_numpy(np.array(parameters)), None
-            )
-        return torch.from_numpy(np.array(actions)), torch.from_numpy(values), recording
-
-    def _record_step(self, t: int) -> None:
-        if self._recorded is not None:
-            self._recorded[t] = self._observations
-            self._recorded_starts[t] = self._starts
-
-    def _process_vectors(self, step: Transition) -> None:
-        """Pass new vector observations to the statistics, and replace terminal observations with zeros.
-
-        No action depends on a terminal observation, so it may hold anything. The loss masks it, but NaN times a zero
-        gradient is still NaN.
-        """
-        over = step.terminated & ~step.starts
-        if self._statistics is not None:
-            vectors = self._policy.extract_vector(self._observations[self._to_device(np.flatnonzero(~over))])
-            assert vectors is not None
-            if self._is_first:
-                self._statistics.update(vectors)
-            else:
-                self._pending_vectors.append(vectors)
-        if over.any():
-            ended = self._to_device(over).view(-1, *[1] * (self._observations.ndim - 1))
-            self._observations = self._observations.masked_fill(ended, 0)
+    def set_last(self, rollout: Rollout) -> None:
+        """Make `find_bad_data` search this recorded rollout instead of the last segment."""
+        self._last = rollout
 
     def find_bad_data(self) -> str | None:
         """Describe the bad data in the last rollout ("a reward of simulator 3 is not finite"), or return None.
@@ -375,14 +399,6 @@ class Collector:
         """Return the full episodes that ended since the last call."""
         return self._simulators.pop_episodes()
 
-    def _to_device(self, array: npt.NDArray[Any] | Tensor, *, copy: bool = True) -> Tensor:
-        """Return `array` on the learner's device. If it is there already, `copy=False` shares its memory.
-
-        Transfers to a GPU go through pinned memory, which torch's allocator caches, so that the host does not block.
-        """
-        if self._device.type == "cuda":
-            if isinstance(array, Tensor):
-                return array.to(self._device, copy=copy)
-            return torch.from_numpy(array).pin_memory().to(self._device, non_blocking=True)
-        assert isinstance(array, np.ndarray)
-        return torch.from_numpy(array.copy(order="K") if copy else array)
+    def _upload(self, array: npt.NDArray[Any] | Tensor) -> Tensor:
+        """Return a copy on the learner's device."""
+        return to_device(array, self._device)

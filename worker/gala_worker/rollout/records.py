@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
+import numpy as np
+import numpy.typing as npt
 from torch import Tensor
 
+from gala_worker.environments.base import Flags
 from gala_worker.model.cache.rollout import ActivationCache
 
 
@@ -48,3 +52,17 @@ class Rollout:
     """The number of environment steps: the valid entries."""
     recording: Recording | None = None
     """Set if the collector records. The next rollout overwrites it."""
+    recent: Tensor | None = None
+    """bool [T, B], the steps on which PPO measures its KL; None for all. A rolling window leaves out old ones."""
+
+
+class Segment(NamedTuple):
+    """Consecutive steps of each of B simulators. The next segment overwrites them."""
+
+    rollout: Rollout
+    """S steps, the most of any simulator. A shorter column has its bootstrap row after its last step, and then rows
+    that are not valid and may hold anything."""
+    lengths: npt.NDArray[np.intp]
+    """[B], the steps of each simulator."""
+    ended: Flags
+    """[S, B], the ends of episodes, on the host."""

@@ -21,12 +21,13 @@ from gala.algorithms import ALGORITHMS
 from gala.formats.conventions import UNWRAPPED
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
-from gala.spec.checks.advice import find_window_obstacle
+from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
-from gala_worker.environments import Simulators, make_simulators
+from gala_worker.environments import Simulators, is_atari, make_simulators
 from gala_worker.environments.creation.normalisers import report_normalisers
+from gala_worker.environments.creation.registry import list_indices
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
@@ -38,7 +39,7 @@ from gala_worker.observability.health import HUNG_SECONDS
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
-from gala_worker.rollout.streaming import StreamingCollector
+from gala_worker.system import debugging
 from gala_worker.system.device import choose_compute_type, choose_threads
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.fresh_policy import Blueprint
@@ -118,6 +119,12 @@ class Agent:
         """Whether messages must be float32. bfloat16 has 8 significant bits, so the mean of observations near 5,000
         with a standard deviation of 1 would be noise."""
         self.sees_images = policy.trunk.sees_images
+        self.traits = Traits(
+            sees_images=self.sees_images,
+            is_native_atari=is_native_atari(environment),
+            is_debugged=debugging.is_active(),
+            takes_index=not is_atari(environment.id) and bool(list_indices(environment)),
+        )
         self.threads = choose_threads(threads, images=self.sees_images, device=device)
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
@@ -193,7 +200,7 @@ class Agent:
             self.close()  # the simulators were needed only for their spaces
             return None
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
-        collector = (StreamingCollector if algorithm.records else Collector)(
+        collector = Collector(
             self._simulators,
             self._acting.policy,
             rollout_length=self._spec.hyperparameters.rollout_length,
@@ -230,16 +237,14 @@ class Agent:
             return ""
         return f"{auxiliary.FIELD}: is not set, so {auxiliary.METHOD} is not called; set it, with GALA-PPO or PPO"
 
-    def make_waiting_check(self, algorithm: Algorithm, notices: Notices) -> WaitingCheck | None:
+    def make_waiting_check(self, algorithm: Algorithm, notices: Notices, steps: int) -> WaitingCheck | None:
         """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""
-        simulators, spec = self._simulators, self._spec
-        is_open = spec.environment.independent is None and not algorithm.steps_independently
-        is_movable = isinstance(simulators, PooledSimulators) or (
-            isinstance(simulators, VectorSimulators) and not simulators.is_batched
-        )
-        if not (is_open and is_movable) or find_window_obstacle(spec):
+        simulators = self._simulators
+        if not algorithm.mode.could_be_independent or (
+            isinstance(simulators, VectorSimulators) and simulators.is_batched
+        ):
             return None
-        return WaitingCheck(spec, simulators, self._cores, notices)
+        return WaitingCheck(self._spec, simulators, self._cores, notices, steps)
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""

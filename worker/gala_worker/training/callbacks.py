@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import inspect
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -41,8 +42,9 @@ class Callbacks:
         self._notify = notify
         self._callbacks = [_Callback(spec, index, notify) for index in range(len(spec.callbacks or ()))]
         self._contexts: list[Context] = []
-        self._episodes: Sequence[Episode] = ()
-        """Those of the last rollout, until its update is made."""
+        self._for_rollout: list[Episode] = []
+        self._for_update: list[Episode] = []
+        """The episodes for the next `on_rollout` and the next `on_update`."""
 
     def start(self, parts: LearnerParts) -> None:
         """Call `on_start`, and check that the state can be saved. Raises as `_Callback.call`."""
@@ -50,15 +52,22 @@ class Callbacks:
         self._run("on_start", ())
         self.checkpoint_tensors()
 
-    def after_rollout(self, episodes: Sequence[Episode]) -> None:
+    def add_episodes(self, episodes: Sequence[Episode]) -> None:
+        """Keep episodes for the next call of each hook."""
+        if self._callbacks:
+            self._for_rollout += episodes
+            self._for_update += episodes
+
+    def after_rollout(self) -> None:
         """Call `on_rollout`. Raises as `_Callback.call`."""
-        self._episodes = episodes
+        episodes, self._for_rollout = self._for_rollout, []
         self._run("on_rollout", episodes)
 
-    def after_update(self, episodes: Sequence[Episode]) -> None:
-        """Call `on_update`, with the last rollout's episodes and these. Raises as `_Callback.call`."""
-        earlier, self._episodes = self._episodes, ()
-        self._run("on_update", (*earlier, *episodes))
+    def after_update(self, *, is_made: bool) -> None:
+        """End an iteration of the learner, and call `on_update` if an update `is_made`. Raises as `_Callback.call`."""
+        episodes, self._for_rollout, self._for_update = tuple(self._for_update), [], []
+        if is_made:
+            self._run("on_update", episodes)
 
     @property
     def changes_rewards(self) -> bool:
@@ -137,6 +146,7 @@ class _Callback:
         """The beginning of its tensors' names in a checkpoint."""
         self._notify = notify
         self._has_worked: set[str] = set()
+        self._ignored: set[str] = set()
         make = import_object(f"{field}.id", self.id)
         try:
             self._instance = make(**copy.deepcopy(kwargs))
@@ -147,7 +157,7 @@ class _Callback:
         self._check_methods(spec)
 
     def has(self, method: str) -> bool:
-        return callable(getattr(self._instance, method, None))
+        return callable(getattr(self._instance, method, None)) and method not in self._ignored
 
     def run(self, hook: str, context: Context, episodes: Sequence[Episode]) -> None:
         """Call a hook, if the callback has it. Raises as `call`."""
@@ -176,6 +186,12 @@ class _Callback:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
         has_ppo = ALGORITHMS[spec.algorithm].update == "PPO"
+        if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
+            self._ignored.add(REWARDS_METHOD)  # a class may be older than the hook
+            self._notify(
+                f"{self.label}: {REWARDS_METHOD} is not called, because it cannot take the arguments learner, "
+                "transitions and rewards; add them, or rename the method"
+            )
         if self.has(REWARDS_METHOD) and not has_ppo:
             self._notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
         if not any(map(self.has, (*hooks, REWARDS_METHOD) if has_ppo else hooks)):
@@ -190,3 +206,13 @@ class _Callback:
                 f"{self.label}: with {spec.algorithm}, a callback's state is kept only in checkpoints; a rank that "
                 "starts without one starts the callback anew"
             )
+
+
+def _takes_arguments(method: Callable[..., Any], count: int) -> bool:
+    try:
+        inspect.signature(method).bind(*[None] * count)
+    except TypeError:
+        return False
+    except ValueError:  # native code without a signature
+        pass
+    return True

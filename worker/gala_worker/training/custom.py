@@ -8,6 +8,7 @@ from typing import Final
 import torch
 
 from gala.plan import SEEDS_PER_LEARNER, LearnerPlan, RunPlan
+from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.algorithms.custom import CustomLearner
 from gala_worker.checkpointing.state import Counters
@@ -21,6 +22,7 @@ class CustomAgent:
     """Wraps a custom trainer in the interface of `Agent`. Used on the learner thread."""
 
     needs_float32: Final = False
+    traits: Final = Traits()
     precision: Final = None
     """The trainer chooses its precision."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final, NamedTuple
 
+from gala.formats.notices import WAITS_FOR_SIMULATORS
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
 from gala_worker.environments.pool.simulators import PooledSimulators
@@ -12,9 +13,10 @@ from gala_worker.gossip.pacing import read_own_seconds
 from gala_worker.observability.notices import Notices
 from gala_worker.system import time_shares
 
-NOTICE_KIND: Final = "LearnerWaitsForSimulators"
 LEAST_GAIN: Final = 4 / 3
 MEASURED_SECONDS: Final = 30.0
+WARM_UP_SECONDS: Final = 5.0
+"""A first report within this time restarts the measurement, which then leaves out the slow first calls."""
 MESSAGE_SECONDS: Final = 1e-4
 """The CPU time that each side needs to exchange one step with one process, on the slowest machine measured."""
 
@@ -44,33 +46,40 @@ def estimate_gain(times: StepTimes, *, simulators: int, cores: int) -> tuple[flo
 
 
 class WaitingCheck:
-    """Measures a learner's time shares once, after its first update. Owned by the learner thread."""
+    """Measures a learner's time shares once, at the start of its training. Owned by the learner thread."""
 
-    def __init__(self, spec: RunSpec, simulators: Simulators, cores: int, notices: Notices) -> None:
-        """`cores` is the learner's share of its machine or pod."""
+    def __init__(self, spec: RunSpec, simulators: Simulators, cores: int, notices: Notices, steps: int) -> None:
+        """`cores` is the learner's share of its machine or pod, and `steps` are those that it has made so far."""
         self._spec, self._cores, self._notices = spec, cores, notices
         self._pool = simulators if isinstance(simulators, PooledSimulators) else None
-        self._first: tuple[float, ...] | None = None
-        self._is_done = False
+        self._num_rows = simulators.num_simulators
+        self._first, self._is_warm, self._is_done = self._read(steps), False, False
 
-    def check(self, updates: int) -> None:
-        """Publish the notice if the measurement is complete and promises `LEAST_GAIN`. Call it between updates."""
-        if self._is_done:
-            return
+    def _read(self, steps: int) -> tuple[float, ...]:
         shares = time_shares.total_seconds()
         # Time spent queueing for a core is no wait for a simulator, and processes would not shorten it.
         asleep = read_own_seconds() - time.thread_time()
         uneven = 0.0 if self._pool is None else self._pool.uneven_seconds
-        steps = float(updates) * self._spec.hyperparameters.rollout_length
-        reading = sum(shares.values()), shares[time_shares.SIMULATORS], asleep, uneven, steps
-        self._first = self._first or reading
-        total, simulating, asleep, uneven, steps = (now - then for now, then in zip(reading, self._first, strict=True))
-        if total < MEASURED_SECONDS or not steps:
+        return sum(shares.values()), shares[time_shares.SIMULATORS], asleep, uneven, steps / self._num_rows
+
+    def check(self, steps: int) -> None:
+        """Publish the notice if the measurement is complete and promises `LEAST_GAIN`.
+
+        Call it when the learner has learned from all its `steps`.
+        """
+        if self._is_done:
+            return
+        reading = self._read(steps)
+        total, simulating, asleep, uneven, rounds = (now - then for now, then in zip(reading, self._first, strict=True))
+        if not self._is_warm and total < WARM_UP_SECONDS:
+            self._first = reading
+        self._is_warm = True
+        if total < MEASURED_SECONDS or not rounds:
             return
         self._is_done, fields = True, "spec.environment.independent to true"
         if self._pool is None:
             times = StepTimes(
-                *(max(0.0, each) / steps for each in (total - simulating, simulating, simulating - asleep))
+                *(max(0.0, each) / rounds for each in (total - simulating, simulating, simulating - asleep))
             )
             gain, processes = estimate_gain(times, simulators=self._spec.environment.simulators, cores=self._cores)
             fields += f" and spec.environment.processes to {processes}"
@@ -81,5 +90,5 @@ class WaitingCheck:
             self._notices.add(
                 f"the learner waits for its simulators for {simulating / total:.0%} of the time; set {fields} for "
                 f"about {gain:.1f} times the steps per second, in a new run",
-                kind=NOTICE_KIND,
+                kind=WAITS_FOR_SIMULATORS,
             )

@@ -539,6 +539,11 @@ spec:
                     - rule: self == oldSelf
                       message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
                         this one''s model'
+                  relay:
+                    description: 'Whether a slow or waiting learner forwards the ring''s messages, and so does not hold the
+                      others back. Its data then has little weight. Unset = true, unless the learners'' data may differ: with
+                      a custom trainer, or an environment that takes simulator_index or dense_simulator_index.'
+                    type: boolean
                   maxBytesPerSecond:
                     description: Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No
                       effect with maxStaleness. Unset = 500000 in a cluster, but never fewer than one exchange per update,
@@ -2547,6 +2552,10 @@ spec:
                   type: string
                   maxLength: 64
                 maxItems: 16
+              mode:
+                description: How the learners update, step and mix, with the cause of each fallback.
+                type: string
+                maxLength: 300
               network:
                 description: The policy network and its number of parameters.
                 type: string
@@ -2705,6 +2714,11 @@ spec:
                       maxLength: 300
                     steps:
                       description: Environment steps of this learner.
+                      type: integer
+                      minimum: 0
+                      format: int64
+                    pendingSteps:
+                      description: Its steps in a rollout in progress, which count once they are learned from.
                       type: integer
                       minimum: 0
                       format: int64

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.algorithms import ALGORITHMS
 from gala.spec.defaults import choose_defaults
+from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
-
-MIN_WINDOW_LENGTH: Final = 4
-"""A shorter window would get new steps too rarely to differ from a whole rollout."""
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -28,39 +24,14 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f"spec.worker.gpus: each pod reserves {worker.gpus} GPUs and uses only {per_pod}, one for each learner;"
             f" set it to {per_pod}, or raise spec.worker.learnersPerPod and spec.learners to use more GPUs"
         )
-    if run.spec.hyperparameters.rolling_window and (obstacle := find_window_obstacle(run.spec)):
-        warnings.append(
-            f"spec.hyperparameters.rollingWindow: has no effect, because {obstacle} needs whole rollouts; remove one of"
-            " the two"
-        )
-    environment, gossip = run.spec.environment, run.spec.gossip
-    if environment.independent and (obstacle := find_window_obstacle(run.spec)):
-        warnings.append(
-            f"spec.environment.independent: the simulators step together, because {obstacle} needs whole rollouts;"
-            " remove one of the two"
-        )
+    warnings += choose_mode(run.spec, Traits.guess(run.spec)).warnings
+    gossip = run.spec.gossip
     if gossip.max_bytes_per_second and (gossip.max_staleness is not None or not ALGORITHMS[run.spec.algorithm].gossips):
         warnings.append(
             "spec.gossip.maxBytesPerSecond: has no effect, because these learners wait for each other's messages;"
             " remove it, or use gossip without maxStaleness"
         )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
-
-
-def find_window_obstacle(spec: RunSpec) -> str | None:
-    """Return the first setting that rules out GALA-PPO's rolling window, if any."""
-    hyper, gossip = spec.hyperparameters, spec.gossip
-    obstacles = {
-        f"algorithm {spec.algorithm}": spec.algorithm != GALA_PPO,
-        "hyperparameters.rollingWindow: false": hyper.rolling_window is False,
-        "hyperparameters.momentumWeight": hyper.momentum_weight is not None,
-        f"a hyperparameters.rolloutLength below {MIN_WINDOW_LENGTH}": hyper.rollout_length < MIN_WINDOW_LENGTH,
-        "gossip.maxStaleness": gossip.max_staleness is not None,
-        "gossip.everyUpdates": gossip.every_updates > 1,
-        "diagnostics.everyUpdates": spec.diagnostics.every_updates is not None,
-        "policy.recurrent": spec.policy.recurrent,
-    }
-    return next((name for name, applies in obstacles.items() if applies), None)
 
 
 def describe_defaults_on_images(spec: RunSpec) -> str:

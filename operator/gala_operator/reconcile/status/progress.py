@@ -20,7 +20,16 @@ from gala_operator.reconcile.status.preemption import advise_storage
 TRAFFIC: Final = "sentBytesPerSecond"
 RUN_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "successRate", "disagreement")
 USAGE_FIELDS: Final = ("timeShares", "gpuUtilization")
-LEARNER_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "staleness", "disagreement", *USAGE_FIELDS)
+LEARNER_FIELDS: Final = (
+    "steps",
+    "pendingSteps",
+    "stepsPerSecond",
+    TRAFFIC,
+    "meanReturn",
+    "staleness",
+    "disagreement",
+    *USAGE_FIELDS,
+)
 STARTING: Final = "starting"
 """State of a learner that has not loaded its checkpoint yet. It reports no steps, so the previous count is kept."""
 
@@ -81,6 +90,7 @@ def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -
     traffic = progress.sent_bytes_per_second
     return _drop_none(
         steps=max(0, progress.steps),
+        pendingSteps=progress.pending_steps if active and progress.pending_steps else None,
         sentBytesPerSecond=_round_significant(traffic if active or traffic is None else 0.0),
         stepsPerSecond=_round(progress.steps_per_second, 1) if active else 0.0,
         meanReturn=_round(progress.mean_return, 2),
@@ -135,9 +145,10 @@ def _compute_run_return(
 
 
 def collect_remarks(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> RunStatus:
-    """Return the status's `network` and `notices`. The status remembers them, since learners come and go."""
+    """Return the status's `network`, `mode` and `notices`. The status remembers them, since learners come and go."""
     answers = [answer for _, answer in sorted(ctx.observed.progress.items())]
     network = ctx.recorded.network or next((answer.network[:MAX_CAUSE] for answer in answers if answer.network), None)
+    mode = next((answer.mode for answer in answers if answer.mode), ctx.recorded.mode)
     results = (ctx.observed.results, *(answer.results for answer in answers))
     found = notices.write_notices(
         (
@@ -147,7 +158,9 @@ def collect_remarks(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]
             *(notice for each in results if each and each.card for notice in notices.read_notices(each.card)),
         )
     )
-    return RunStatus(network=network, notices=found[notices.MESSAGES] or None, notice_kinds=found.get(notices.KINDS))
+    return RunStatus(
+        network=network, mode=mode, notices=found[notices.MESSAGES] or None, notice_kinds=found.get(notices.KINDS)
+    )
 
 
 def _values_of_active_learners(

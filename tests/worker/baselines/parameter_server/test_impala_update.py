@@ -223,8 +223,7 @@ def test_images_are_learned_from_in_bfloat16_in_about_the_same_direction() -> No
 def test_an_unrecorded_rollout_cannot_become_a_batch() -> None:
     simulators = make_simulators(Environment(id="CartPole-v1"), B)
     policy, _ = learner(simulators)
-    collect = collector(simulators, policy)
-    collect._recorded = None
+    collect = collector(simulators, policy, record=False)
     with pytest.raises(ValueError, match="no recording"):
         Batch.from_rollout(collect.collect())
 

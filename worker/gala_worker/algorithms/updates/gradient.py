@@ -15,6 +15,8 @@ class Objective(NamedTuple):
 
     clip_range: float
     entropy_coefficient: float
+    advantage_scale: float | None = None
+    """The divisor of normalised advantages; None for each minibatch's standard deviation."""
 
 
 class Terms(NamedTuple):
@@ -25,7 +27,7 @@ class Terms(NamedTuple):
     value: SupportsFloat
     entropy: SupportsFloat
     kl: SupportsFloat
-    """The approximate KL divergence from the policy that acted."""
+    """The approximate KL divergence from the policy that acted, on `Rollout.recent` steps; 0 without any."""
     clip_fraction: SupportsFloat
     steps: SupportsFloat
     """The number of valid transitions."""
@@ -53,6 +55,9 @@ class Gradient(Protocol):
 
     def explain_variance(self) -> SupportsFloat:
         """Return the share of the loaded returns' variance that the values explain."""
+
+    def measure_advantages(self) -> float:
+        """Return the variance of the loaded advantages. The host waits for a GPU."""
 
     def average(self, terms: list[Terms]) -> Terms:
         """Return the means of at least one result of `differentiate`, as tensors."""

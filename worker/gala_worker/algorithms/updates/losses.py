@@ -105,15 +105,15 @@ def ppo_loss(
     )
 
 
-def normalise_advantages(advantages: Tensor, valid: Tensor) -> Tensor:
-    """Standardise advantages of any shape by the mean and standard deviation of the valid entries.
+def normalise_advantages(advantages: Tensor, valid: Tensor, scale: float | None = None) -> Tensor:
+    """Standardise advantages of any shape by the mean and standard deviation of the valid entries, or by a `scale`.
 
     With fewer than two valid entries, the advantages are returned unchanged.
     """
     # Masked sums, because selecting the valid entries would make the host wait for a GPU.
     count = valid.sum()
     centred = advantages - torch.where(valid, advantages, 0.0).sum() / count
-    deviation = (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
+    deviation = scale or (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
     return torch.where(count < 2, advantages, centred / (deviation + NORMALISATION_EPSILON))
 
 

@@ -40,6 +40,7 @@ class Transitions(NamedTuple):
     """Those from acting."""
     behaviour_log_prob: Array | None = None
     """For PPO only."""
+    recent: Array | None = None
 
 
 def compute_targets(rollout: Rollout, discount: float, gae_lambda: float | None) -> tuple[Array, Array]:
@@ -95,7 +96,8 @@ class NumpyGradient:
         transitions = self._read(rollout, valued, inputs[:count], None if masks is None else masks[:count])
         behaviour = np.ascontiguousarray(_flatten(recording.parameters.numpy()).T)
         log_prob = mlp.distribution.evaluate(behaviour, transitions.actions).log_prob
-        self._loaded = transitions._replace(behaviour_log_prob=log_prob)
+        recent = None if rollout.recent is None else rollout.recent.numpy().ravel()
+        self._loaded = transitions._replace(behaviour_log_prob=log_prob, recent=recent)
         return count
 
     @np.errstate(all="ignore")
@@ -106,6 +108,11 @@ class NumpyGradient:
     def explain_variance(self) -> Tensor:
         loaded = self._loaded
         return compute_explained_variance(*map(torch.from_numpy, (loaded.returns, loaded.advantages, loaded.valid)))
+
+    @np.errstate(all="ignore")
+    def measure_advantages(self) -> float:
+        advantages = self._loaded.advantages[self._loaded.valid]
+        return float(advantages.var()) if len(advantages) else 0.0
 
     @np.errstate(all="ignore")
     def average(self, terms: list[Terms]) -> Terms:
@@ -119,7 +126,12 @@ class NumpyGradient:
         return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid, values)
 
     def _differentiate(
-        self, transitions: Transitions, chosen: Array, clip_range: float | None, entropy_coefficient: float
+        self,
+        transitions: Transitions,
+        chosen: Array,
+        clip_range: float | None,
+        entropy_coefficient: float,
+        scale: float | None = None,
     ) -> Terms:
         """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
         mlp, hyper, count = self._mlp, self._hyper, len(chosen)
@@ -140,11 +152,14 @@ class NumpyGradient:
             assert transitions.behaviour_log_prob is not None
             if hyper.normalize_advantages and count > 1:
                 advantages -= _sum(advantages) / count
-                advantages /= (_sum(np.square(advantages)) / (count - 1)) ** 0.5 + NORMALISATION_EPSILON
+                advantages /= (scale or (_sum(np.square(advantages)) / (count - 1)) ** 0.5) + NORMALISATION_EPSILON
             log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
             ratio = np.exp(log_ratio)
             clipped = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range)
-            kl, clip_fraction = _sum(ratio - 1.0 - log_ratio) / count, np.count_nonzero(clipped != ratio) / count
+            divergences = ratio - 1.0 - log_ratio
+            if transitions.recent is not None:
+                divergences = divergences[transitions.recent.take(chosen)]
+            kl, clip_fraction = _sum(divergences) / max(1, len(divergences)), np.count_nonzero(clipped != ratio) / count
             unclipped, objective = ratio * advantages, clipped * advantages
             by_log_prob = unclipped * (unclipped <= objective)  # a product, so that NaN reaches the gradient
             np.minimum(unclipped, objective, out=objective)

@@ -62,8 +62,11 @@ class UpdateState:
     objective: Objective
     before: Tensor | None
     """The parameters [P] at its start, if the change is needed."""
+    max_gradient_norm: float
     is_on_policy: bool = True
     """Whether the present parameters are those that acted, so that a minibatch's KL is only rounding."""
+    has_old_steps: bool = False
+    """Whether a minibatch may have no `Rollout.recent` step, so that its KL of 0 is no measurement."""
     adaptation_factor: float = ADAPTATION_FACTOR
     terms: list[Terms] = field(default_factory=list)
     gradient_norms: list[float] = field(default_factory=list)
@@ -87,7 +90,8 @@ class PPO:
         self._flat = flat
         self._hyper = hyperparameters
         self._compute_type = compute_type
-        self._shuffle = torch.Generator().manual_seed(seed)
+        self.generator = torch.Generator().manual_seed(seed)
+        """The source of the minibatches' order."""
         self.gradient: Gradient = (
             NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters)
             if numpy_mlp.is_supported(policy, compute_type) and hyperparameters.auxiliary_coefficient is None
@@ -141,14 +145,20 @@ class PPO:
             self.learning_rate = scheduled_learning_rate(hyper, progress)
         clip_range = scheduled_value(hyper.clip_range, hyper.clip_range_schedule, progress)
         objective = Objective(clip_range, scheduled_entropy_coefficient(hyper, progress))
-        return UpdateState(objective, self._flat.trainable.clone() if keep_parameters else None)
+        return UpdateState(
+            objective, self._flat.trainable.clone() if keep_parameters else None, hyper.max_gradient_norm
+        )
 
-    def shuffle(self, samples: int, minibatches: int) -> tuple[Tensor, ...]:
-        """Return the indices of each minibatch of one epoch, which covers all `samples` once, in random order."""
-        order, device = torch.randperm(samples, generator=self._shuffle), self._flat.gradient.device
+    def shuffle(self, samples: int | Tensor, minibatches: int) -> tuple[Tensor, ...]:
+        """Return the indices of each minibatch of one epoch, which covers the `samples` once, in random order.
+
+        `samples` is their number, or their indices [N] on the learner's device.
+        """
+        count = samples if isinstance(samples, int) else len(samples)
+        order, device = torch.randperm(count, generator=self.generator), self._flat.gradient.device
         if device.type == "cuda":
             order = order.pin_memory().to(device, non_blocking=True)
-        return tuple(order.tensor_split(min(minibatches, samples)))
+        return tuple((order if isinstance(samples, int) else samples[order]).tensor_split(min(minibatches, count)))
 
     def descend(self, minibatches: Iterable[Tensor], state: UpdateState, average: Average | None = None) -> bool:
         """Queue an optimiser step for each minibatch of loaded samples. Return False if the target KL stops them."""
@@ -157,14 +167,14 @@ class PPO:
             terms = self.gradient.differentiate(chosen, state.objective)
             state.terms.append(terms)
             kl = terms.kl if average is None else average(float(terms.steps), float(terms.kl))
-            if target is not None and not state.is_on_policy:
+            if target is not None and not state.is_on_policy and not (state.has_old_steps and kl == 0):
                 if hyper.learning_rate_schedule == "adaptive":
                     factor = state.adaptation_factor
                     self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target, factor)
                 elif float(kl) > STOPPING_FACTOR * target:
                     return False
             self.optimizer.queue_step(
-                self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=hyper.max_gradient_norm
+                self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=state.max_gradient_norm
             )
             state.is_on_policy = False
         return True

@@ -7,7 +7,7 @@
 One update still covers `rolloutLength` steps for each simulator and `epochs` x `minibatches` optimiser steps, and a
 sample is still used `epochs` times on average, with its ratio to the policy that acted. But learners that mix every few
 optimiser steps follow the mean of their gradients, as synchronous ranks do, which learners that mix once per update do
-not. The steps of any simulator earn optimiser steps, so independent simulators need no other rule.
+not.
 """
 
 from __future__ import annotations
@@ -17,24 +17,29 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
+import numpy as np
+import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
-from gala_worker.algorithms.updates.whole_rollouts import MIN_CONTRIBUTORS, Ring
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.window import Contents, Window
-from gala_worker.rollout.streaming import StreamingCollector
+from gala_worker.environments.spaces.tensors import upload
+from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
+from gala_worker.transport.stats import Mixing
 
-MIN_SEGMENTS: Final = 4
-"""A rollout has a segment for each epoch, but at least this many, because new steps wait for the end of theirs."""
-MIN_SEGMENT_STEPS: Final = 4
-"""Further segments must have this length, because each costs about as much as three optimiser steps."""
+MIN_CONTRIBUTORS: Final = math.sqrt(2)
+"""The least `Ring.num_contributors` in a run of several learners, however slow. Outer momentum lengthens the
+whole rollouts of two learners by this factor, and the window must not learn less than they do."""
 MIN_EXCHANGES: Final = 4
 """Offers per update that need not be affordable. With fewer, the window learns less than whole rollouts do."""
+EXCHANGES_PER_STEP: Final = 2
+"""The most exchanges for one step of all simulators, if they are independent. In simulation, more gained little."""
 MAX_RATE_FACTOR: Final = 8
 """In simulation, rings of 32 gained nothing from a larger factor."""
 ADAPTATIONS_PER_UPDATE: Final = 2
@@ -42,11 +47,16 @@ ADAPTATIONS_PER_UPDATE: Final = 2
 only within about an update, so faster changes would swing between the rate's bounds."""
 
 
-def split_rollout(hyperparameters: Hyperparameters) -> list[int]:
-    """Return the lengths of a rollout's segments, which differ by at most 1."""
-    length = hyperparameters.rollout_length
-    count = min(length, max(MIN_SEGMENTS, min(hyperparameters.epochs, length // MIN_SEGMENT_STEPS)))
-    return [(length + index) // count for index in range(count)]
+class Ring(Protocol):
+    """The part of `algorithms.ring.Ring` that an update uses."""
+
+    @property
+    def num_contributors(self) -> float: ...
+    @property
+    def is_complete(self) -> bool: ...
+    def add_steps(self, steps: int, update_steps: int | None) -> None: ...
+    def end_update(self) -> None: ...
+    def exchange(self, *, is_due: bool) -> Mixing | None: ...
 
 
 def adapt_rate_factor(factor: float, kl: float, limit: float, *, learners: float, mixes: int) -> float:
@@ -72,10 +82,8 @@ class _Tally:
     earned_steps: float = 0.0
     """The optimiser steps that they have earned, of which `made_steps` have been made or dropped."""
     made_steps: int = 0
-    uncounted_steps: int = 0
-    """The valid rows of which the ring has not been told."""
-    exchanged_rows: int = 0
-    """The `rows` at the last exchange."""
+    exchanged_part: int = 0
+    """The `rows` at the last exchange, in parts of a step of all simulators."""
     due_exchanges: int = 0
     mixes: int = 0
 
@@ -83,92 +91,132 @@ class _Tally:
 class RollingUpdate:
     """Applies a `PPO` to a window of its learner's last `rolloutLength` steps, of which there must be two or more."""
 
-    def __init__(self, ppo: PPO, hyperparameters: Hyperparameters, num_rows: int) -> None:
-        """`num_rows` is B, the rows of one step of all simulators."""
-        self._ppo, self._hyper, self._num_rows = ppo, hyperparameters, num_rows
+    def __init__(self, ppo: PPO, hyperparameters: Hyperparameters, collector: Collector) -> None:
+        self._ppo, self._hyper, self._collector = ppo, hyperparameters, collector
+        num_rows = self._num_rows = len(collector.observations)
+        """B, the rows of one step of all simulators."""
         self._size = hyperparameters.rollout_length * num_rows
         """The rows of an update, and the samples of a full window."""
-        decay = 1.0 if hyperparameters.gae_lambda is None else hyperparameters.gae_lambda
-        self._window = Window(hyperparameters.rollout_length, num_rows, hyperparameters.discount * decay)
+        self._window = Window(hyperparameters, num_rows)
+        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches)
+        self._variance = math.nan
+        """That of the loaded advantages; NaN in lockstep, which has no use for it."""
+        self._state: UpdateState | None = None
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
+        self._unearned_steps, self._rows_left = 0.0, 0
+        """The optimiser steps that the loaded views still get, spread over the rest of the present segment."""
         self._factor = float(MAX_RATE_FACTOR)
         """The factor on the learning rate. It is not stored, since it finds its level within a few updates."""
         self._tally = _Tally(self._size)
         self._is_spoiled = False
         """Whether the window and the present segment are of no use: non-finite, or from parameters since replaced."""
 
-    def update(
-        self, collector: StreamingCollector, ring: Ring, progress: float, *, measure_update: bool = False
-    ) -> Update:
+    def update(self, ring: Ring, progress: float, *, independent: bool, measure_update: bool = False) -> Update:
         """Run one rollout, and learn and exchange meanwhile. A non-finite gradient ends it after the present segment.
 
         The result is that of `PPO.update`. `progress`, the fraction of the run's total steps, drives the schedules.
+        The simulators step in lockstep unless they are `independent`. The update also ends with the run.
         """
-        ppo, hyper = self._ppo, self._hyper
-        state = ppo.begin_update(progress, keep_parameters=measure_update)
+        ppo, hyper, collector = self._ppo, self._hyper, self._collector
+        state = self._state = ppo.begin_update(progress, keep_parameters=measure_update)
         state.is_on_policy = False
         state.adaptation_factor = ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches))
         self._factor = min(self._factor, ring.num_contributors)
         if hyper.learning_rate_schedule != "adaptive":
             ppo.learning_rate *= self._factor
         tally = self._tally = _Tally(max(0, self._tally.rows - self._size))
-        ends = [self._num_rows * steps for steps in itertools.accumulate(split_rollout(hyper))]
-        while (tally.rows < self._size or not state.terms) and math.isfinite(sum(state.gradient_norms)):
-            rows = next((end - tally.rows for end in ends if end > tally.rows), 1)
-            segment = collector.collect_segment(rows, partial(self._learn, state, ring))
+        while not (state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state))):
+            self._rows_left, learn = self._window.next_rows, partial(self._learn, state, ring)
+            segment = collector.collect_segment(self._rows_left, learn, independent=independent)
             time_shares.switch(time_shares.LEARNING)
-            self._load(self._window.append(segment), collector)
-        ring.add_steps(tally.uncounted_steps)
-        state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
-        update = ppo.end_update(state, measure_update=measure_update)
+            if not ring.is_complete:
+                self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
+            self._scales.add_segment(segment.lengths)
+            self._load(self._window.append(segment), independent=independent)
+        update = self.peek()
+        assert update is not None
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
-        self._factor = adapt_rate_factor(self._factor, kl, limit, learners=ring.num_contributors, mixes=tally.mixes)
+        mixes = min(tally.mixes, tally.made_steps)
+        self._factor = adapt_rate_factor(self._factor, kl, limit, learners=ring.num_contributors, mixes=mixes)
         time_shares.switch(time_shares.OTHER)
         collector.after_rollout()
+        ring.end_update()
         return update
 
-    def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> None:
-        """Make the optimiser steps that `rows` new rows have earned, of which `steps` are valid, and then exchange."""
-        ppo, hyper, tally = self._ppo, self._hyper, self._tally
+    def peek(self) -> Update | None:
+        """Return the result so far of the present update; None before its first minibatch."""
+        if (state := self._state) is None or not state.terms:
+            return None
+        state.details |= {"explainedVariance": self._ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
+        return self._ppo.end_update(state, measure_update=True)
+
+    def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> bool:
+        """Make the optimiser steps that `rows` new rows have earned, of which `steps` are valid, and then exchange.
+
+        Returns: whether the run is complete, so that the update ends here.
+        """
+        tally, size = self._tally, self._size
+        ring.add_steps(steps, size)
         tally.rows += rows
-        tally.uncounted_steps += steps
-        if self._loaded is None or self._is_spoiled:
+        earned = self._unearned_steps * min(1.0, rows / self._rows_left)
+        self._rows_left -= rows
+        self._descend(state, earned)
+        if (part := EXCHANGES_PER_STEP * tally.rows // self._num_rows) > tally.exchanged_part:
+            due = min(MIN_EXCHANGES, math.ceil(MIN_EXCHANGES * tally.rows / size))
+            if mixing := ring.exchange(is_due=due > tally.due_exchanges):
+                tally.mixes += 1
+                self._is_spoiled |= mixing.is_replacement
+            tally.exchanged_part, tally.due_exchanges = part, due
+        return ring.is_complete and bool(state.terms)
+
+    def _descend(self, state: UpdateState, earned: float) -> None:
+        """Make the optimiser steps that are due once this many more have been `earned`."""
+        ppo, tally = self._ppo, self._tally
+        if self._is_spoiled:
             return
-        # A full window earns epochs x minibatches steps per update, and one that is still filling its share of them.
-        tally.earned_steps += hyper.epochs * hyper.minibatches * len(self._loaded.samples) * rows / self._size**2
+        self._unearned_steps -= earned
+        tally.earned_steps += earned
         if (due := math.ceil(tally.earned_steps - 1e-6) - tally.made_steps) <= 0:
             return
         time_shares.switch(time_shares.LEARNING)
         tally.made_steps += due
+        scale, limit = self._scales.choose(self._variance)
+        state.objective = state.objective._replace(advantage_scale=scale)
+        state.max_gradient_norm = max(self._hyper.max_gradient_norm, limit)
+        state.has_old_steps = self._loaded is not None and self._loaded.rollout.recent is not None
         ppo.descend(itertools.islice(self._minibatches, due), state)
-        norms = ppo.optimizer.finish_steps()
-        state.gradient_norms += norms
+        state.gradient_norms += (norms := ppo.optimizer.finish_steps())
+        for norm in norms:
+            self._scales.add_step(self._variance, norm)
         self._is_spoiled = not math.isfinite(sum(norms))
-        if tally.rows // self._num_rows > tally.exchanged_rows // self._num_rows:  # once per step of all simulators
-            self._exchange(ring)
 
-    def _exchange(self, ring: Ring) -> None:
-        tally = self._tally
-        ring.add_steps(tally.uncounted_steps)
-        due = min(MIN_EXCHANGES, math.ceil(MIN_EXCHANGES * tally.rows / self._size))
-        if mixing := ring.exchange(is_due=due > tally.due_exchanges):
-            tally.mixes += 1
-            self._is_spoiled |= mixing.is_replacement
-        tally.uncounted_steps, tally.exchanged_rows, tally.due_exchanges = 0, tally.rows, due
+    @staticmethod
+    def _has_failed(state: UpdateState) -> bool:
+        return not math.isfinite(sum(state.gradient_norms))
 
-    def _load(self, contents: Contents, collector: StreamingCollector) -> None:
-        """Compute the window's advantages, and draw the following minibatches from it, epoch after epoch."""
-        ppo, hyper, samples = self._ppo, self._hyper, contents.samples
+    def _load(self, contents: Contents | None, *, independent: bool) -> None:
+        """Compute the advantages of the views, and draw the following minibatches from them."""
+        hyper, self._unearned_steps = self._hyper, 0.0
         if self._is_spoiled:
             assert self._loaded is not None
-            collector.set_last(self._loaded.rollout)  # which holds any bad data
+            self._collector.set_last(self._loaded.rollout)  # which holds any bad data
             self._window.clear()
-            self._loaded, self._is_spoiled = None, False
-            return
-        self._loaded = contents
-        is_all = len(samples) == ppo.gradient.load(contents.rollout, recompute_values=bool(hyper.recompute_advantages))
-        count = max(1, round(hyper.minibatches * len(samples) / self._size))
-        epochs = itertools.chain.from_iterable(ppo.shuffle(len(samples), count) for _ in itertools.count())
-        self._minibatches = epochs if is_all else (samples[chosen] for chosen in epochs)
+            self._is_spoiled = False
+        elif contents is not None:
+            self._loaded, self._minibatches = contents, self._draw(contents)
+            self._ppo.gradient.load(contents.rollout, recompute_values=bool(hyper.recompute_advantages))
+            self._variance = self._ppo.gradient.measure_advantages() if independent else math.nan
+            self._unearned_steps = float(contents.uses.sum()) * hyper.minibatches / self._size
+
+    def _draw(self, contents: Contents) -> Iterator[Tensor]:
+        """Yield minibatches, epoch after epoch. Unequal uses are met by systematic resampling."""
+        samples, uses, ppo = contents.samples, contents.uses, self._ppo
+        count = max(1, round(self._hyper.minibatches * len(samples) / self._size))
+        bounds = np.cumsum(uses)[:-1] * (len(uses) / uses.sum()) if np.ptp(uses) else None
+        while True:
+            if bounds is not None:
+                points = np.arange(len(uses)) + float(torch.rand((), generator=ppo.generator))
+                samples = contents.samples[upload(np.searchsorted(bounds, points), samples.device)]
+            yield from ppo.shuffle(samples, count)

@@ -86,7 +86,9 @@ class TorchGradient:
             distribution.entropy(parameters),
             values,
             select(self._targets.returns),
-            normalise_advantages(advantages, valid) if hyper.normalize_advantages else advantages,
+            normalise_advantages(advantages, valid, objective.advantage_scale)
+            if hyper.normalize_advantages
+            else advantages,
             valid,
             clip_range=objective.clip_range,
             value_coefficient=hyper.value_coefficient,
@@ -100,12 +102,18 @@ class TorchGradient:
             total = total + (hyper.auxiliary_coefficient or 0.0) * auxiliary
         self._flat.differentiate(total)
         kl, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, objective.clip_range)
+        if rollout.recent is not None:
+            kl, _ = measure_divergence(log_prob, behaviour_log_prob, valid & select(rollout.recent), 1.0)
         return Terms(
             total.detach(), loss.policy, loss.value, loss.entropy, kl, clip_fraction, valid.sum(), auxiliary.detach()
         )
 
     def explain_variance(self) -> Tensor:
         return compute_explained_variance(*self._targets, self._rollout.valid)
+
+    def measure_advantages(self) -> float:
+        advantages = self._targets.advantages[self._rollout.valid]
+        return float(advantages.var(correction=0)) if len(advantages) else 0.0
 
     def average(self, terms: list[Terms]) -> Terms:
         rows = [torch.stack([torch.as_tensor(each) for each in row]) for row in terms]

@@ -1,11 +1,12 @@
 """The last T steps of each of a learner's simulators, from which `rolling` draws its minibatches.
 
-Every simulator has the same number of places, so a slow one keeps its share of the training.
+Each simulator's window moves on by its own steps, at the points where it would in lockstep. Every position of it is a
+*view*: the steps to learn from, and the later ones whose rewards they are credited with. So the simulators' timing
+decides when a view is learned from, but neither what it holds nor how often it is used.
 """
 
 from __future__ import annotations
 
-import math
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -14,89 +15,98 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from gala_worker.environments.base import Flags
+from gala.spec import Hyperparameters
+from gala_worker.algorithms.updates.credit import Counts, CreditGuard
+from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
-from gala_worker.rollout import Recording, Rollout
-from gala_worker.rollout.streaming import Segment
+from gala_worker.rollout import Recording, Rollout, Segment
 
-Counts = npt.NDArray[np.intp]
-"""[B], a number of steps for each simulator."""
+MIN_SEGMENTS: Final = 4
+"""A rollout has a segment for each epoch, but at least this many, because new steps wait for the end of theirs."""
+MIN_SEGMENT_STEPS: Final = 4
+"""Further segments must have this length, because each costs about as much as three optimiser steps."""
 
-LEAST_CREDIT: Final = 0.01
-"""A step does not wait for a reward whose weight in its advantage is smaller."""
-LONG_CREDIT: Final = 0.5
-"""Credit is long if a reward that is a whole rollout away still has this weight."""
+
+def split_rollout(hyperparameters: Hyperparameters) -> list[int]:
+    """Return the lengths of a rollout's segments, which differ by at most 1."""
+    length = hyperparameters.rollout_length
+    count = min(length, max(MIN_SEGMENTS, min(hyperparameters.epochs, length // MIN_SEGMENT_STEPS)))
+    return [(length + index) // count for index in range(count)]
 
 
 class Contents(NamedTuple):
-    """The steps in a window."""
+    """The V views to learn from during the next segment. In lockstep, each simulator has one."""
 
     rollout: Rollout
-    """H steps, at most 2 T, which end with each simulator's newest. Shorter columns begin with invalid rows."""
+    """[H, V], at most 2 T steps that end with each view's last. Shorter columns begin with invalid rows."""
     samples: Tensor
-    """int64 [N], the positions in a flattened array [H, B] of the steps to learn from, at most T of each simulator."""
+    """int64 [N], the positions in a flattened array [H, V] of the steps to learn from, at most T of each view."""
+    uses: npt.NDArray[np.float64]
+    """[N], how often each is to be used."""
 
 
-class CreditGuard:
-    """Holds back steps that would otherwise be learned from before a reward that whole rollouts credit to them.
+class _Views(NamedTuple):
+    """V views, as int64 arrays [V]. Steps are counted for each simulator."""
 
-    A step is in the window from the moment that it is made, so over all its uses it sees half a rollout of rewards,
-    as the average step of a whole rollout does. Whole rollouts do better where they are in phase with the rewards: if
-    episodes have a fixed length that fits them. There, and wherever credit is long, steps wait for their rewards.
-    """
-
-    def __init__(self, length: int, num_simulators: int, trace: float) -> None:
-        """`length` is T, and `trace` the factor by which a reward's weight in an advantage falls with each step."""
-        self._length, self._is_long = length, trace**length >= LONG_CREDIT
-        reach = math.log(LEAST_CREDIT, trace) if 0 < trace < 1 else math.inf if trace else 0
-        self._reach = math.ceil(min(length, reach))
-        self._began, self._last_length = np.zeros((2, num_simulators), np.intp)
-        """The first step of each simulator's episode, and the length of its last one."""
-        self._is_steady = np.zeros(num_simulators, np.bool_)
-        """Whether its last episode was its first, or as long as the one before."""
-
-    def add(self, before: Counts, ended: Flags) -> None:
-        """Note the episodes that `ended` [S, B] in the steps from `before` on."""
-        for t in np.flatnonzero(ended.any(1)):
-            which = ended[t]
-            lengths, earlier = before[which] + t + 1 - self._began[which], self._last_length[which]
-            self._is_steady[which] = (lengths == earlier) | (earlier == 0)
-            self._last_length[which] = lengths
-            self._began[which] += lengths
-
-    def count_ready(self, end: Counts) -> Counts:
-        """Return how many of each simulator's `end` steps need not wait. At most T do."""
-        length, episode = self._length, self._last_length
-        due = self._began + episode
-        waits = self._is_steady & (end < due) & ((episode <= length) | (episode % length == 0))
-        ready: Counts = np.where(waits, np.minimum(end, due - self._reach), end)
-        if self._is_long:
-            ready = np.minimum(ready, end - end % length)
-        return np.maximum(ready, self._began)
+    simulator: Counts
+    start: Counts
+    ready: Counts
+    """The steps from `start` to here are learned from."""
+    end: Counts
+    parts: Counts
+    """A slow simulator's view is spread over this many segments, so that each has some steps of all simulators."""
+    parts_left: Counts
 
 
 class Window:
     """A ring buffer of recorded steps with a column for each simulator, for a feed-forward policy."""
 
-    def __init__(self, length: int, num_simulators: int, trace: float) -> None:
-        """The arguments are those of `CreditGuard`. The memory is allocated by the first `append`."""
-        self._length, self._capacity = length, 2 * length + 1
-        self._guard = CreditGuard(length, num_simulators, trace)
+    def __init__(self, hyperparameters: Hyperparameters, num_simulators: int) -> None:
+        """The memory for the steps is allocated by the first `append`."""
+        hyper, segments = hyperparameters, split_rollout(hyperparameters)
+        self._length, self._epochs = hyper.rollout_length, hyper.epochs
+        # A view reaches 2 T steps back, and is kept until the segment in which its simulator's next one ends.
+        self._capacity = 3 * self._length + max(segments)
+        self._to_move = np.concatenate([np.arange(length, 0, -1) for length in segments])
+        """[T], the steps until a window next moves on, by its simulator's steps modulo T."""
+        trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
+        self._guard, self._shares = CreditGuard(self._length, num_simulators, trace), Shares(num_simulators)
         self._buffers: list[Tensor] = []
-        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b."""
+        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next three."""
+        self._weights, self._acted_at = np.zeros((2, self._capacity * num_simulators))
+        """A step's weight, and the mean steps of a simulator when its action was chosen."""
+        self._ended = np.zeros(self._capacity * num_simulators, np.bool_)
         self._columns = np.arange(num_simulators)
-        self._first, self._ready, self._end = np.zeros((3, num_simulators), np.intp)
-        """For each simulator, counts of steps: those that are forgotten, that may be learned from, and all."""
+        self._first, self._ready, self._moved, self._end = np.zeros((4, num_simulators), np.intp)
+        """For each simulator, counts of steps: the forgotten, `ready` and `end` of its last view, and all."""
+        self._unfinished = np.zeros((len(_Views._fields), 0), np.intp)
+
+    @property
+    def next_rows(self) -> int:
+        """The steps of all simulators that the next segment should have."""
+        steps, surplus = divmod(int(self._end.sum()), len(self._end))
+        return int(self._to_move[steps % self._length]) * len(self._end) - surplus
 
     def clear(self) -> None:
         """Forget all steps."""
-        self._first, self._ready = self._end.copy(), self._end.copy()
+        self._first, self._ready, self._unfinished = self._end.copy(), self._end.copy(), self._unfinished[:, :0]
 
-    def append(self, segment: Segment) -> Contents:
-        """Add the steps that follow each simulator's last ones, and return a copy of the whole window.
+    def append(self, segment: Segment) -> Contents | None:
+        """Add the steps that follow each simulator's last ones. Return a copy of the views that are due, if any.
 
         The result's `cache` and `num_steps` are those of the segment.
         """
+        self._store(segment)
+        found = [self._unfinished]
+        while (moves := (end := self._moved + self._to_move[self._moved % self._length]) <= self._end).any():
+            found.append(self._move(np.where(moves, end, self._moved))[:, moves])
+        views = _Views(*(stacked := np.concatenate(found, 1)))
+        parts = np.where(views.end == self._moved[views.simulator], 1, views.parts_left)
+        views.parts_left[:] -= parts
+        self._unfinished = stacked[:, views.parts_left > 0]
+        return self._gather(views, parts / views.parts, segment.rollout) if len(parts) else None
+
+    def _store(self, segment: Segment) -> None:
         new, lengths = segment.rollout, segment.lengths
         assert new.recording is not None
         # The first three have a further row, for the state after the last step. The next steps overwrite it.
@@ -106,27 +116,42 @@ class Window:
             self._buffers = [part.new_zeros(self._capacity * len(lengths), *part.shape[2:]) for part in parts]
         for which, counts in ((slice(3), lengths + 1), (slice(3, None), lengths)):
             t, columns = np.nonzero(np.arange(len(new.values))[:, None] < counts)
-            sources, targets = self._upload(t * len(lengths) + columns), self._locate(self._end[columns] + t, columns)
+            steps = self._end[columns] + t
+            sources, targets = (
+                self._upload(t * len(lengths) + columns),
+                self._upload(at := self._locate(steps, columns)),
+            )
             for buffer, part in zip(self._buffers[which], parts[which], strict=True):
                 buffer.index_copy_(0, targets, part.flatten(0, 1).index_select(0, sources))
-        self._guard.add(self._end, segment.ended)
-        is_filling = self._end - self._first < self._length  # nothing waits then, so that every update learns
+        self._ended[at] = segment.ended[t, columns]
+        self._weights[at] = self._shares.weigh(lengths, segment.ended)[t, columns]
+        self._acted_at[self._locate(steps + 1, columns)] = self._end.mean()
         self._end = self._end + lengths
-        self._ready = np.where(is_filling, self._end, np.maximum(self._ready, self._guard.count_ready(self._end)))
-        return self._gather(new)
 
-    def _gather(self, like: Rollout) -> Contents:
-        start, end = np.maximum(self._first, self._ready - self._length), self._end
-        height = int((end - start).max())
-        steps = end - height + np.arange(height + 1)[:, None]
-        positions = self._locate(np.maximum(steps, start), self._columns)
+    def _move(self, end: Counts) -> Counts:
+        """Move each simulator's window on to `end`, and return the new `_Views` as one array."""
+        steps = self._moved + np.arange((end - self._moved).max())[:, None]
+        self._guard.add(self._moved, self._ended[self._locate(steps, self._columns)] & (steps < end))
+        is_filling = self._moved - self._first < self._length  # nothing waits then, so that every update learns
+        ready = np.where(is_filling, end, np.maximum(self._ready, self._guard.count_ready(end)))
+        self._ready, self._moved = np.where(end > self._moved, ready, self._ready), end
+        parts = np.maximum(1, self._weights[self._locate(end - 1, self._columns)].round().astype(np.intp))
+        return np.stack([self._columns, np.maximum(self._first, ready - self._length), ready, end, parts, parts])
+
+    def _gather(self, views: _Views, fractions: npt.NDArray[np.float64], like: Rollout) -> Contents:
+        """Copy the views, of whose uses these `fractions` [V] are due."""
+        height, width = int((views.end - views.start).max()), len(views.end)
+        steps = views.end - height + np.arange(height + 1)[:, None]
+        at = self._locate(np.maximum(steps, views.start), views.simulator)
+        positions = self._upload(at.ravel())
         observations, starts, values, parameters, actions, rewards, terminated, truncated, valid = (
-            torch.unflatten(
-                buffer.index_select(0, positions if index < 3 else positions[: -len(end)]), 0, (-1, len(end))
-            )
+            torch.unflatten(buffer.index_select(0, positions if index < 3 else positions[:-width]), 0, (-1, width))
             for index, buffer in enumerate(self._buffers)
         )
-        is_held = steps[:-1] >= start
+        steps, at = steps[:-1], at[:-1]
+        is_held = steps >= views.start
+        # Old steps have waited a rollout longer than in lockstep. No learning rate could keep their KL low.
+        is_recent = self._end.mean() - self._acted_at[at] <= views.end - steps + self._length
         rollout = replace(
             like,
             actions=actions,
@@ -136,11 +161,15 @@ class Window:
             truncated=truncated,
             valid=valid if is_held.all() else valid & self._upload(is_held),
             recording=Recording(observations, starts, parameters, None),
+            recent=None if is_recent.all() else self._upload(is_recent),
         )
-        return Contents(rollout, self._upload(np.flatnonzero(is_held & (steps[:-1] < self._ready))))
+        # In lockstep a view lasts until the next, and a step is in the views of one rollout.
+        uses = self._weights[at] * (fractions * self._to_move[views.end % self._length] * self._epochs / self._length)
+        samples = np.flatnonzero(is_held & (steps < views.ready))
+        return Contents(rollout, self._upload(samples), uses.ravel()[samples])
 
-    def _locate(self, steps: Counts, columns: Counts) -> Tensor:
-        return self._upload((steps % self._capacity * len(self._columns) + columns).ravel())
+    def _locate(self, steps: Counts, columns: Counts) -> Counts:
+        return steps % self._capacity * len(self._columns) + columns
 
     def _upload(self, array: npt.NDArray[np.generic]) -> Tensor:
         return upload(array, self._buffers[0].device)

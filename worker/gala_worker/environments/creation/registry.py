@@ -168,7 +168,12 @@ def has_vector_entry(environment: Environment, seed: int) -> bool:
 
 
 def takes_dense_index(environment: Environment) -> bool:
-    """Return whether the constructor has the parameter `DENSE_INDEX`, and no kwargs set it.
+    """Return whether the constructor has the parameter `DENSE_INDEX`, and no kwargs set it."""
+    return DENSE_INDEX in list_indices(environment)
+
+
+def list_indices(environment: Environment) -> set[str]:
+    """Return those of `simulator_index` and `DENSE_INDEX` that the constructor has as parameters, and no kwargs set.
 
     Raises:
         SimulatorError: the id or the `vectorization_mode` is invalid.
@@ -176,7 +181,7 @@ def takes_dense_index(environment: Environment) -> bool:
     spec = find_spec(environment.id)
     is_native = _choose_mode(environment, spec) == "vector_entry_point" or spec.entry_point is None
     asked = list_parameters(load_creator(spec.vector_entry_point if is_native else spec.entry_point))
-    return DENSE_INDEX in asked and DENSE_INDEX not in {**spec.kwargs, **environment.kwargs}
+    return {"simulator_index", DENSE_INDEX}.intersection(asked) - {*spec.kwargs, *environment.kwargs}
 
 
 def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:

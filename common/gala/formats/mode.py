@@ -1,0 +1,40 @@
+"""A learner's mode, as its log and /status show it. `gala.spec.mode` decides it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Literal
+
+Mixing = Literal["average", "by-steps", "plain-average", "push-sum"]
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Mode:
+    """How a learner trains at present."""
+
+    update: Literal["rollouts", "window", "custom"]
+    stepping: Literal["lockstep", "independent"] | None
+    """None for a custom trainer."""
+    mixing: Mixing | None
+    """The rule in effect; None without a ring."""
+    relay: bool
+    """Whether a late learner forwards the ring's messages."""
+    could_be_independent: bool = False
+    """Whether `environment.independent` is unset, and would change the stepping."""
+    could_relay: bool = False
+    """The same for `gossip.relay`."""
+    reasons: tuple[str, ...] = ()
+    """The cause of each fallback."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the value of `mode` in /status."""
+        fields = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
+        return {**fields, "relay": self.relay and self.mixing is not None, "description": str(self)}
+
+    def __str__(self) -> str:
+        parts = [
+            {"rollouts": "whole rollouts", "window": "rolling window", "custom": "custom trainer"}[self.update],
+            self.stepping and {"lockstep": "lockstep", "independent": "independent simulators"}[self.stepping],
+            self.mixing and f"mixing {self.mixing}, {'relay' if self.relay else 'no relay'}",
+        ]
+        return ", ".join(filter(None, parts)) + (f" ({'; '.join(self.reasons)})" if self.reasons else "")

@@ -1,0 +1,158 @@
+"""The mode of a learner: how it updates, how its simulators step, and how it mixes. Only `choose_mode` decides it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.formats.mode import Mixing, Mode
+from gala.spec.defaults import names_atari_game, trains_on_images
+from gala.spec.run import RunSpec
+
+MIN_WINDOW_LENGTH: Final = 4
+"""A shorter window would get new steps too rarely to differ from a whole rollout."""
+_DIAGNOSTICS: Final = "diagnostics.everyUpdates"
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Traits:
+    """The facts about the environment and the policy on which the mode depends."""
+
+    sees_images: bool = False
+    is_native_atari: bool = False
+    """Whether the simulators are emulator threads, which cannot move to processes."""
+    is_debugged: bool = False
+    """Whether a debugger keeps all simulators in the learner's process."""
+    takes_index: bool = False
+    """Whether the environment is told its simulator's index, from which it may choose its task."""
+
+    @classmethod
+    def guess(cls, spec: RunSpec) -> Traits:
+        """Return the traits as far as the document shows them."""
+        is_atari = names_atari_game(spec.environment.id) and not spec.environment.wrappers
+        return cls(sees_images=trains_on_images(spec.model_dump(mode="json", by_alias=True)), is_native_atari=is_atari)
+
+
+class Marks(NamedTuple):
+    """The choices that a run keeps in its checkpoints. They apply while it has several learners."""
+
+    window: bool
+    independent: bool
+
+
+class Decision(NamedTuple):
+    """The result of `choose_mode`."""
+
+    mode: Mode
+    marks: Marks
+    warnings: tuple[str, ...]
+    """One line, `field: consequence; remedy`, for each thing that the file asks for and the run does not get."""
+
+
+def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> Decision:
+    """Decide the mode. A run that `began` earlier keeps its update and stepping, unless its spec asks for others."""
+    environment, gossip, asks_window = spec.environment, spec.gossip, spec.hyperparameters.rolling_window
+    is_ring = ALGORITHMS[spec.algorithm].gossips and spec.learners > 1
+    obstacles = _list_window_obstacles(spec)
+    no_window = f"{obstacles[0]} needs whole rollouts" if obstacles else ""
+
+    is_default = environment.is_async and environment.independent is None
+    wants = began or Marks(window=is_default or not traits.sees_images, independent=is_default)
+    window = wants.window or bool(asks_window or environment.independent)
+    independent = bool(environment.independent) or (window and wants.independent)
+    marks = Marks(window and not obstacles, independent and not obstacles)
+    applies = is_ring or bool(environment.independent)
+    no_processes = _find_process_obstacle(traits)
+    rolls, steps_alone = marks.window and applies, marks.independent and applies and not no_processes
+
+    exact = _find_relay_obstacle(spec)
+    differing = "a custom trainer" if spec.trainer else "a simulator index" if traits.takes_index else ""
+    wants_relay = not differing if gossip.relay is None else gossip.relay
+    relay = wants_relay and not exact
+    mixing: Mixing = gossip.mixing
+    if rolls and mixing == "average":  # correcting a message that is many exchanges late would diverge
+        mixing = "by-steps" if relay else "plain-average"
+
+    is_ppo_ring, can_roll = is_ring and spec.algorithm == GALA_PPO, not obstacles and not rolls
+    reasons = {
+        no_window: is_ppo_ring and obstacles,
+        "the run began with whole rollouts": is_ppo_ring and can_roll and began,
+        "the policy sees images": is_ppo_ring and can_roll and not began,
+        "the run began in lockstep": rolls and is_default and not independent,
+        no_processes: marks.independent and applies and no_processes,
+        f"{exact} accounts for every message": is_ring and wants_relay and exact,
+        f"gossip.relay is unset, and data may differ with {differing}": is_ring and differing and gossip.relay is None,
+    }
+    is_only_obstacle = applies and obstacles == [_DIAGNOSTICS]
+    lost = _select(
+        {
+            "hyperparameters.rollingWindow": window and is_only_obstacle,
+            "environment.independent": independent and is_only_obstacle,
+            "gossip.relay": is_ring and wants_relay and exact == _DIAGNOSTICS,
+        }
+    )
+    warnings = {
+        f"spec.hyperparameters.rollingWindow: has no effect, because {no_window}; remove one of the two": (
+            asks_window and obstacles
+        ),
+        f"spec.environment.independent: the simulators step together, because {no_window}; remove one of the two": (
+            environment.independent and obstacles
+        ),
+        f"spec.environment.kwargs.vectorization_mode: the simulators step together, because {no_window}; remove that,"
+        " or set spec.environment.independent to false": is_ppo_ring and is_default and independent and obstacles,
+        f"spec.environment.{'independent' if environment.independent else 'processes'}: the simulators step together"
+        f" in the learner's process, because {no_processes}; remove the field, or add a wrapper": (
+            traits.is_native_atari and (environment.independent or environment.processes)
+        ),
+        f"spec.gossip.relay: has no effect, because {exact} rules it out; remove one of the two": gossip.relay
+        and exact,
+        f"spec.{_DIAGNOSTICS}: changes the algorithm, because it turns off {' and '.join(lost)}; remove it, or set"
+        f" {'these' if lost[1:] else 'that'} to false, also in the runs that you compare with": lost,
+    }
+    mode = Mode(
+        update="custom" if spec.trainer else "window" if rolls else "rollouts",
+        stepping=None if spec.trainer else "independent" if steps_alone else "lockstep",
+        mixing=mixing if is_ring else None,
+        relay=relay,
+        could_be_independent=not (obstacles or no_processes or steps_alone) and environment.independent is None,
+        could_relay=not (relay or exact) and gossip.relay is None,
+        reasons=_select(reasons),
+    )
+    return Decision(mode, marks, _select(warnings))
+
+
+def _select(lines: Mapping[str, object]) -> tuple[str, ...]:
+    return tuple(line for line, applies in lines.items() if applies)
+
+
+def _list_window_obstacles(spec: RunSpec) -> list[str]:
+    hyper, gossip = spec.hyperparameters, spec.gossip
+    obstacles = {
+        f"algorithm {spec.algorithm}": spec.algorithm != GALA_PPO,
+        "hyperparameters.rollingWindow: false": hyper.rolling_window is False,
+        "hyperparameters.momentumWeight": hyper.momentum_weight is not None,
+        f"a hyperparameters.rolloutLength below {MIN_WINDOW_LENGTH}": hyper.rollout_length < MIN_WINDOW_LENGTH,
+        "gossip.maxStaleness": gossip.max_staleness is not None,
+        "gossip.everyUpdates": gossip.every_updates > 1,
+        "policy.recurrent": spec.policy.recurrent,
+        _DIAGNOSTICS: spec.diagnostics.every_updates is not None,
+    }
+    return list(_select(obstacles))
+
+
+def _find_process_obstacle(traits: Traits) -> str:
+    if traits.is_native_atari:
+        return "Atari games without wrappers run in threads"
+    return "the debugger needs the simulators in its process" if traits.is_debugged else ""
+
+
+def _find_relay_obstacle(spec: RunSpec) -> str:
+    obstacles = {
+        f"algorithm {spec.algorithm}": not ALGORITHMS[spec.algorithm].gossips,
+        f"gossip.mixing: {spec.gossip.mixing}": spec.gossip.mixing != "average",
+        "gossip.maxStaleness": spec.gossip.max_staleness is not None,
+        _DIAGNOSTICS: spec.diagnostics.every_updates is not None,
+    }
+    return next(iter(_select(obstacles)), "")

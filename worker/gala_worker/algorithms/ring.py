@@ -1,0 +1,152 @@
+"""A learner's place in the ring, as its updates use it: they count their steps, and exchange the parameters."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import Any, Final
+
+from gala_worker.algorithms.base import WAIT_SECONDS, Setup
+from gala_worker.algorithms.progress import Progress
+from gala_worker.algorithms.updates.rolling import MIN_CONTRIBUTORS
+from gala_worker.checkpointing.state import Counters
+from gala_worker.gossip.pacing import ExchangePacer
+from gala_worker.gossip.peer import GossipPeer
+from gala_worker.system import time_shares
+from gala_worker.transport.stats import GossipStats, Mixing
+
+log = logging.getLogger(__name__)
+
+START_BARRIER_SECONDS: Final = 120.0
+"""The longest that a synchronous learner waits for the others at the start of a run; they may start much later."""
+CAUGHT_UP_MIXES: Final = 5
+"""A learner that falls far behind again within this many mixes of fetching a neighbour's state takes only its
+parameters. The transfer of a large state may itself put it far behind."""
+CONTRIBUTORS_DECAY: Final = 0.8
+"""The share of the number of contributors that an update leaves. Another learner's steps arrive unevenly."""
+
+
+class Ring:
+    """One learner's gossip, from the start of its training. Owned by the learner thread."""
+
+    def __init__(self, setup: Setup, peer: GossipPeer, counters: Counters, max_state_bytes: int | None) -> None:
+        """Join the other learners at the position in `counters`. Synchronous learners wait for each other here."""
+        self._setup, self._peer, self._max_state_bytes = setup, peer, max_state_bytes
+        self.progress = Progress(peer, setup.me.rank, counters)
+        self.events: list[dict[str, Any]] = []
+        """Those for metrics.jsonl that the owner has not taken yet."""
+        self.exchanges_per_update = 1
+        self.last_mixing: Mixing | None = None
+        """The result of the last `exchange`."""
+        self._pacer = ExchangePacer()
+        self._next_fetch = 0
+        """The number of mixes from which a neighbour's state may be fetched again."""
+        self._steps = self._exchanges = self._mixed_before = 0
+        """The steps and offers of the present update, and `History.mixed_steps` at its start."""
+        self._absent = 0.0
+        """The run's learners minus its contributors."""
+        peer.join(version=counters.updates, history=self.progress.history)
+        gossip = peer.plan.spec.gossip
+        if gossip.max_staleness is not None and gossip.max_staleness < gossip.every_updates:
+            self._wait_for_start(is_first=counters.updates == 0)
+
+    @property
+    def num_contributors(self) -> float:
+        """The learners that have recently trained at the same time as this one, in units of its speed; at least 1."""
+        learners = self._peer.plan.spec.learners
+        return min(max(MIN_CONTRIBUTORS, learners - self._absent), learners)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the run has reached its total steps."""
+        return self.progress.counters.global_steps >= self._peer.plan.total_steps
+
+    def add_steps(self, steps: int, update_steps: int | None = None) -> None:
+        """Count steps that the parameters learn from. `update_steps` are those of an update, if these are a part."""
+        self._steps += steps
+        self.progress.add_steps(steps, self._peer.plan, update_steps)
+
+    def end_update(self) -> None:
+        """Count an update, whose steps have been added."""
+        learners, mixed_steps = self._peer.plan.spec.learners, self.progress.history.mixed_steps
+        contributors = min(1 + (mixed_steps - self._mixed_before) / max(1, self._steps), 2.0 * learners)
+        self._absent += (1 - CONTRIBUTORS_DECAY) * (learners - contributors - self._absent)
+        self.progress.counters.updates += 1
+        if self._peer.mode.update == "window":
+            self._setup.loop.call_soon(self._pacer.read_transport_clock)
+            self.exchanges_per_update = max(1, self._exchanges)
+        else:
+            self.exchanges_per_update = 1
+        self._steps, self._exchanges, self._mixed_before = 0, 0, mixed_steps
+
+    def exchange(self, *, is_due: bool = True) -> Mixing | None:
+        """Offer the parameters, if that `is_due` or affordable, and mix in what has arrived. Return the mixing, if any.
+
+        It does nothing between the updates that `gossip.everyUpdates` selects.
+        """
+        counters, spec, own_steps = self.progress.counters, self._peer.plan.spec, self.progress.history.total
+        self.last_mixing = None
+        if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.update == "window"):
+            return None
+        time_shares.switch(time_shares.GOSSIP)
+        is_affordable = is_due or self._pacer.is_due(spec.learners)
+        self._exchanges += is_affordable
+        with self._pacer.charging():
+            mixing = self.last_mixing = self._peer.exchange(
+                self._setup.flat.vector,
+                version=counters.updates,
+                steps=counters.steps,
+                is_due=is_due,
+                is_affordable=is_affordable,
+                give_up=self._should_give_up,
+            )
+        if mixing is not None:
+            self.progress.refresh()
+            if mixing.is_replacement:
+                self._catch_up(mixing.peers[0], own_steps)
+        self._peer.answer_state_requests(self._setup.make_state)
+        time_shares.switch(time_shares.OTHER)
+        return mixing
+
+    def _catch_up(self, source: int, own_steps: int) -> None:
+        """Fetch the rest of the state of a peer whose parameters have replaced ones of `own_steps` steps.
+
+        The optimiser's state and the reward scale of other parameters could ruin these within a few updates.
+        """
+        peer, steps = self._peer, self.progress.history.total
+        if (mixes := peer.stats().mixes) < self._next_fetch:
+            return
+        self._next_fetch = mixes + CAUGHT_UP_MIXES
+        log.info("taking rank %d's state of %s steps in place of one of %s", source, f"{steps:,}", f"{own_steps:,}")
+        self.events.append({"event": "caught-up", "peer": source, "fromSteps": own_steps, "toSteps": steps})
+        seconds = peer.plan.spec.gossip.peer_timeout_seconds
+        if state := peer.fetch_state(seconds, self._should_give_up, max_bytes=self._max_state_bytes, source=source):
+            self._setup.take_state(state)
+        else:
+            log.info("rank %d did not send its state; continuing with its parameters only", source)
+
+    def _should_give_up(self) -> bool:
+        """Return whether to stop waiting for neighbours. Also answers state requests, since one may be blocked."""
+        self._peer.answer_state_requests(self._setup.make_state)
+        return self._setup.stopping()
+
+    def _wait_for_start(self, *, is_first: bool) -> None:
+        """Wait until all learners have started and the planned neighbours are connected.
+
+        Otherwise the first learner would make its first updates alone and stay ahead by that many for good. The news
+        that a learner has started spreads with the progress counts: a learner that knows of all makes an update, whose
+        message passes the news on. A restarted learner waits only for the current ring, which bypasses absent learners.
+        """
+        peer, plan = self._peer, self._peer.plan
+        me = plan.learner(self._setup.me.rank)
+        until = time.monotonic() + (START_BARRIER_SECONDS if is_first else plan.spec.gossip.peer_timeout_seconds)
+
+        def is_ready(stats: GossipStats) -> bool:
+            if not is_first:
+                return bool(stats.in_peers and stats.out_peers)
+            has_all_begun = peer.progress().keys() >= set(plan.ranks)
+            return has_all_begun and stats.in_peers == me.in_peers and stats.out_peers == me.out_peers
+
+        while time.monotonic() < until and not self._should_give_up():
+            if peer.wait(is_ready, WAIT_SECONDS):
+                return
