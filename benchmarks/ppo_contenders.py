@@ -43,7 +43,7 @@ class Task(NamedTuple):
     """For eight learners or more."""
     sample_factory_rate: float = 1e-2
     stable_baselines3_rate: float = 3e-3
-    pooled_rate: float = 1e-2
+    pooled_rate: float = 2e-2
     """That of one learner with all 64 independent simulators."""
 
     def choose_rate(self, contender: str, learners: int) -> float:

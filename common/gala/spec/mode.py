@@ -73,7 +73,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
     relay = wants_relay and not exact
     mixing: Mixing = gossip.mixing
     if rolls and mixing == "average":  # correcting a message that is many exchanges late would diverge
-        mixing = "by-steps" if relay else "plain-average"
+        mixing = "by-steps"
 
     is_ppo_ring, can_roll = is_ring and spec.algorithm == GALA_PPO, not obstacles and not rolls
     reasons = {

@@ -61,9 +61,9 @@ TABLE = [
     # Mixing and the relay
     (gossip(mixing="push-sum"), {}, NEW, "window lockstep push-sum", "push-sum", []),
     (gossip(mixing="plain-average", relay=True), {}, NEW, "window lockstep plain-average", "plain", ["gossip.relay"]),
-    ({}, {"takes_index": True}, NEW, "window lockstep plain-average", "may differ", []),
+    ({}, {"takes_index": True}, NEW, "window lockstep by-steps", "may differ", []),
     (gossip(relay=True), {"takes_index": True}, NEW, RING, None, []),
-    (gossip(relay=False), {}, NEW, "window lockstep plain-average", None, []),
+    (gossip(relay=False), {}, NEW, "window lockstep by-steps", None, []),
     ({"algorithm": "GALA", "trainer": {"id": "a:B"}, "environment": None}, {}, NEW, "custom average", "may differ", []),
     # Resumed runs
     ({}, {}, OLD, WHOLE, "began with whole rollouts", []),

@@ -188,8 +188,9 @@ def test_a_stopped_run_resumes_at_its_step(ring: LiveRun) -> None:
         again.until(lambda: all(len(again.events(rank, "started")) > starts[rank] for rank in RANKS), "all are back")
         again.until(lambda: all(again.status(rank).get("updates") for rank in RANKS), "all train")
         for rank in RANKS:
-            assert again.events(rank, "joined", "resumed", "seeded")[-1]["event"] in ("resumed", "joined")
-            assert again.status(rank)["steps"] >= steps[rank]
+            start = again.events(rank, "joined", "resumed", "seeded")[-1]
+            # A peer that is ahead may not have heard of the learner's last updates, which are then discarded.
+            assert start["steps"] >= steps[rank] * {"resumed": 1.0, "joined": 0.5}[start["event"]]
         assert again.stop() == 130
     finally:
         again.kill()

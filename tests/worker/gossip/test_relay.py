@@ -67,11 +67,12 @@ def test_a_slow_learner_does_not_set_the_others_back(fast, slowness, frequent):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("slowness", "share"), [(3, 0.23), (10, 0.08)])
-@pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])
-def test_without_the_relay_a_slow_learner_has_more_than_its_steps_share_of_the_model(frequent, slowness, share):
-    vector = measure([1, 1, slowness], frequent=frequent, relay=False)
-    assert vector[2] / vector[-1] == pytest.approx(share, rel=0.25)
+@pytest.mark.parametrize("topology", ["Ring", "Complete"])
+@pytest.mark.parametrize("slowness", [3, 10])
+def test_without_the_relay_the_window_gives_a_slow_learner_the_share_that_whole_updates_do(slowness, topology):
+    vectors = [measure([1, 1, slowness], frequent=each, relay=False, topology=topology) for each in (False, True)]
+    whole, window = (vector[2] / vector[-1] for vector in vectors)
+    assert window >= whole > 0.8 / (2 * slowness + 1)
 
 
 @pytest.mark.slow
@@ -79,7 +80,7 @@ def test_without_the_relay_a_slow_learner_has_more_than_its_steps_share_of_the_m
 @pytest.mark.parametrize("topology", ["Complete", "Exponential"])
 def test_more_in_peers_do_not_average_the_training_away(topology, relay):
     ring, denser = (measure([1] * 8, topology=each, relay=relay)[-1] for each in ("Ring", topology))
-    assert denser > 0.8 * ring
+    assert denser > (0.8 if relay else 0.7) * ring
 
 
 @pytest.mark.parametrize("frequent", [True, False], ids=["window", "whole updates"])

@@ -6,6 +6,7 @@ weight. `GossipPeer` holds the lock for all calls except the in-place tensor met
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -37,6 +38,9 @@ class MessageWeight(NamedTuple):
 LATE_WEIGHT = 1 / 2
 """The factor on a late message's weight. Correcting a difference that is one exchange old overshoots, because the
 neighbour has corrected it too. Two learners would oscillate forever at a factor of 1, and a long ring above 2/3."""
+MAX_WAITED_EXCHANGES = 16
+"""Without the relay, a frequent exchange weighs a message by the square root of the exchanges since the last one, up to
+this many. The square root gives a slow learner of three the share of the model that whole rollouts give it."""
 MAX_LAG_PERIODS = 8
 """The most periods that a learner rewinds to match a lagging in-peer. An in-peer that is further behind has just joined
 and will catch up by itself."""
@@ -231,8 +235,8 @@ class AverageRule(MixingRule):
     """Averaging: x <- x + sum of (m_j - o_j) / (1 + number of messages), once every counted in-peer has sent one.
 
     o_j is this learner's vector at the time that j sent m_j. `plain-average` uses x instead, so that every late message
-    undoes part of what the learner has learned since. A rolling window's frequent exchanges use x too, and mix whatever
-    has arrived.
+    undoes part of what the learner has learned since. A rolling window's frequent exchanges use x too, and with the
+    relay they mix whatever has arrived.
     """
 
     def __init__(self, neighbours: Neighbourhood, num_parameters: int) -> None:
@@ -277,9 +281,8 @@ class AverageRule(MixingRule):
         if self._is_synchronous:
             return self._has_all_due()
         counted = self.counted_in_peers()
-        return not counted or (any if self._is_one_peer or self._is_frequent else all)(
-            edge.inbox.is_fresh for edge in counted
-        )
+        needs_one = self._is_one_peer or (self._is_frequent and self._state.mode.relay)
+        return not counted or (any if needs_one else all)(edge.inbox.is_fresh for edge in counted)
 
     def _is_overdue(self) -> bool:
         if self._bound is None or self._mixed_version is None:
@@ -301,7 +304,7 @@ class AverageRule(MixingRule):
         self, vector: Tensor, messages: Sequence[ReceivedMessage], history: History | None = None
     ) -> Sequence[MessageWeight]:
         if self._is_frequent:
-            fractions = self._weigh(messages, history if self._state.mode.mixing == "by-steps" else None)
+            fractions = self._weigh(messages, history)
             average_(vector, [message.buffer for message in messages], fractions)
             return [MessageWeight(fraction) for fraction in fractions]
         share = 1 / (1 + len(messages))
@@ -325,15 +328,19 @@ class AverageRule(MixingRule):
         ]
 
     def _weigh(self, messages: Sequence[ReceivedMessage], history: History | None) -> list[float]:
-        """Return the messages' shares in a frequent exchange: equal to the learner's, or by their new steps.
+        """Return the messages' shares in a frequent exchange.
 
-        With several in-peers, they get at most half in all. A message is older than the learner's last optimiser steps,
-        so the more the messages weigh, the more of every learner's steps is averaged away.
+        With the relay, a message weighs by its new steps. Without it the learners' data may differ, so a slow in-peer's
+        rare messages weigh more. With several in-peers, the messages weigh no more in all than one would: each is older
+        than the learner's last optimiser steps, so the more they weigh, the more of those steps is averaged away.
         """
-        weights = [history.weigh(each.history) if history and each.history else 1.0 for each in messages]
+        mode, factor = self._state.mode, 1.0
+        if mode.mixing == "by-steps" and not mode.relay and self._mixed_version is not None:
+            factor = math.sqrt(min(max(1, self._state.version - self._mixed_version), MAX_WAITED_EXCHANGES))
+        weights = [history.weigh(m.history) if mode.relay and history and m.history else 1.0 for m in messages]
         if len(self._state.plan.learner(self._state.rank).in_peers) > 1 and not self._is_one_peer:
             weights = [min(1.0, weight) / len(messages) for weight in weights]
-        return [weight / (1 + sum(weights)) for weight in weights]
+        return [factor * weight / (1 + factor * sum(weights)) for weight in weights]
 
     def rejoin_(
         self, vector: Tensor, held: ParameterSnapshot, sender: int, history: History
