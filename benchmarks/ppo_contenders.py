@@ -83,7 +83,7 @@ def describe_run(folder: Path, entry: Entry, times: Times) -> dict[str, Any]:
     """Return a contender's GalaRun. `SINGLE` has the simulators of all the entry's learners."""
     task, name = TASKS[entry.task], entry.contender
     learners, is_independent = 1 if name == SINGLE else entry.learners, name in (SINGLE, INDEPENDENT, COMPLETE)
-    run = {
+    run: dict[str, Any] = {
         "algorithm": "PPO" if name in (SYNCHRONOUS, STABLE_BASELINES3) else "GALA-PPO",
         "environment": {
             "id": f"sleeping_simulators:{'make_independent' if is_independent else 'SleepingBatch'}",

@@ -57,6 +57,9 @@ FEATURES: Final[Mapping[str, int]] = {
     "environment.processes": FEATURES_FORMAT,
     "gossip.maxBytesPerSecond": FEATURES_FORMAT,
     "gossip.relay": FEATURES_FORMAT,
+    "environment.threadsPerProcess": FEATURES_FORMAT,
+    "evaluation.servers": FEATURES_FORMAT,
+    "supervision": FEATURES_FORMAT,
     # Only pods are built from these, but an older worker would report a variable or a volume without a source.
     "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,
     "worker.podTemplate.spec.volumes.nfs": FEATURES_FORMAT,

@@ -62,6 +62,8 @@ class CopyResult:
     port: int
     sha256: str | None
     """SHA-256 that the final model must have."""
+    may_omit: bool = False
+    """Whether results that are too large may be copied without some files, since no claim will keep them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -40,6 +40,7 @@ from gala_operator.kube.pod_events import PodEvents
 from gala_operator.kube.workloads import Workloads
 from gala_operator.logs import run_context
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
+from gala_operator.manifests.kueue import put_in_queue
 from gala_operator.metrics import Metrics
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
@@ -161,9 +162,10 @@ class Controller:
             return _do_nothing
         now, version = self._clock(), self._cache.version(key)
         observed = self._workloads.add_to(key, self._pod_events.add_warnings(key, self._cache.observed(key)))
-        if run.recorded.has_ended and any(quota.is_waiting(each.recorded) for each in self._list_neighbours(run)):
+        if run.recorded.has_ended and quota.is_wanted(run, observed.pods, self._list_neighbours(run)):
             observed = replace(observed, is_quota_wanted=True)
-        actions = self._decide(run, observed, now, self._settings)
+        actions = queueing.with_held_workloads(run, observed.pods, self._decide(run, observed, now, self._settings))
+        await self._release_workloads(run, actions)
         refusal, decided = None, quota.with_holders(actions.status, self._list_neighbours(run))
         try:
             if await self._apply_actions(key, run, actions):
@@ -197,7 +199,8 @@ class Controller:
         token = "" if source.pod.operator_digest is None else self._tokens.for_pod(source.pod.uid)
         if token:
             await self._announce_token(run, source.pod, token)
-        return await result_copy.copy_result(self._cluster, run, source, token, self._clock())
+        used = sum(quota.count_parts(other.recorded) for _, other in self._cache.runs())
+        return await result_copy.copy_result(self._cluster, run, source, token, self._clock(), used_parts=used)
 
     def _is_persistent(self, key: Key, error: ApiError) -> bool:
         """Return whether to report the error in the status: a refusal, or the second failure in a row."""
@@ -286,11 +289,32 @@ class Controller:
     async def _remove_queue_finalizers(self, key: Key) -> None:
         """Let deleted pods leave their pod group of Kueue. This is not in `Actions`, since the run may be gone."""
         pods = self._workloads.add_to(key, Observed(pods=self._cache.pods(key))).pods
-        for pod in queueing.select_released_pods(self._cache.run(key), pods):
+        run = self._cache.run(key)
+        held = {each.name for each in queueing.read_held(run.recorded)} if run is not None else set()
+        for pod in queueing.select_released_pods(run, pods):
+            if run is not None and pod.queue_group in held and pod.run_uid == run.uid:
+                await self._own_workload(run, pod.queue_group, is_owner=True)
             log.info("removing Kueue's finalizer from pod %s", pod.name)
             left = await self._cluster.remove_pod_finalizer(key[0], pod.name, pod.uid, names.KUEUE_FINALIZER)
             if left is not None:
                 self._cache.put(POD, left)
+
+    async def _release_workloads(self, run: RunObject, actions: Actions) -> None:
+        """Stop owning the Workloads that the next status no longer lists."""
+        if before := queueing.read_held(run.recorded):
+            kept = {each.name for each in queueing.read_held(RunStatus.read(actions.status))}
+            await _gather_all(
+                *(self._own_workload(run, each.name, is_owner=False) for each in before if each.name not in kept)
+            )
+
+    async def _own_workload(self, run: RunObject, name: str, *, is_owner: bool) -> None:
+        owner = {"apiVersion": names.API_VERSION, "kind": names.KIND, "name": run.name, "uid": run.uid}
+        try:
+            await self._cluster.set_workload_owner(run.namespace, name, owner, is_owner=is_owner)
+        except ApiError as error:
+            if not error.is_refusal:
+                raise
+            log.warning("cannot change the owners of the Workload %s: %s", name, error.message)
 
     async def _create_secret(self, run: RunObject) -> None:
         if await self._cluster.create(credentials.build_secret(run)) is not None:
@@ -369,10 +393,11 @@ class Controller:
         try:
             made = await self._cluster.create(manifest)
         except ApiError as error:
-            if not error.is_refusal or (elsewhere := move_off_gpu_nodes(manifest, error.message)) is None:
+            second = move_off_gpu_nodes(manifest, error.message) or put_in_queue(manifest, run, error.message)
+            if not error.is_refusal or second is None:
                 raise
-            log.info("creating %s %s again, for a node without GPUs: %s", kind, name, error.message)
-            made = await self._cluster.create(elsewhere)
+            log.info("creating %s %s again in its second form: %s", kind, name, error.message)
+            made = await self._cluster.create(second)
         if made is None:
             made = await self._cluster.get(kind, run.namespace, name)
             if made is not None and get_run_key(kind, made) != key:
@@ -403,7 +428,7 @@ class Controller:
         if answer is None:  # changed or deleted meanwhile
             return False
         self._cache.put(RUN, answer)
-        if not quota.is_waiting(run.recorded) and quota.is_waiting(RunStatus.read(status)):
+        if not quota.is_blocked(run.recorded) and quota.is_blocked(RunStatus.read(status)):
             for other in self._list_neighbours(run):
                 if other.recorded.condition("ModelAvailable").reason == SERVED:
                     self._wake((other.namespace, other.name))

@@ -26,8 +26,14 @@ _NODE_ENDINGS: Final = frozenset(
     ["DeletionByPodGC", "DeletionByTaintManager", "NodeLost", "NodeShutdown", "Shutdown", "Terminated"]
 )
 """Kubernetes's reasons for a pod that it ended because its node was deleted, unresponsive or shut down."""
-PREEMPTIONS: Final = _NODE_ENDINGS | {"Preempting", "Preempted", "PreemptionByScheduler", "PreemptionByKubeScheduler"}
-"""Kubernetes's reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
+PREEMPTIONS: Final = _NODE_ENDINGS | {
+    "Preempting",
+    "Preempted",
+    "PreemptionByScheduler",
+    "PreemptionByKubeScheduler",
+    "WorkloadEvictedDueToPreempted",
+}
+"""The reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,7 +52,9 @@ class RunObject:
     finalizers: tuple[str, ...] = ()
     """Finalizers of other controllers, which keep a deleted run."""
     labels: Mapping[str, str] = field(default_factory=dict)
-    """The run's labels that are passed on to its pods."""
+    """The labels of its queue, which are passed on to its pods."""
+    shared_labels: Mapping[str, str] = field(default_factory=dict)
+    """The labels that are passed on to all its objects."""
 
     @cached_property
     def recorded(self) -> RunStatus:
@@ -72,6 +80,16 @@ class Workload:
     is_active: bool = True
     cause: str = ""
     """Kueue's reason why it is not admitted; empty if it gives none."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class AwaitedContainer:
+    """The init container that has begun, and that the rest of its pod waits for."""
+
+    name: str
+    is_sidecar: bool
+    failure: str = ""
+    """The cause of a sidecar's last exit, if it has been restarted."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -104,6 +122,7 @@ class ObservedPod:
     waiting_reason: str | None = None
     """The container's waiting reason, such as ErrImagePull or ContainerCreating."""
     waiting_message: str | None = None
+    awaited_container: AwaitedContainer | None = None
     exit_code: int | None = None
     termination_reason: str | None = None
     """The container's reason (OOMKilled, Error, Completed), or the cluster's (such as Evicted) if it gives one."""
@@ -160,6 +179,10 @@ class ObservedPod:
     is_queue_group_closed: bool = False
     was_deactivated: bool = False
     """Kueue has deleted it because its Workload was deactivated."""
+    was_evicted: bool = False
+    """Kueue has deleted it, and has put its Workload back into the queue."""
+    is_queue_managed: bool = False
+    """It counts against a queue of Kueue, which may pre-empt it."""
     workload: Workload | None = None
     """While it `is_queued` or `was_deactivated`: its Workload, once that has been read."""
 

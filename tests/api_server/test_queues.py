@@ -164,3 +164,26 @@ def test_a_pod_that_is_kept_for_its_log_frees_its_place(namespace, kueue, algori
     wait_running(namespace, "next")
     wait_status(namespace, name, state=state)
     assert "deletionTimestamp" not in namespace.get("pods", f"{name}-1")["metadata"]
+
+
+@pytest.mark.parametrize(("algorithm", "learners", "name"), [("PPO", 2, "evicted"), ("GALA-PPO", 1, "evicted-alone")])
+def test_a_pre_empted_run_keeps_its_workload_and_leaves_none(namespace, kueue, algorithm, learners, name):
+    def read_workload():
+        return namespace.server.request("GET", f"{API}/namespaces/{namespace.name}/workloads/{group}")
+
+    kueue.set_queue(name, learners)
+    create_run(namespace, name, algorithm=algorithm, learners=learners)
+    wait_status(namespace, name, ready=f"{learners}/{learners}")
+    group, uids = namespace.get("pods", f"{name}-0")["metadata"]["labels"][GROUP], list_uids(namespace, name)
+    before = read_workload().checked()["metadata"]["uid"]
+    namespace.create(build_job(f"{name}-later", name)).checked()
+    kueue.evict(group)
+    pods = [wait_running(namespace, f"{name}-{rank}", other_than=uid) for rank, uid in enumerate(uids)]
+    assert {pod["metadata"]["labels"][GROUP] for pod in pods} == {group}
+    assert (read_workload().checked()["metadata"]["uid"], is_gated(namespace.get("pods", f"{name}-later"))) == (
+        before,
+        True,
+    )
+    assert "PreemptibleWithoutStorage" in wait_status(namespace, name, ready=f"{learners}/{learners}")["noticeKinds"]
+    namespace.patch("galaruns", name, {"spec": {"runPolicy": {"suspend": True}}}).checked()
+    wait_until("the Workload is gone", lambda: not read_workload().ok)

@@ -39,6 +39,8 @@ class Run:
         self.model, self.model_file = random.Random(name).randbytes(size), self.folder / "final/model.safetensors"
         self.model_file.parent.mkdir(parents=True)
         self.model_file.write_bytes(self.model)
+        (own := self.folder / "learner-0/final").mkdir(parents=True)
+        (own / "model.safetensors").write_bytes(random.Random(0).randbytes(8_100_000 if name == "b" else 1))
         self.results = ResultsStatus(plan(spec.parse(document), uid=self.uid))
         card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2}
         self.results.mark_ready(card, hashlib.sha256(self.model).hexdigest(), Archive(self.folder))
@@ -112,7 +114,7 @@ def test_runs_take_turns_and_keep_their_models(newest_api_namespace, tmp_path, m
             a.retry_copy()
             assert a.wait_failure("configmaps=3")["reason"] == "Refused"
             b.wait(lambda status: "a-results" in status["message"] and "configmaps=3" in status["message"])
-        assert len(namespace.items("configmaps", "gala.dev/results-of=a")) == 1
+        assert len(namespace.items("configmaps", "gala.dev/results-of=a")) == 0, "the part that fitted is removed"
         assert "deletionTimestamp" not in namespace.get("pods", "a-results")["metadata"]
 
         set_quota(namespace, configmaps="20")
@@ -126,11 +128,12 @@ def test_runs_take_turns_and_keep_their_models(newest_api_namespace, tmp_path, m
             namespace.wait("pods", "a-results", lambda pod: "deletionTimestamp" in pod["metadata"])
             namespace.remove_pod("a-results")
 
-            # The results of b are copied from the learner that made them.
+            # The results of b are copied from the learner that made them, without its own model, which is too large.
             wait_until("b has its pods", lambda: namespace.get("pods", "b-0") and namespace.get("pods", "b-1"))
             b.finish()
             c = submit("c", 8_100_000)
             b.wait(lambda status: status["results"].get("hostReleaseTime") and status["finalModel"]["archive"])
+            assert b.wait(lambda status: status["finalModel"]["archive"])["omits"] == "learnerModels"
             for rank in (0, 1):
                 namespace.finish_pod(f"b-{rank}")
 

@@ -249,7 +249,8 @@ def test_the_operators_rules_match_the_kinds_that_it_manages(render: Render) -> 
         return {(place.group, place.plural + subresource, verb) for verb in verbs}
 
     expected = verbs(POD, "get", "create", "patch", "delete") | verbs("Event", "list", "create", "patch")
-    expected |= verbs("Secret", "create") | {("kueue.x-k8s.io", "workloads", "get")}
+    expected |= verbs("Secret", "create") | {("kueue.x-k8s.io", "workloads", verb) for verb in ("get", "patch")}
+    expected |= verbs("ConfigMap", "delete")
     expected |= verbs(RUN, "get", "delete") | verbs(RUN, "patch", subresource="/status")
     expected |= verbs(RUN, "update", subresource="/finalizers") | verbs("PersistentVolumeClaim", "delete")
     expected |= {right for kind in CHILD_KINDS for right in verbs(kind, "get", "create", "patch")}

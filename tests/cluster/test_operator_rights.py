@@ -16,6 +16,8 @@ NO_REQUEST: dict[Right, str] = {
     ("", "persistentvolumeclaims", "delete"): "used when a claim is bound to a lost node",
     ("gala.dev", "galaruns/finalizers", "update"): "checked by an admission plugin when a child gets its owner",
     ("kueue.x-k8s.io", "workloads", "get"): "used while a pod waits in a queue",
+    ("kueue.x-k8s.io", "workloads", "patch"): "used after an eviction from a queue",
+    ("", "configmaps", "delete"): "used when a copy of results fails",
     **{
         (group, resource, verb): why
         for group, resource in (

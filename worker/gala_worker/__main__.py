@@ -20,7 +20,9 @@ from typing import TYPE_CHECKING
 
 from gala import names
 from gala.errors import GalaError, describe_exception
+from gala.processes.guarded import CONTAINMENT
 from gala_worker.system import grpc_variables, open_files, stop_signals, user_program
+from gala_worker.system.init_process import fork_from_init
 from gala_worker.system.slow_imports import exit_now, without_garbage_collection
 
 if TYPE_CHECKING:
@@ -65,7 +67,7 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
         return error.exit_code
     except (Exception, SystemExit) as error:  # an environment's sys.exit(0) must not look like a finished run
         logging.getLogger("gala_worker").exception("the learner crashed")
-        report(describe_exception(error))
+        report("; ".join([describe_exception(error), *{CONTAINMENT}.intersection(getattr(error, "__notes__", ()))]))
         return 1
 
 
@@ -80,6 +82,7 @@ if __name__ == "__main__" and sys.argv[1:] == [names.FORK_SERVER_OPTION]:
 
     fork_server.serve(_import_worker)
 elif __name__ == "__main__":
+    fork_from_init()
     user_program.host(has_terminal=os.isatty(0))
     errors: list[str] = []
     if (exit_code := main(errors.append)) == 0:

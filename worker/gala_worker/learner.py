@@ -166,7 +166,10 @@ class Learner:
                 generator_state = self._open_and_restore(training)
             if self._stop.is_set():
                 return False
-            self._start_training(training, generator_state)
+            try:
+                self._start_training(training, generator_state)
+            except RolloutInterrupted:  # during the simulators' first reset
+                return False
             with suppress(RolloutInterrupted):
                 self._train()
             self._algorithm.refresh_progress()  # the run may have reached its total steps during a stopped rollout
@@ -366,7 +369,8 @@ class Learner:
             if self._endless and is_complete:
                 self._endless.check(self._counters, is_last=True)
             stop_signals.call_user_handlers()
-            self._callbacks.end()
+            with suppress(RolloutInterrupted):  # `on_end` may wait for a simulator that hangs
+                self._callbacks.end()
             self._tick(math.inf)
             self.monitor.metrics.event(
                 "finished" if is_complete else "stopped", globalSteps=self._counters.global_steps

@@ -24,11 +24,12 @@ from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
-from gala_worker.environments.creation.registry import MODE_KEY
+from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.learner import Learner
 from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
+from gala_worker.rollout import RolloutInterrupted
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.storage.session import flush_storage, use_storage
 from gala_worker.system import debugging, files, stop_signals
@@ -38,6 +39,7 @@ from gala_worker.system.stop_flag import StopFlag
 from gala_worker.system.succession import FolderClaim, exit_on_replacement
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
+from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
 from gala_worker.transport.grpc.tls import MutualTls
 
 _log = logging.getLogger(__name__)
@@ -69,7 +71,7 @@ class Worker:
         files.make_directory(config.learner_dir)
         spec = self._plan_file.plan.spec
         if config.is_in_cluster:  # on one machine, the launcher has checked the environment
-            check_in_subprocess(spec)
+            check_in_subprocess(spec, config.rank)
         gpus = spec.worker.gpus if pods.uses_gpu(spec, config.rank) else 0
         self._device = choose_device(config.rank, gpus, is_reserved=config.is_in_cluster)
         configure_torch(self._device)
@@ -94,8 +96,16 @@ class Worker:
             if config.is_in_cluster and self._plan_file.plan.spec.storage is not None:
                 storage, self._plan_file.plan = services.enter_context(use_storage(config, self._plan_file.plan, stop))
             start_directory = Path.cwd()
+            plan = self._plan_file.plan
+            watch = SimulatorWatch(config, plan, stop)
+            services.enter_context(allow_waiting(choose_limits(plan.spec).start_seconds, watch.on_wait))
+            try:
+                with watch.before_learner():
+                    agent = self._make_agent(watch)
+            except RolloutInterrupted:
+                return False
             # The agent is closed after the peers are notified, because simulators may be slow to close.
-            with closing(self._make_agent()) as agent:
+            with closing(agent):
                 loop = LoopThread()
                 services.callback(loop.stop)
                 learner = self.learner = Learner(
@@ -109,6 +119,7 @@ class Worker:
                     warnings=warnings,
                     start_directory=start_directory,
                 )
+                watch.attach(learner.monitor)
                 services.enter_context(learner.monitor.running(loop))
                 tracking = self._start_trackers(learner)
                 services.callback(tracking.close, trackers.STOP_SECONDS)
@@ -129,7 +140,7 @@ class Worker:
         host = plan.learner(config.rank).address.gossip.rpartition(":")[0]
         return exit_on_replacement(config.rank, claim, host)
 
-    def _make_agent(self) -> Agent | CustomAgent:
+    def _make_agent(self, watch: SimulatorWatch) -> Agent | CustomAgent:
         plan, config = self._plan_file.plan, self._config
         me = plan.learner(config.rank)
         agent: Agent | CustomAgent
@@ -137,7 +148,7 @@ class Worker:
             may_unwrap = self._plan_file.may_unwrap(config.output_dir)
             if debugging.is_active():
                 plan = _without_subprocesses(plan)
-            agent = Agent(plan, me, device=self._device, threads=config.threads, may_unwrap=may_unwrap)
+            agent = Agent(plan, me, device=self._device, threads=config.threads, may_unwrap=may_unwrap, watch=watch)
             self._plan_file.adopt_conventions(agent.conventions, config.learner_dir)
         else:
             agent = CustomAgent(plan, me, device=self._device, threads=config.threads)
@@ -180,7 +191,5 @@ class Worker:
 
 def _without_subprocesses(plan: RunPlan) -> RunPlan:
     """Return the plan with all simulators in the learner's process. The run's files keep the original."""
-    environment = plan.spec.environment
-    kwargs = environment.kwargs | ({MODE_KEY: "sync"} if environment.is_async else {})
-    environment = environment.model_copy(update={"kwargs": kwargs, "independent": False, "processes": None})
+    environment = plan.spec.environment.in_sync_mode().model_copy(update={"independent": False, "processes": None})
     return replace(plan, spec=plan.spec.model_copy(update={"environment": environment}))

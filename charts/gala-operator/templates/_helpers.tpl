@@ -68,6 +68,9 @@ app.kubernetes.io/component: operator
   resources: [services, configmaps]
   verbs: [get, list, watch, create, patch]
 - apiGroups: [""]
+  resources: [configmaps]
+  verbs: [delete]  # the parts of a copy of results that has failed
+- apiGroups: [""]
   resources: [secrets]
   verbs: [create]  # each run's certificate and token. With any other verb it could read Secrets
 - apiGroups: [networking.k8s.io]
@@ -81,7 +84,7 @@ app.kubernetes.io/component: operator
   verbs: [list, create, patch]  # list: why a pod's container is not created
 - apiGroups: [kueue.x-k8s.io]
   resources: [workloads]
-  verbs: [get]  # why a pod waits in a queue
+  verbs: [get, patch]  # why a pod waits in a queue; an evicted run becomes an owner, to keep its place
 {{- range $value, $group := dict "volcano" "scheduling.volcano.sh" "coscheduling" "scheduling.x-k8s.io" }}
 {{- if get ($.Values.gangScheduling | default dict) $value }}
 - apiGroups: [{{ $group }}]

@@ -15,6 +15,7 @@ from gala.formats import worker_status
 from gala.formats.complaints import MAX_COMPLAINTS
 from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
 from gala.formats.pod_status import MAX_LOG
+from gala.formats.result_archive import OMISSIONS
 from gala.spec.base import Integer, Number, Switch
 from gala.spec.parsing.schema import Schema, plain
 
@@ -161,6 +162,10 @@ class CrashLog(Record):
     log: str = field("The end of its log.", str, maxLength=MAX_LOG)
 
 
+MAX_SIMULATOR_FAILURE: Final = 120
+"""Characters. The status of 1,024 learners must fit into one object; notices have the whole cause."""
+
+
 class LearnerStatus(Record):
     """One learner."""
 
@@ -176,6 +181,8 @@ class LearnerStatus(Record):
     steps: Count64 | None = field("Environment steps of this learner.")
     pending_steps: Count64 | None = field("Its steps in a rollout in progress, which count once they are learned from.")
     steps_per_second: Number | None = field("Environment steps per second of this learner.")
+    simulator_restarts: Count64 | None = field("Restarts of its simulators' processes since it started; absent = 0.")
+    last_simulator_failure: str | None = field("The cause of the last one.", maxLength=MAX_SIMULATOR_FAILURE)
     sent_bytes_per_second: Number | None = field("Payload that it sends to other ranks, in bytes per second.")
     mean_return: Number | None = field("Mean return of its recent episodes.")
     staleness: Count64 | None = field(
@@ -244,11 +251,20 @@ class GangStatus(Record):
     cause: str | None = field("While its pods are released: why it could not get the rest.", maxLength=MAX_CAUSE)
 
 
+class HeldWorkload(Record):
+    """A Workload of Kueue that the run owns, so that it keeps its place in the queue while its pods are replaced."""
+
+    name: str = field("Name of the Workload and of its pod group.", str, maxLength=63)
+    pod: str = field("One of its pods.", str, maxLength=253)
+    size: Count32 | None = field("Number of its pods.")
+
+
 class QueueStatus(Record):
-    """The time that a run has spent in a queue, which runPolicy.activeDeadlineSeconds does not count."""
+    """A run in a queue. runPolicy.activeDeadlineSeconds does not count the time that it waits there."""
 
     waiting_time: Time | None = field("Time since which it has been waiting with no pod admitted.")
     waited_seconds: Count32 | None = field("Length of its earlier waits since startTime.")
+    held_workloads: list[HeldWorkload] | None = field("Workloads that Kueue has evicted.", maxItems=names.MAX_LEARNERS)
 
 
 class RequestedSize(Record):
@@ -291,6 +307,7 @@ class ResultArchive(Record):
     format: Count32 | None = field("Version of the format; 1 is a tar.gz in parts.")
     config_maps: list[str] | None = field("Names of the parts, in order.", maxItems=64)
     sha256: str | None = field("SHA-256 of the joined parts.", maxLength=64)
+    omits: str | None = field(f"Files that did not fit, and are left out: {' or '.join(OMISSIONS)}.", maxLength=64)
 
 
 class FinalModel(Record):

@@ -74,7 +74,9 @@ class LearnerRow:
             "state": "stalled" if status.stalled_seconds else status.state or "training",
             "steps": status.steps + status.pending_steps if has_figures else None,
             "steps_per_second": status.steps_per_second if has_figures else None,
-            "detail": status.complaints[-1].message if status.complaints else "",
+            "detail": status.complaints[-1].message
+            if status.complaints
+            else describe_simulator_restarts(status.simulator_restarts, status.last_simulator_failure),
             **{name: getattr(status, name) for name in _REPORTED},
         }
         row = cls(**fields | known)
@@ -83,6 +85,11 @@ class LearnerRow:
     def without_rates(self) -> LearnerRow:
         """Return the row without the figures that hold only while the learner works."""
         return replace(self, steps_per_second=None, sent_bytes_per_second=None)
+
+
+def describe_simulator_restarts(number: int, last_failure: str) -> str:
+    """Return a learner's `detail` for the restarts of its simulators; empty without any."""
+    return f"{number:,} simulator restart{'s' * (number > 1)}; last: {last_failure}" if number else ""
 
 
 _REPORTED: Final = (

@@ -21,6 +21,8 @@ EVALUATION_FAILED: Final = "EvaluationFailed"
 BEST_MODEL_NOT_SAVED: Final = "BestModelNotSaved"
 FINAL_MODEL_NOT_SAVED: Final = "FinalModelNotSaved"
 METRICS_NOT_SAVED: Final = "MetricsNotSaved"
+SIMULATOR_NOT_READY: Final = "SimulatorNotReady"
+"""The only kind that a learner has while it is starting."""
 UNSAVED: Final = (CHECKPOINT_FAILED, METRICS_NOT_SAVED)
 """The kinds which show that training is not being saved. A full disk hits the metrics before a checkpoint is due."""
 MAX_COMPLAINTS: Final = 8

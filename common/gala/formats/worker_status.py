@@ -33,6 +33,8 @@ INFO: Final = "info"
 NETWORK: Final = "network"
 MODE: Final = "mode"
 PENDING_STEPS: Final = "pendingSteps"
+SIMULATOR_RESTARTS: Final = "simulatorRestarts"
+LAST_SIMULATOR_FAILURE: Final = "lastSimulatorFailure"
 STALENESS_UPDATES: Final = "stalenessUpdates"
 RELATIVE_DISAGREEMENT: Final = "relativeDisagreement"
 IN_PEERS: Final = "inPeers"
@@ -205,6 +207,9 @@ class WorkerStatus:
     """See the function `network`."""
     mode: str = ""
     """The description of its `Mode`."""
+    simulator_restarts: int = 0
+    """Of its simulators' worker processes, since its own process started."""
+    last_simulator_failure: str = ""
     notices: tuple[Notice, ...] = ()
     complaints: tuple[Notice, ...] = ()
     storage: StorageStatus | None = None
@@ -249,6 +254,8 @@ class WorkerStatus:
             gpu_utilization=read_fraction(get(GPU_UTILIZATION)),
             network=network(answer),
             mode=text(get(MODE), "description")[:MAX_CAUSE],
+            simulator_restarts=count(get(SIMULATOR_RESTARTS)) or 0,
+            last_simulator_failure=text(get(LAST_SIMULATOR_FAILURE))[:MAX_CAUSE],
             notices=read_notices(answer),
             complaints=read_complaints(answer),
             storage=storage(answer),

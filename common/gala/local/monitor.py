@@ -72,7 +72,11 @@ class Monitor:
             for row in snapshot.learners
         ]
         # A learner's complaint stays in its last status after it has ended.
-        working = {row.rank: statuses[row.rank] for row in rows if row.steps_per_second is not None}
+        working = {
+            row.rank: statuses[row.rank]
+            for row in rows
+            if row.steps_per_second is not None or (row.state == "starting" and row.rank in statuses)
+        }
         return replace(
             snapshot,
             learners=rows or [LearnerRow(rank=rank, state="starting") for rank in range(run.spec.learners)],

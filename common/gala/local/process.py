@@ -36,7 +36,7 @@ class WorkerProcess(GuardedProcess):
         A `fork_server` starts it if it can. It takes no `stdin` or `stdout`.
         """
         log.parent.mkdir(parents=True, exist_ok=True)
-        self._log = log
+        self._log, environment = log, self._add_mark(environment)
         with contextlib.ExitStack() as files:
             output = files.enter_context(log.open("ab"))
             self._log_start = output.tell()

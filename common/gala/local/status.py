@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from gala.algorithms import ALGORITHMS
 from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, FAULTY_STATES, LearnerRow, RunSnapshot, describe_topology
-from gala.formats.complaints import CONTINUES
+from gala.formats.complaints import CONTINUES, SIMULATOR_NOT_READY
 from gala.formats.worker_status import STATE, WorkerStatus, run_mean_return
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
@@ -161,7 +161,7 @@ def _find_state(rows: Sequence[LearnerRow]) -> str:
 def collect_warnings(statuses: Mapping[int, PolledStatus]) -> set[str]:
     """Return the workers' warnings about failed writes. They must be displayed, since a full disk also stops logs."""
     return {
-        f"learner {rank}: {each.message}{CONTINUES}"
+        f"learner {rank}: {each.message}{'' if each.kind == SIMULATOR_NOT_READY else CONTINUES}"
         for rank, polled in statuses.items()
         for each in polled.parsed.complaints
     }

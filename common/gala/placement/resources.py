@@ -14,8 +14,9 @@ from gala import scores
 from gala.algorithms import ALGORITHMS
 from gala.placement import pods
 from gala.spec import Environment, RunSpec
+from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.worker import Resources
+from gala.spec.pod.worker import Resources, Worker, is_extended_resource
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -40,6 +41,8 @@ class ResourceDefaults:
 
 
 BUILT_IN: Final = ResourceDefaults()
+SIDECAR_REQUESTS: Final = {"cpu": "100m", "memory": "128Mi"}
+"""A ResourceQuota refuses a pod unless all its containers have requests."""
 
 
 def resolve_resources(spec: RunSpec, rank: int, defaults: ResourceDefaults | None) -> Resources:
@@ -58,6 +61,41 @@ def resolve_resources(spec: RunSpec, rank: int, defaults: ResourceDefaults | Non
     requests = {"cpu": _format_cores(cores) if cores else "", "memory": f"{mebibytes}Mi" if mebibytes else ""}
     requests = {name: amount for name, amount in requests.items() if amount}
     return own.model_copy(update={"requests": {**requests, **own.requests}})
+
+
+def resolve_sidecars(worker: Worker, defaults: ResourceDefaults | None) -> Worker:
+    """Return `worker` with default requests for each sidecar that names neither CPU nor memory."""
+    if defaults is None or worker.pod_template is None or not worker.sidecars:
+        return worker
+
+    def resolve(container: InitContainer) -> InitContainer:
+        own = container.resources or SidecarResources()
+        if not container.restart_policy or {"cpu", "memory"} & {*own.requests, *own.limits}:
+            return container
+        requests = {**SIDECAR_REQUESTS, **own.requests}
+        return container.model_copy(update={"resources": own.model_copy(update={"requests": requests})})
+
+    template = worker.pod_template
+    pod = template.spec.model_copy(update={"init_containers": tuple(map(resolve, template.spec.init_containers or ()))})
+    return worker.model_copy(update={"pod_template": template.model_copy(update={"spec": pod})})
+
+
+def list_sidecar_devices(worker: Worker) -> list[str]:
+    """Return the extended resources, such as GPUs, that sidecars ask for."""
+    limits = (name for each in worker.sidecars if each.resources for name in each.resources.limits)
+    return sorted(set(filter(is_extended_resource, limits)))
+
+
+def describe_default_cpu(spec: RunSpec, rank: int, defaults: ResourceDefaults | None) -> str:
+    """Return how to lower the CPU request of the pod that holds `rank`, if it is a default for simulators; else ""."""
+    resolved, simulators = resolve_resources(spec, rank, defaults), _count_parallel_simulators(spec, rank)
+    if resolved == spec.worker.resources or not simulators or "cpu" not in resolved.requests:
+        return ""
+    return (
+        f"its request of {resolved.requests['cpu']} CPU is the default for {simulators} parallel simulators per"
+        " learner; if they mostly wait, as the clients of servers do, set spec.worker.resources.requests to less,"
+        f" such as {{cpu: 500m, memory: {resolved.requests.get('memory', '1Gi')}}}"
+    )
 
 
 def describe_gpu_starvation(spec: RunSpec, defaults: ResourceDefaults | None = BUILT_IN) -> str | None:

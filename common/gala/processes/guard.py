@@ -17,6 +17,7 @@ import signal
 import sys
 
 PR_SET_PDEATHSIG = 1
+PR_SET_CHILD_SUBREAPER = 36
 
 
 def exit_with_parent(launcher: int) -> None:
@@ -26,6 +27,12 @@ def exit_with_parent(launcher: int) -> None:
         ctypes.CDLL(None, use_errno=True).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if os.getppid() != launcher:  # the launcher died before prctl took effect
         sys.exit(128 + signal.SIGTERM)
+
+
+def adopt_orphans() -> None:
+    """Become the parent of orphaned descendants, as PID 1 is."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 if __name__ == "__main__":

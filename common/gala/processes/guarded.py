@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import secrets
 import signal
 import subprocess
 import sys
@@ -17,6 +18,9 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 GUARD: Final = Path(__file__).with_name("guard.py")
+ENV_MARK: Final = "GALA_PROCESS_MARK"
+"""A random value that a worker's descendants inherit, and by which they are found once it has exited."""
+CONTAINMENT: Final = "with spec.environment.processes, a simulator that fails is restarted alone"
 LOG_TAIL: Final = 16_384
 """The number of bytes at the end of a log that `last_line` and `has_said` search."""
 
@@ -28,6 +32,7 @@ class GuardedProcess(ABC):
     """
 
     _has_exited = False
+    _mark = ""
 
     def __init__(
         self,
@@ -73,11 +78,20 @@ class GuardedProcess(ABC):
     def wait(self) -> int:
         return self._on_exit(self._process.wait())
 
+    def _add_mark(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables for a process whose descendants must end with it even if they leave its group."""
+        self._mark = secrets.token_hex(8)
+        return {**environment, ENV_MARK: self._mark}
+
     def _on_exit(self, code: int) -> int:
         # Simulator subprocesses may hang and would then outlive a killed worker.
         if not self._has_exited:
             self._has_exited = True
             kill_group(self._process.pid)
+            if self._mark:
+                from gala.processes import descendants  # commands that start no worker lack psutil
+
+                descendants.send_signal(descendants.list_marked(ENV_MARK, self._mark))
         return code
 
     def last_line(self, beginning: str = "") -> str:
@@ -110,6 +124,8 @@ def complete_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 def describe_signal_exit(code: int) -> str:
     """Describe an exit caused by a signal. SIGKILL often comes from the kernel's out-of-memory killer."""
+    if -code in (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGABRT):
+        return f"was killed by signal {-code} ({signal.Signals(-code).name}; {CONTAINMENT})"
     return f"was killed by signal {-code}" + (" (was there enough memory?)" if code == -signal.SIGKILL else "")
 
 

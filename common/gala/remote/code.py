@@ -19,6 +19,7 @@ from gala.code.bundle import SIZE_REMEDY, format_size, locate
 from gala.code.manifest import Manifest
 from gala.errors import Problem, SpecError, UsageError
 from gala.pickled import code_file
+from gala.placement.labels import select_shared_labels
 from gala.remote.view import RunView
 from gala.spec.code import MAX_PARTS, list_cluster_problems
 from gala.storage.backend.uri import parse_uri
@@ -58,10 +59,12 @@ class Shipment:
         """Whether the bundle goes through the storage."""
         return self.section.config_map_name is None
 
-    def build_config_maps(self, run_name: str, namespace: str | None, owner_uid: str = "") -> list[dict[str, Any]]:
-        """Return the immutable ConfigMaps. With `owner_uid`, they are deleted with that GalaRun."""
+    def build_config_maps(
+        self, run_name: str, namespace: str | None, owner_uid: str = "", *, labels: Mapping[str, Any] | None = None
+    ) -> list[dict[str, Any]]:
+        """Return the immutable ConfigMaps. With `owner_uid`, they are deleted with the run, which has `labels`."""
         metadata: dict[str, Any] = {"namespace": namespace} if namespace else {}
-        metadata["labels"] = {LABEL_CODE: run_name}
+        metadata["labels"] = {**select_shared_labels(labels or {}), LABEL_CODE: run_name}
         if owner_uid:
             owner = {"apiVersion": names.API_VERSION, "kind": names.KIND, "name": run_name, "uid": owner_uid}
             metadata["ownerReferences"] = [owner]
@@ -212,7 +215,9 @@ def render_manifests(
                 raise UsageError(f"{shipment.describe_size()}; add --upload-code to put it into {base.uri} now")
             echo(f"code uploaded to {shipment.upload(storage.run_uri(base.uri, name))[0]}")
         document = with_bundle(document, shipment.section)
-        config_maps = shipment.build_config_maps(name, document["metadata"].get("namespace"))
+        config_maps = shipment.build_config_maps(
+            name, document["metadata"].get("namespace"), labels=document["metadata"].get("labels")
+        )
     check_document(document)
     warnings = [] if bundle is not None else check_without_files(document, no_code=no_code)
     # Not refused, since a tool such as Kustomize may yet add a volume to the manifest.

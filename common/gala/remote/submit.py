@@ -160,7 +160,10 @@ def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], 
     if at(data, "spec", "code") is None:
         name = data["metadata"]["name"]
         try:
-            for config_map in code.Shipment.choose(bundle, name).build_config_maps(name, cluster.namespace):
+            labels = data["metadata"].get("labels")
+            for config_map in code.Shipment.choose(bundle, name).build_config_maps(
+                name, cluster.namespace, labels=labels
+            ):
                 cluster.apply_config_map(config_map, dry_run=True)
         except ForbiddenError as error:
             return str(error)
@@ -239,7 +242,7 @@ def _stage(
     if not shipment.needs_storage:
         if is_update and existing is not None:
             return _Staged(has_arrived=True, was_missing=_apply_config_maps(cluster, existing, shipment, echo))
-        for config_map in shipment.build_config_maps(name, cluster.namespace):
+        for config_map in shipment.build_config_maps(name, cluster.namespace, labels=body["metadata"].get("labels")):
             cluster.apply_config_map(config_map, dry_run=True)  # its owner has no uid yet
         return _Staged(has_arrived=False)
     if base := at(body, "spec", "storage", "uri"):
@@ -274,7 +277,7 @@ def _apply_config_maps(cluster: RemoteCluster, run: RunView, shipment: code.Ship
     """Return whether one of them is new."""
     are_new = [
         _retry_while_unreachable(partial(cluster.apply_config_map, config_map), UNREACHABLE_SECONDS)
-        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid)
+        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid, labels=run.labels)
     ]
     echo(f"code shipped in ConfigMap {shipment.section.config_map_name}")
     return any(are_new)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
 from typing import Any, Final
@@ -17,6 +17,7 @@ from gala.display.table import (
     LOST_STATES,
     LearnerRow,
     RunSnapshot,
+    describe_simulator_restarts,
     describe_topology,
     format_columns,
     format_count,
@@ -56,6 +57,7 @@ class RunView:
     status: Mapping[str, Any]
     experiment: str = ""
     """The experiment that it belongs to, if any."""
+    labels: Mapping[str, Any] = field(default_factory=dict)
 
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> RunView:
@@ -70,6 +72,7 @@ class RunView:
             deleting="deletionTimestamp" in metadata,
             spec=mapping(document, "spec"),
             status=mapping(document, "status"),
+            labels=mapping(metadata, "labels"),
             experiment=_text(metadata, "labels", names.LABEL_EXPERIMENT),
         )
 
@@ -446,7 +449,8 @@ def _build_rows(run: RunView) -> list[LearnerRow]:
             gpu_utilization=read_fraction(entry.gpu_utilization),
             is_isolated=bool(entry.isolated),
             node=entry.node or "",
-            detail=detail,
+            detail=detail
+            or describe_simulator_restarts(entry.simulator_restarts or 0, entry.last_simulator_failure or ""),
         )
         rows.append(row)
     return rows

@@ -25,6 +25,7 @@ from gala.spec.run import (
     with_generated_name,
 )
 from gala.spec.storage import Storage
+from gala.spec.supervision import Supervision
 
 __all__ = [
     "OTHER_METADATA",
@@ -43,6 +44,7 @@ __all__ = [
     "RunPolicy",
     "RunSpec",
     "Storage",
+    "Supervision",
     "Topology",
     "Tracking",
     "Trainer",

@@ -61,6 +61,9 @@ class Environment(Section):
         f" one for each simulator with kwargs.vectorization_mode async; the same, but at most {MAX_DEFAULT_PROCESSES}"
         " and 1 for a batched environment, if independent is true; and otherwise none.",
     )
+    threads_per_process: Annotated[Integer, Field(ge=1, le=1024)] | None = Field(
+        default=None, description="Compute threads of torch, BLAS and OpenMP in each worker process. Unset = 1."
+    )
     preset: Literal["paper", "modern"] = Field(
         default="paper",
         description="Atari protocol. paper: up to 30 no-ops, losing a life ends an episode for the learner, no sticky"
@@ -109,6 +112,14 @@ class Environment(Section):
         """The lists of `info` keys that are set, by their names in the document."""
         lists = {"infoKeys": self.info_keys, "infoSums": self.info_sums, "infoMeans": self.info_means}
         return {name: keys for name, keys in lists.items() if keys}
+
+    def with_kwargs(self, **kwargs: object) -> Environment:
+        """Return a copy with these `kwargs` laid over its own."""
+        return self.model_copy(update={"kwargs": self.kwargs | kwargs})
+
+    def in_sync_mode(self) -> Environment:
+        """Return the environment for a process that is to hold its simulators itself, although it `is_async`."""
+        return self.with_kwargs(vectorization_mode="sync") if self.is_async else self
 
     def with_conventions(self, version: int) -> Environment:
         """Return a copy with other conventions."""

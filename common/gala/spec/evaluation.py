@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 from pydantic import Field
 
@@ -14,6 +14,7 @@ from gala.spec.base import (
     Integer,
     Number,
     Return,
+    Rule,
     Section,
     Switch,
 )
@@ -59,8 +60,24 @@ class Evaluation(Section):
         description="In a cluster, whether the final model is evaluated in a pod with a GPU. Unset = if a learner finds"
         " that its environment uses one, or one of the environment's kwargs names cuda.",
     )
+    servers: Annotated[Integer, Field(ge=0, le=1024)] | None = Field(
+        default=None,
+        description="Simulator servers that are reserved for periodic evaluations. Their dense_simulator_index follows"
+        " those of the training, and only one learner evaluates. 0 = only the final model is evaluated, on the"
+        " training's servers. Unset = evaluations take the training's indices.",
+    )
     kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
         default=None,
         description="Keyword arguments for the environment in evaluations, such as other data than in training. Each"
         " replaces the one of the same name in environment.kwargs. The spaces must stay the same.",
+    )
+
+    rules: ClassVar[tuple[Rule, ...]] = (
+        Rule(
+            path="servers",
+            holds=lambda section: section.servers != 0 or (section.stop_at_return is None and section.patience is None),
+            cel="!has(self.servers) || self.servers > 0 || !(has(self.stopAtReturn) || has(self.patience))",
+            message="must be greater than 0 when stopAtReturn or patience is set",
+            remedy="reserve a server for the periodic evaluations that they need, or remove them",
+        ),
     )

@@ -45,6 +45,7 @@ from gala.spec.parsing import loader, problems
 from gala.spec.pod.worker import CheckpointVolume, Worker
 from gala.spec.policy import Policy, Trainer
 from gala.spec.storage import Storage
+from gala.spec.supervision import Supervision
 from gala.support import safe_json
 
 OTHER_METADATA: Final = frozenset(
@@ -235,6 +236,10 @@ class RunSpec(Section):
     )
     tracking: Tracking | None = Field(
         default=None, description="Experiment trackers that receive the settings, curves, scores and final model."
+    )
+    supervision: Supervision | None = Field(
+        default=None,
+        description="Timeouts and restarts of simulators. A change applies from each learner's next start.",
     )
     checkpoint: Checkpoint = Field(default=Checkpoint(), description="Checkpoint schedule and storage.")
     evaluation: Evaluation = Field(default=Evaluation(), description="Evaluation schedule and score thresholds.")

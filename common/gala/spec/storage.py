@@ -9,7 +9,7 @@ from pydantic import Field, StringConstraints
 
 from gala.errors import Problem
 from gala.spec.base import IMMUTABLE, STORAGE_URI, ObjectName, Section
-from gala.spec.pod.worker import EnvironmentVariable
+from gala.spec.pod.variables import EnvironmentVariable
 
 CREDENTIAL_VARIABLES: Final = (
     "AWS_ACCESS_KEY_ID",

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+import uuid
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import quote, urlencode
@@ -189,6 +190,10 @@ class KubeClient:
         """Delete the claim with this uid. Return the terminating claim, or None if it is gone."""
         return await self._delete(CLAIM, namespace, name, {"uid": uid})
 
+    async def delete_config_map(self, namespace: str, name: str, uid: str) -> None:
+        """Delete the ConfigMap with this uid."""
+        await self._delete("ConfigMap", namespace, name, {"uid": uid})
+
     async def delete_run(self, namespace: str, name: str, version: str) -> None:
         """Delete this resourceVersion of a GalaRun with its children. Do nothing if it has changed or is gone."""
         await self._delete(RUN, namespace, name, {"resourceVersion": version}, propagationPolicy="Background")
@@ -246,18 +251,38 @@ class KubeClient:
                     raise
         return None
 
+    async def set_workload_owner(self, namespace: str, name: str, owner: Raw, *, is_owner: bool) -> None:
+        """Add an owner reference to a Workload of Kueue, or remove it. Do nothing if the Workload is gone."""
+        if (workload := await self.get_workload(namespace, name)) is None:
+            return
+        metadata = workload["metadata"]
+        before = metadata.get("ownerReferences") or []
+        others = [each for each in before if each.get("uid") != owner["uid"]]
+        if (len(others) < len(before)) == is_owner:
+            return
+        group, version = workload["apiVersion"].split("/")
+        path = Resource(group, version, "workloads").path(namespace, name, "")
+        if not is_owner and not others:  # the garbage collector deletes an object only if its owners are gone
+            others = [{**owner, "uid": str(uuid.UUID(int=0))}]
+        owners = [*others, owner] if is_owner else others
+        body = {"metadata": {"resourceVersion": metadata["resourceVersion"], "ownerReferences": owners}}
+        await self._request("patch", "workloads", path, query=[FIELD_MANAGER_QUERY], body=body)
+
     async def replace_lease(self, manifest: Mapping[str, Any]) -> Raw | None:
         """Update a Lease. Return None if it has changed since the manifest's resourceVersion."""
         meta = manifest["metadata"]
         return await self._request_unless_gone("update", "Lease", meta["namespace"], meta["name"], body=manifest)
 
-    async def list_metadata(self, kind: str, namespace: str | None) -> AsyncIterator[Raw]:
-        """Yield the metadata of all GalaRuns, or of all objects of a kind with the run label. Namespace None
-        means all.
+    async def list_metadata(
+        self, kind: str, namespace: str | None, selector: str = names.LABEL_RUN
+    ) -> AsyncIterator[Raw]:
+        """Yield the metadata of all GalaRuns, or of all objects of a kind that match the label `selector`.
+
+        Namespace None means all.
         """
         query = [("limit", str(PAGE))]
         if kind != RUN:
-            query.append(("labelSelector", names.LABEL_RUN))
+            query.append(("labelSelector", selector))
         following: str | None = ""
         while following is not None:
             page = await self._request_object(

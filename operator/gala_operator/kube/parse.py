@@ -13,12 +13,21 @@ from typing import Any, Final, cast, get_args
 
 from gala import names
 from gala.formats import pod_status
+from gala.placement.labels import select_shared_labels
 from gala.support.safe_json import iso_time, items, mapping, text
 from gala_operator.manifests import kueue
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
 from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
-from gala_operator.observed import PREEMPTIONS, ChildKind, ObservedChild, ObservedPod, PodPhase, RunObject
+from gala_operator.observed import (
+    PREEMPTIONS,
+    AwaitedContainer,
+    ChildKind,
+    ObservedChild,
+    ObservedPod,
+    PodPhase,
+    RunObject,
+)
 
 Raw = Mapping[str, Any]
 Key = tuple[str, str]
@@ -102,6 +111,7 @@ def parse_run(raw: Raw) -> RunObject | None:
         status=mapping(raw, "status"),
         finalizers=_finalizers(meta),
         labels={key: value for key in names.INHERITED_LABELS if (value := text(meta, "labels", key))},
+        shared_labels=select_shared_labels(mapping(meta, "labels")),
     )
 
 
@@ -132,10 +142,13 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
     # On a pod that keeps running the condition is stale: the announced deletion did not happen.
     target = _disruption_target(conditions) if deleting or phase in ("Succeeded", "Failed") else {}
     disrupted = bool(target) or _is_disrupted(status, phase, ended)
+    eviction = text(conditions, TERMINATION_TARGET, "reason") if deleting else ""
     # Prefer the cluster's reason to the container's.
     cause = status if status.get("reason") else target
     # An init container may have failed before the worker's container started.
-    log_tail = "" if disrupted else (text(ended, "message") if ended else _describe_failed_init(status))[-MAX_MESSAGE:]
+    log_tail = (
+        "" if disrupted else (text(ended, "message") if ended else _describe_failed_init(spec, status))[-MAX_MESSAGE:]
+    )
     return ObservedPod(
         name=name,
         uid=uid,
@@ -157,6 +170,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         scheduled=iso_time(scheduled, "lastTransitionTime") if scheduled.get("status") == "True" else None,
         waiting_reason=_optional_text(waiting.get("reason")),
         waiting_message=_optional_text(waiting.get("message")),
+        awaited_container=_find_awaited_container(spec, status) if phase == "Pending" else None,
         exit_code=_exit_code(ended),
         termination_reason=_optional_text(cause.get("reason")) or _optional_text(ended.get("reason")),
         termination_message=_optional_text(cause.get("message")) or log_tail or _optional_text(status.get("message")),
@@ -182,7 +196,9 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         queue_group=text(labels, kueue.GROUP_NAME),
         queue_group_size=_parse_integer(annotations.get(kueue.GROUP_SIZE)),
         is_queue_group_closed=kueue.CLOSED.items() <= annotations.items(),
-        was_deactivated=deleting and text(conditions, TERMINATION_TARGET, "reason").startswith(kueue.DEACTIVATED),
+        was_deactivated=eviction.startswith(kueue.DEACTIVATED),
+        was_evicted=eviction.startswith(kueue.EVICTED) and not eviction.startswith(kueue.DEACTIVATED),
+        is_queue_managed=labels.get(kueue.MANAGED) == "true",
     )
 
 
@@ -236,10 +252,27 @@ def _waiting_state(status: Raw, container: Raw) -> Raw:
     return {}
 
 
-def _describe_failed_init(status: Raw) -> str:
-    """Return the end of a failed init container's log, if any. Its last line also names the container and the cause."""
+def _list_sidecars(spec: Raw) -> set[str]:
+    return {text(each, "name") for each in items(spec, "initContainers") if each.get("restartPolicy") == "Always"}
+
+
+def _find_awaited_container(spec: Raw, status: Raw) -> AwaitedContainer | None:
+    sidecars = _list_sidecars(spec)
     for each in items(status, "initContainerStatuses"):
-        if code := _exit_code(ended := _terminated_state(each)):
+        name, last = text(each, "name"), _terminated_state(each) or mapping(each, "lastState", "terminated")
+        is_done = each.get("started") is True if name in sidecars else bool(_terminated_state(each))
+        if not is_done and (last or "running" in mapping(each, "state")):
+            line = text(last, "message").rstrip().rpartition("\n")[2][-MAX_MESSAGE:]
+            failure = f"{text(last, 'reason') or 'Error'}, exit code {_exit_code(last)}" + (f": {line}" if line else "")
+            return AwaitedContainer(name=name, is_sidecar=name in sidecars, failure=failure if last else "")
+    return None
+
+
+def _describe_failed_init(spec: Raw, status: Raw) -> str:
+    """Return the end of a failed init container's log, if any. Its last line also names the container and the cause."""
+    sidecars = _list_sidecars(spec)  # the kubelet ends them when another container has failed
+    for each in items(status, "initContainerStatuses"):
+        if (code := _exit_code(ended := _terminated_state(each))) and each.get("name") not in sidecars:
             cause = f"init container {text(each, 'name')}: {text(ended, 'reason') or 'Error'}, exit code {code}"
             return "; ".join(filter(None, (text(ended, "message").rstrip(), cause)))
     return ""

@@ -25,8 +25,9 @@ def move_off_gpu_nodes(manifest: Manifest, refusal: str) -> Manifest | None:
     if manifest["kind"] != "Pod" or not _ABOUT_GPU_NODES.search(refusal):
         return None
     spec = dict(manifest["spec"])
-    tolerations, resources = spec.get("tolerations", []), spec["containers"][0].get("resources", {})
-    has_device = "claims" in resources or any(map(is_extended_resource, resources.get("limits", ())))
+    tolerations = spec.get("tolerations", [])
+    asked = [container.get("resources", {}) for container in (*spec["containers"], *spec.get("initContainers", ()))]
+    has_device = any("claims" in each or any(map(is_extended_resource, each.get("limits", ()))) for each in asked)
     if has_device or not any(each.get("key") == GPU_RESOURCE for each in tolerations):
         return None
     spec["tolerations"] = [each for each in tolerations if not each.get("key", "").startswith("nvidia.com/")]

@@ -5,6 +5,7 @@ Every learner pod has them, since a namespace's default queue takes pods without
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -12,6 +13,7 @@ from typing import Final
 from gala import names
 from gala.placement import pods, resources
 from gala.spec import RunSpec
+from gala.support.safe_json import mapping
 from gala_operator.actions import Manifest
 from gala_operator.manifests import overlay
 from gala_operator.manifests.metadata import hash_json
@@ -31,6 +33,10 @@ PREBUILT: Final = "kueue.x-k8s.io/prebuilt-workload-name"
 """Label of a pod whose Workload the user has made."""
 DEACTIVATED: Final = "WorkloadEvictedDueToDeactivated"
 """Prefix of the reason that Kueue gives a pod when it stops a deactivated Workload."""
+EVICTED: Final = "WorkloadEvicted"
+"""The same for any eviction. The Workload then waits in its queue again, unless it is deactivated."""
+MANAGED: Final = "kueue.x-k8s.io/managed"
+"""Label of every pod that Kueue manages, also through a namespace's default queue."""
 _ADMITTED_FIELDS: Final = {
     "gpu_resource_name", "resource_claims", "node_selector", "tolerations", "affinity", "priority_class_name"
 }  # fmt: skip
@@ -53,15 +59,27 @@ class QueueGroup:
         return {**pod, "metadata": {**metadata, "labels": labels, "annotations": annotations}}
 
 
+def put_in_queue(manifest: Manifest, owner: RunObject, refusal: str) -> Manifest | None:
+    """Return a pod with the labels of its run's queue, if it was refused for lacking them; else None."""
+    labels = {**owner.labels, **mapping(owner.document, "spec", "worker", "podTemplate", "metadata", "labels")}
+    metadata = manifest["metadata"]
+    lacking = {key: labels[key] for key in names.INHERITED_LABELS if key in labels and key not in metadata["labels"]}
+    if manifest["kind"] != "Pod" or not lacking or not re.search("[qk]ueue|label", refusal, re.IGNORECASE):
+        return None
+    return {**manifest, "metadata": {**metadata, "labels": {**metadata["labels"], **lacking}}}
+
+
 def hash_role(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> str:
     """Hash everything for which Kueue admits the pod that holds `rank`: its queue, its resources and its nodes."""
     labels = {**owner.labels, **overlay.get_pod_metadata(spec.worker)[0]}
+    sized = resources.resolve_sidecars(spec.worker, settings.resource_defaults)
     return hash_json(
         [
             [labels.get(key) for key in names.INHERITED_LABELS],
             resources.resolve_resources(spec, rank, settings.resource_defaults).model_dump(mode="json"),
             pods.pod_gpus(spec, rank),
             spec.worker.model_dump(mode="json", include=_ADMITTED_FIELDS, exclude_defaults=True),
+            *(each.resources and each.resources.model_dump(mode="json") for each in sized.sidecars),
         ]
     )
 

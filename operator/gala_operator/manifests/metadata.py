@@ -83,7 +83,7 @@ def build_metadata(
     return {
         "name": name,
         "namespace": owner.namespace,
-        "labels": dict(labels),
+        "labels": {**owner.shared_labels, **labels},
         "annotations": dict(annotations or {}),
         "ownerReferences": [
             {

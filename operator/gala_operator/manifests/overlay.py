@@ -12,9 +12,19 @@ from posixpath import normpath
 from typing import Any, Final
 
 from gala import names
+from gala.placement.resources import list_sidecar_devices
 from gala.spec.base import Section
+from gala.spec.pod.init_containers import SidecarResources
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.worker import GPU_RESOURCE, CheckpointVolume, PodSecurityContext, PodTemplate, Worker
+from gala.spec.pod.worker import (
+    GPU_RESOURCE,
+    CheckpointVolume,
+    PodSecurityContext,
+    PodTemplate,
+    Resources,
+    Worker,
+    is_extended_resource,
+)
 from gala_operator.manifests.metadata import build_learner_selector
 from gala_operator.observed import RunObject
 
@@ -64,7 +74,7 @@ def build_results_scheduling(worker: Worker) -> dict[str, Any]:
     pod = _template(worker).spec
     to_nodes = worker.affinity.node_affinity if worker.affinity is not None else None
     tolerations = [_dump(toleration) for toleration in worker.tolerations]
-    for key in (GPU_RESOURCE, worker.gpu_resource) if worker.gpus else ():
+    for key in (*((GPU_RESOURCE, worker.gpu_resource) if worker.gpus else ()), *list_sidecar_devices(worker)):
         if (toleration := {**GPU_TOLERATION, "key": key}) not in tolerations:
             tolerations.append(toleration)
     return _without_empty(
@@ -152,28 +162,34 @@ def build_environment_sources(worker: Worker, secrets: Iterable[str] = ()) -> di
 def build_init_containers(worker: Worker, main: Mapping[str, Any]) -> dict[str, Any]:
     """Return a pod's field `initContainers`, if it has any. `main` is the worker's container.
 
-    They get its confinement, and its CPU and memory, so that they add nothing to the pod's requests. Of the operator's
-    volumes they get only /tmp, and none of the run's Secrets but those that `worker` names.
+    They get its confinement. Those that end get its CPU and memory, so that they add nothing to the pod's requests. Of
+    the operator's volumes they get only /tmp, and sidecars /dev/shm, and none of the run's Secrets but those that
+    `worker` names.
     """
     pod = _template(worker).spec
     resources = {
         part: {name: amount for name, amount in main["resources"].get(part, {}).items() if name in RESULTS_REQUESTS}
         for part in ("requests", "limits")
     }
-    temporary = [mount for mount in main["volumeMounts"] if normpath(mount["mountPath"]) == "/tmp"]
     # Most images of tools name root as their user, with which the kubelet would not start them.
     user = {"runAsUser": IMAGE_USER, "runAsGroup": IMAGE_USER}
     user = {key: value for key, value in user.items() if key not in _dump(pod.security_context or PodSecurityContext())}
     containers = []
     for container in pod.init_containers or ():
-        mounts = [*temporary, *map(_dump, container.volume_mounts)]
+        shared = ("/tmp", "/dev/shm") if container.restart_policy else ("/tmp",)
+        mounts = [mount for mount in main["volumeMounts"] if normpath(mount["mountPath"]) in shared]
+        mounts += map(_dump, container.volume_mounts)
+        own = container.resources or SidecarResources()
+        variables = {variable.name: variable for variable in (*worker.env, *(container.env or ()))}
+        sized = {"resources": Resources.model_construct(**dict(own))} if container.restart_policy else {}
+        like = worker.model_copy(update={"env": tuple(variables.values()), **sized})
         fields = {
             "image": main["image"],
             **_dump(container),
             "imagePullPolicy": main["imagePullPolicy"],
-            "env": build_environment(worker, {}, gpus=0),
+            "env": build_environment(like, {}, gpus=sum(map(is_extended_resource, own.limits))),
             **build_environment_sources(worker),
-            "resources": _without_empty(resources),
+            "resources": _without_empty(_dump(own) if container.restart_policy else resources),
             "securityContext": main["securityContext"] | (user if container.image else {}),
             "terminationMessagePolicy": main["terminationMessagePolicy"],
             "volumeMounts": list({normpath(mount["mountPath"]): mount for mount in mounts}.values()),
@@ -268,7 +284,9 @@ def build_pod_fields(worker: Worker, *, gpus: int) -> dict[str, Any]:
                 "serviceAccountName": worker.service_account_name,
                 "imagePullSecrets": [_dump(secret) for secret in pod.image_pull_secrets],
                 "resourceClaims": [_dump(claim) for claim in worker.resource_claims or () if gpus],
-                "runtimeClassName": pod.runtime_class_name if gpus == worker.gpus else None,
+                "runtimeClassName": pod.runtime_class_name
+                if gpus == worker.gpus or list_sidecar_devices(worker)
+                else None,
                 "dnsConfig": _without_empty(_dump(pod.dns_config)) if pod.dns_config else None,
                 "hostAliases": [_dump(alias) for alias in pod.host_aliases or ()],
             }

@@ -105,6 +105,8 @@ def build_results_pod(
     """
     worker, is_stored = _size_worker(run.spec, 0, settings), run.spec.storage is not None
     volume = run.spec.checkpoint.volume if claim is None else CheckpointVolume.model_validate({"claimName": claim})
+    if copy_from is not None or (claim is not None and not lost_ranks):  # it evaluates nothing
+        worker = _without_sidecars(worker)
     if with_gpu and not worker.resource_claims:  # claims decide the number themselves
         worker = worker.model_copy(update={"gpus": 1})
     small = overlay.build_results_resources(worker, small_requests=small_requests, reduced_limits=reduced_limits)
@@ -115,6 +117,7 @@ def build_results_pod(
         labels=build_pod_labels(owner, names.ROLE_RESULTS),
         volume=volume,
         has_unique_files=True,
+        is_queued=with_gpu or bool(worker.sidecars),
         arguments=() if copy_from is None else ("--copy-from", copy_from),
         container=names.CONTAINER_RESULTS,
         module="gala_worker.results",
@@ -139,7 +142,7 @@ def build_files_pod(
 
     It has the role, and with the keywords `size` the resources, of the results pod that downloads from it.
     """
-    worker, learner = _size_worker(run.spec, 0, settings), names.learner_name(owner.name, rank)
+    worker, learner = _without_sidecars(_size_worker(run.spec, 0, settings)), names.learner_name(owner.name, rank)
     variant = _PodVariant(
         name=files_pod_name(owner.name, rank),
         hostname=learner,
@@ -148,6 +151,7 @@ def build_files_pod(
         container=names.CONTAINER_RESULTS,
         module="gala_worker.pod.files",
         needs_code=False,
+        is_queued=False,
         worker=worker,
         environment={names.ENV_RANK: str(rank)},
         readiness_path="/healthz",
@@ -166,7 +170,15 @@ def files_pod_name(run_name: str, rank: int) -> str:
 def _size_worker(spec: RunSpec, rank: int, settings: OperatorSettings) -> Worker:
     """Return `spec.worker` with the resources of the pod that holds `rank`."""
     sized = resources.resolve_resources(spec, rank, settings.resource_defaults)
-    return spec.worker.model_copy(update={"resources": sized})
+    return resources.resolve_sidecars(spec.worker, settings.resource_defaults).model_copy(update={"resources": sized})
+
+
+def _without_sidecars(worker: Worker) -> Worker:
+    """Return `worker` without its sidecars. The other init containers then go too, since they may wait for those."""
+    if (template := worker.pod_template) is None or not worker.sidecars:
+        return worker
+    pod = template.spec.model_copy(update={"init_containers": None})
+    return worker.model_copy(update={"pod_template": template.model_copy(update={"spec": pod})})
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -190,6 +202,9 @@ class _PodVariant:
     volume: CheckpointVolume | None
     has_unique_files: bool = False
     """Whether no other pod has its training or its result."""
+    is_queued: bool = True
+    """Whether it keeps the labels of the run's queue. A small pod that outlasts the run must neither hold the queue's
+    quota nor be pre-empted with the only model."""
     capacity: int = 1
     """The number of learners that it has ports for. Above 1, a supervisor runs them and answers the probes."""
     arguments: tuple[str, ...] = ()
@@ -212,6 +227,7 @@ def _build_pod(
     stores_on_claim = spec.storage is not None and spec.storage.uri.startswith("file://")
     users_labels, users_annotations = overlay.get_pod_metadata(worker)
     labels = {**owner.labels, **users_labels, **variant.labels}
+    labels = {key: value for key, value in labels.items() if variant.is_queued or key not in names.INHERITED_LABELS}
     stamps = {
         names.ANNOTATION_PLAN_EPOCH: str(plan.epoch),
         names.ANNOTATION_SPEC_HASH: hash_pod_spec(run, image),

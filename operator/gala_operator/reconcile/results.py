@@ -186,10 +186,10 @@ def _assess_host(
 
     This needs no room beyond what the run had while it trained. The choice is written to the status before the learner
     is asked, so that only one learner does the work. Without storage the results pod serves until the run is deleted,
-    and must not hold a GPU that long. A learner then does an evaluation that needs one, once the model `is_due`.
+    and must not hold a GPU or sidecars that long. A learner then evaluates instead, once the model `is_due`.
     """
     needs_gpu = _needs_gpu(ctx)
-    is_preferred = needs_gpu and ctx.spec.storage is None
+    is_preferred = (needs_gpu or bool(ctx.spec.worker.sidecars)) and ctx.spec.storage is None
     recorded = ctx.recorded.results
     history, chosen = FailureHistory.from_status(recorded), (recorded.host, recorded.host_rank)
     # After a restart of the operator the host has no progress until it is polled.
@@ -208,7 +208,11 @@ def _assess_host(
         host = next((learner for learner in suited if _hosted_results(learner)), None)
     if host is None or host.pod is None:
         return None
-    cause = "its evaluation needs a GPU" if is_preferred else "the results pod cannot start"
+    cause = (
+        f"its evaluation needs {'a GPU' if needs_gpu else 'the sidecars'}"
+        if is_preferred
+        else "the results pod cannot start"
+    )
     finish = FinishState(
         since=since,
         message=f"{MAKING_MESSAGE} in {host.name}, because {cause}.",

@@ -63,3 +63,24 @@ def test_a_users_volume_replaces_the_temporary_folder() -> None:
     for run in (make_run((UNPACK,), volumeMounts=mounts), make_run((UNPACK | {"volumeMounts": mounts},))):
         [unpack] = learner_of(run)["spec"]["initContainers"]
         assert [mount["name"] for mount in unpack["volumeMounts"]] == ["data"]
+
+
+SIDECAR = {"name": "world", "image": "sim:1", "restartPolicy": "Always", "startupProbe": {"tcpSocket": {"port": 2000}}}
+
+
+def test_a_sidecar_has_its_own_resources_gpu_and_variables_and_the_same_confinement() -> None:
+    own = {"resources": {"limits": {"nvidia.com/gpu": 1}}, "env": [{"name": "SET", "value": "towns"}]}
+    pod = learner_of(make_run((FETCH, SIDECAR | own)))
+    fetch, world = pod["spec"]["initContainers"]
+    assert world.items() >= SIDECAR.items()
+    assert world["resources"] == {"requests": {"cpu": "100m", "memory": "128Mi"}, "limits": {"nvidia.com/gpu": "1"}}
+    variables = {each["name"]: each["value"] for each in world["env"]}
+    assert (variables["SET"], variables.get("NVIDIA_VISIBLE_DEVICES")) == ("towns", None)
+    assert (world["securityContext"], world["envFrom"]) == (fetch["securityContext"], [KEYS])
+    assert {each["mountPath"] for each in world["volumeMounts"]} == {"/tmp", "/dev/shm"}
+
+
+def test_only_a_results_pod_that_evaluates_has_the_sidecars() -> None:
+    run = make_run((SIDECAR, UNPACK))
+    assert [each["name"] for each in results_of(run)["spec"]["initContainers"]] == ["world", "unpack"]
+    assert "initContainers" not in results_of(run, copy_from="pong-0:7071")["spec"]

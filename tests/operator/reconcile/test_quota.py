@@ -99,3 +99,21 @@ def test_a_model_that_cannot_be_copied_stays_on_its_claim_until_no_run_waits(sce
     assert quota.with_holders(refused("pods=1"), [run.run]) == refused("pods=1")
     run.is_quota_wanted = False
     assert made(run.step(after=30)) == ["pong-results"]
+
+
+@pytest.mark.parametrize(("spec", "may_omit"), [({}, True), ({"checkpoint": VOLUME}, False)])
+def test_a_results_pod_that_a_queue_manages_has_its_results_copied_at_once(scene, spec, may_omit):
+    run = ended(scene, **spec)
+    run.is_quota_wanted = False
+    run.pod(None, is_queue_managed=True)
+    assert run.step().copy_result.may_omit == may_omit
+    record(run, ARCHIVE | ResultArchive(omits="learnerModels"))
+    assert deleted(run.step()) == ["pong-results"]
+    assert "learners' own models" in run.condition("ModelAvailable")["message"]
+
+
+@pytest.mark.parametrize("is_managed", [False, True])
+def test_a_run_that_waits_in_a_queue_wants_only_a_pod_that_a_queue_manages(scene, is_managed):
+    run, waiting = ended(scene), {"state": "Pending", "queue": {"waitingTime": "2026-01-01T00:00:00Z"}}
+    pod = run.pod(None, is_queue_managed=is_managed)
+    assert quota.is_wanted(run.run, [pod], [dataclasses.replace(run.run, status=waiting)]) == is_managed

@@ -3,9 +3,10 @@
 It does what Kueue at ff69552e (August 2026) did in tests/api_server/test_queues.py:
 
 - A webhook gives a pod with a queue's label the admission gate and a finalizer.
-- A pod group gets one Workload once all its members exist. The Workload goes with its last pod.
+- A pod group gets one Workload once all its members exist. The Workload goes with its last pod, unless it has
+  another owner.
 - A member keeps its finalizer and its place, even when deleted, until the group is closed and all have exited.
-- The pods of a deactivated Workload get the condition TerminationTarget and are deleted.
+- The pods of a deactivated or evicted Workload get the condition TerminationTarget and are deleted.
 """
 
 import base64
@@ -80,11 +81,15 @@ class Kueue:
     def __init__(self, namespace):
         self._namespace, self._request = namespace, namespace.server.request
         self._workloads = f"{API}/namespaces/{namespace.name}/workloads"
-        self._places, self._order, self._admitted = {}, [], set()
+        self._places, self._order, self._admitted, self._sizes, self._evicted = {}, [], set(), {}, set()
 
     def set_queue(self, name, places):
         """Create a LocalQueue with room for this many pods, or change its room."""
         self._places = self._places | {name: places}
+
+    def evict(self, name):
+        """Pre-empt a Workload. It keeps its place."""
+        self._evicted.add(name)
 
     def step(self):
         groups = {}
@@ -99,19 +104,20 @@ class Kueue:
             each["metadata"]["name"]: each for each in self._request("GET", self._workloads).checked()["items"]
         }
         for name in workloads.keys() - groups.keys():
-            self._request("DELETE", f"{self._workloads}/{name}")
-            self._admitted.discard(name)
-        sizes = {name: self._count_places(pods) for name, pods in groups.items()}
+            if not workloads[name]["metadata"].get("ownerReferences"):
+                self._request("DELETE", f"{self._workloads}/{workloads.pop(name)['metadata']['name']}")
+                self._admitted.discard(name)
+        sizes = self._sizes = self._sizes | {name: self._count_places(pods) for name, pods in groups.items()}
         for name, pods in sorted(groups.items(), key=lambda item: item[1][0]["metadata"]["creationTimestamp"]):
             if name not in workloads and len(pods) >= sizes[name]:
                 spec = {"queueName": pods[0]["metadata"]["labels"][QUEUE], "active": True}
                 made = {"apiVersion": API.removeprefix("/apis/"), "kind": "Workload", "metadata": {"name": name}}
                 workloads[name] = self._request("POST", self._workloads, made | {"spec": spec}).checked()
                 self._order.append(name)
-        self._order = [name for name in self._order if name in groups]
+        self._order = [name for name in self._order if name in workloads]
         free = dict(self._places)
         for name in sorted(self._order, key=lambda each: each not in self._admitted):
-            self._serve(workloads[name], groups[name], sizes[name], free)
+            self._serve(workloads[name], groups.get(name, []), sizes[name], free)
 
     def _count_places(self, pods):
         annotations = pods[0]["metadata"].get("annotations", {})
@@ -132,6 +138,13 @@ class Kueue:
             for pod in pods:
                 if not (is_gated(pod) or has_exited(pod) or "deletionTimestamp" in pod["metadata"]):
                     self._stop(pod, "WorkloadEvictedDueToDeactivated", cause)
+        elif name in self._evicted:
+            cause = "Preempted to accommodate a workload"
+            self._evicted.discard(name)
+            self._admitted.discard(name)
+            free[queue] = 0
+            for pod in pods:
+                self._stop(pod, "WorkloadEvictedDueToPreempted", cause)
         elif queue not in free:
             cause = f"LocalQueue {queue} doesn't exist"
         elif name not in self._admitted and size > free[queue]:

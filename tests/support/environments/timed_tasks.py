@@ -52,7 +52,7 @@ class Lights(Timed):
 
 
 class Delivery(Timed):
-    """Forcing a gate near the end pays 1, and costs 2 at the last step, which a slow reset follows. Waiting scores 0."""
+    """Forcing a gate near the end pays 1, and costs 2 at the last step, before a slow reset. Waiting scores 0."""
 
     observation_space = spaces.Box(0, 1, (2,))
 
@@ -139,7 +139,7 @@ class CountsEpisodes:
 
 
 class Shards:
-    """A trainer that adds 1 to the weight of its own shard. Rank 1 takes four times as long, and the score is its share."""
+    """A trainer that adds 1 to the weight of its own shard. The score is the share of rank 1, four times slower."""
 
     def __init__(self, task):
         self.rank, self.seconds = task.rank, 0.12 if task.rank == 1 else 0.03

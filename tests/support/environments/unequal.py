@@ -1,6 +1,5 @@
 """Environments whose simulators differ in speed, in task, or in the time at which a reward arrives."""
 
-import os
 import time
 from pathlib import Path
 
@@ -23,8 +22,8 @@ class Clock(gymnasium.Env):
     action_space = spaces.Discrete(3)
     level = 0
 
-    def __init__(self, simulator_index=0, gate=None, slow=(), fault=None):
-        self.index, self.gate, self.is_slow, self.fault = simulator_index, gate, simulator_index in slow, fault
+    def __init__(self, simulator_index=0, gate=None, slow=()):
+        self.index, self.gate, self.is_slow = simulator_index, gate, simulator_index in slow
         self.steps = 0
 
     def action_masks(self):
@@ -40,8 +39,6 @@ class Clock(gymnasium.Env):
             time.sleep(0.005)  # the test removes the file
         if self.is_slow:
             time.sleep(0.005)  # stands for its computation
-        if self.index == 1 and self.fault:
-            os._exit(9) if self.fault == "dies" else {}[self.fault]
         assert self.action_masks()[action]
         self.steps, self.age = self.steps + 1, self.age + 1
         ends, is_odd = self.age == 3 + self.index, self.index % 2 == 1

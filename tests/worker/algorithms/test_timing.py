@@ -201,9 +201,8 @@ def test_old_steps_do_not_drive_the_kl(tasks, policy):
     def measure_kl(slowness):
         environments = [tasks.Largest(0, is_virtual=True) for _ in range(4)]
         for index, each in enumerate(environments):
-            each.take = lambda _, each=each, seconds=slowness if index < 2 else 1: setattr(
-                each, "owed_seconds", seconds
-            )
+            seconds = slowness if index < 2 else 1
+            each.take = lambda _, each=each, seconds=seconds: setattr(each, "owed_seconds", seconds)
         settings = {"rollout_length": 16, "epochs": 4, "minibatches": 1, "discount": 0.3, "learning_rate": 3e-3}
         trainer = Trainer(environments, independent=True, policy=policy, clip_range=0.2, **settings).train(25)
         return np.mean([update.record()["approxKl"] for update in trainer.updates[10:]])

@@ -14,6 +14,7 @@ from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.algorithms.updates.window import Window
 from gala_worker.environments import make_simulators
+from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
@@ -38,7 +39,9 @@ class Trainer:
         environment = Environment(id=f"unequal:{name}", simulators=num, processes=processes, kwargs=kwargs or {})
         options = {"seed": 1, "first_index": 0, "resets_at_once": True}
         if processes:
-            self.simulators = PooledSimulators(environment, timeout_seconds=100, **options)
+            self.simulators = PooledSimulators(
+                environment, Limits(step_seconds=100, start_seconds=100, max_restarts=0), **options
+            )
         else:
             self.simulators = make_simulators(environment, num, **options)
         spaces = self.simulators.observation_space, self.simulators.action_space

@@ -1,4 +1,4 @@
-"""Simulators in worker processes: their results, their independence, their attributes and their faults."""
+"""Simulators in worker processes: their results, their independence and their attributes."""
 
 import logging
 import multiprocessing
@@ -10,7 +10,7 @@ import pytest
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
-from gala_worker.environments.pool import simulators as pool
+from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from waiting import PATIENCE_SECONDS
 
@@ -26,8 +26,9 @@ def start(monkeypatch):
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
     made, before = [], set(multiprocessing.active_children())
 
-    def start(environment, timeout_seconds=PATIENCE_SECONDS, **options):
-        made.append(PooledSimulators(environment, seed=5, first_index=0, timeout_seconds=timeout_seconds, **options))
+    def start(environment, **options):
+        limits = Limits(step_seconds=PATIENCE_SECONDS, start_seconds=PATIENCE_SECONDS, max_restarts=0)
+        made.append(PooledSimulators(environment, limits, seed=5, first_index=0, **options))
         return made[-1]
 
     yield start
@@ -92,32 +93,6 @@ def test_a_wrong_attribute_is_an_error_that_the_simulators_survive(start):
     assert simulators.call("level") == (3,) * 4
     simulators.set_attr("level", 0)
     assert simulators.step(choose_actions(rows)).rewards.tolist() == [1, 101, 201, 301]
-
-
-@pytest.mark.parametrize(
-    ("fault", "message"),
-    [("dies", r"process died \(simulators 0 to 1, exit code 9\).*out of memory"), ("wheel", r"KeyError.*wheel")],
-)
-def test_a_fault_names_its_cause(start, fault, message):
-    simulators = start(describe(4, 2, fault=fault))
-    with pytest.raises(RuntimeError, match=message):
-        simulators.step(choose_actions(simulators.reset(0)))
-
-
-def test_a_step_times_out_although_the_others_go_on_and_its_process_is_ended(start, tmp_path, monkeypatch):
-    monkeypatch.setattr(pool, "CHECK_SECONDS", 0.05)
-    monkeypatch.setattr(pool, "CLOSE_SECONDS", 0.05)
-    simulators = start(describe(2, gate=str(tmp_path / "gate")), timeout_seconds=1.0, resets_at_once=True)
-    simulators.send(choose_actions(simulators.reset(0)))
-    (tmp_path / "gate-1").touch()
-
-    def step_for_ever():
-        while True:
-            if received := simulators.receive(0.01):
-                simulators.send(choose_actions(received[1].observations))
-
-    with pytest.raises(RuntimeError, match=r"no progress for \d+ s in a step of simulator 1"):
-        step_for_ever()
 
 
 def test_a_warning_of_all_processes_is_logged_once_by_the_learner(start, caplog):

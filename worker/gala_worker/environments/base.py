@@ -54,6 +54,9 @@ class Transition:
     games: Transition | None = None
     """With several agents, the step of the G games, with rewards that add up to their agents' mean return. Its
     observations are those of the agents."""
+    lost: Flags | None = None
+    """bool `[B]`: the simulator has failed, so the step was not made and its episode is cut off; None if none has.
+    These rows are `terminated`, `starts` and not `valid`. The learner bootstraps from the observation before."""
 
 
 @dataclass(frozen=True, slots=True)

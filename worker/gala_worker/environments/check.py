@@ -23,12 +23,20 @@ from gymnasium.vector.utils import batch_space
 
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
+from gala_worker.environments.atari.atari_ids import is_atari
 from gala_worker.environments.base import Simulators
-from gala_worker.environments.creation.registry import MODE_KEY, has_vector_entry, prepare_start_method
+from gala_worker.environments.creation.readiness import is_outage
+from gala_worker.environments.creation.registry import (
+    DENSE_INDEX,
+    has_vector_entry,
+    prepare_start_method,
+    takes_dense_index,
+)
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.system import user_program
 from gala_worker.system.child_process import call_in_child
+from gala_worker.system.seeding import seed_global_rngs
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -43,14 +51,21 @@ TIMEOUT_SECONDS: Final = 120.0
 """After this time `check_in_subprocess` gives up, and leaves a hanging environment to the learner's timeouts."""
 
 
-def check_run(spec: RunSpec) -> None:
+def check_run(spec: RunSpec, rank: int = 0) -> None:
     """Check the environments of training and evaluation in this process. A custom trainer has none.
 
+    Args:
+        rank: a learner that has not started. Its first dense index is used, since others may have a server in use.
     Raises:
         SimulatorError: one cannot be trained on.
     """
     if spec.trainer is not None:
         return
+    if rank and not is_atari(spec.environment.id):
+        seed_global_rngs(spec.seed)  # the user's module may draw numbers when it is imported
+        if takes_dense_index(spec.environment):
+            own = spec.environment.with_kwargs(**{DENSE_INDEX: rank * spec.environment.simulators})
+            spec = spec.model_copy(update={"environment": own})
     check_environment(spec.environment, spec.seed)
     if spec.evaluation.kwargs:
         try:
@@ -72,11 +87,12 @@ def _check_in_new_interpreter(spec: RunSpec) -> None:
 def check_environment(environment: Environment, seed: int = 0) -> None:
     """Create one simulator in this process, play a few random legal actions, and close it.
 
+    One whose server is not ready passes with a warning, since the learners wait for it.
+
     Raises:
         SimulatorError: the environment cannot be created, returns invalid data, or never completes a step.
     """
-    if environment.kwargs.get(MODE_KEY) == "async":  # an exception's location would be lost in a subprocess
-        environment = environment.model_copy(update={"kwargs": {**environment.kwargs, MODE_KEY: "sync"}})
+    environment = environment.in_sync_mode()  # an exception's location would be lost in a subprocess
     attempts = 1 if has_vector_entry(environment, seed) else ATTEMPTS  # a process may be able to create only one scene
     for attempt in range(attempts):
         simulators, has_stepped = None, False
@@ -90,10 +106,15 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
                 has_stepped = True
                 if time.monotonic() > deadline:
                     break
-        except SimulatorError:
-            raise
         except Exception as error:  # a custom environment can raise anything
-            if has_stepped:
+            if is_outage(error) and not has_stepped:
+                cause = describe_exception(
+                    error.__cause__ if isinstance(error, SimulatorError) and error.__cause__ else error
+                )
+                log.warning("%s was not checked, because its server is not ready: %s", environment.id, cause)
+            elif isinstance(error, SimulatorError):
+                raise
+            elif has_stepped:
                 log.warning("%s failed in a step with a random action: %s", environment.id, describe_exception(error))
             elif attempt == attempts - 1:
                 seeds = f", with each of {attempts} seeds" if attempts > 1 else ""
@@ -109,7 +130,7 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
         return
 
 
-def check_in_subprocess(spec: RunSpec, *, start_method: str | None = None) -> None:
+def check_in_subprocess(spec: RunSpec, rank: int = 0, *, start_method: str | None = None) -> None:
     """Run `check_run` in a child process. A child that dies or hangs proves nothing, and passes with a warning.
 
     Raises:
@@ -117,7 +138,7 @@ def check_in_subprocess(spec: RunSpec, *, start_method: str | None = None) -> No
     """
     if spec.trainer is not None:
         return
-    check = partial(_find_error_quietly, spec)
+    check = partial(_find_error_quietly, spec, rank)
     try:
         error = call_in_child(
             check, start_method=start_method or prepare_start_method(), timeout_seconds=TIMEOUT_SECONDS
@@ -129,14 +150,14 @@ def check_in_subprocess(spec: RunSpec, *, start_method: str | None = None) -> No
         raise SimulatorError(error)
 
 
-def _find_error_quietly(spec: RunSpec) -> str | None:
+def _find_error_quietly(spec: RunSpec, rank: int) -> str | None:
     logging.disable(logging.WARNING)  # the learner's simulators log the same warnings
-    return _find_error(spec)
+    return _find_error(spec, rank)
 
 
-def _find_error(spec: RunSpec) -> str | None:
+def _find_error(spec: RunSpec, rank: int = 0) -> str | None:
     try:
-        check_run(spec)
+        check_run(spec, rank)
     except SimulatorError as error:
         return str(error)
     return None

@@ -9,7 +9,6 @@ several agents.
 from __future__ import annotations
 
 import logging
-import os
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,9 +20,7 @@ import numpy as np
 import numpy.typing as npt
 from gymnasium.vector import VectorEnv
 
-from gala import names
 from gala.errors import SimulatorError
-from gala.plan import evaluation_index
 from gala.spec import Environment
 from gala_worker.environments.attributes import call_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
@@ -32,6 +29,7 @@ from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesS
 from gala_worker.environments.creation.native import NativeEnv
 from gala_worker.environments.creation.normalisers import read_normalisers
 from gala_worker.environments.creation.registry import (
+    find_evaluation_index,
     get_time_limit,
     limit_close_time,
     make_vector_env,
@@ -84,9 +82,7 @@ class VectorSimulators:
         self._id, self._raw = environment.id, raw
         self._env: VectorEnv[Any, Any, Any] | None = None
         self._first_reset: tuple[int, Any, Infos] | None = None
-        if first_index is None:
-            rank = os.environ.get(names.ENV_RANK, "")  # a learner's child processes inherit it
-            first_index = evaluation_index(environment.simulators, int(rank) if rank.isdecimal() else None)
+        first_index = find_evaluation_index(environment) if first_index is None else first_index
         masks = environment.conventions >= 2
         disable_jax_preallocation()
         stop_signals.protect()

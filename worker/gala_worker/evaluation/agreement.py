@@ -1,4 +1,4 @@
-"""The check that the final model's sampled score agrees with the last training episodes.
+"""The check that a model's sampled score agrees with the last training episodes.
 
 Both measure the same policy on the same task, so a difference points to a fault in the stored model or in the
 evaluation. Training episodes are older than the model, however, and both samples may be small. The check therefore
@@ -18,10 +18,12 @@ from gala import names
 from gala.formats.notices import Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
+from gala.spec import RunSpec
 from gala.support.safe_json import at, number
 from gala_worker.evaluation.episodes import EvaluationResult
 
 KIND: Final = "ScoreDiffersFromTraining"
+PERIODIC_KIND: Final = "EvaluationBelowTraining"
 RECORD_KEY: Final = "lastEpisodes"
 """The key of `LastEpisodes` in the last `train` record of a learner that has finished."""
 
@@ -101,6 +103,22 @@ def check_final_score(
         f"{training.mean():.4g} ± {training.std():.2g}; likely causes: {'; '.join(causes)}"
     )
     return [Notice(KIND, message)]
+
+
+def check_periodic_score(spec: RunSpec, last: LastEpisodes | None, result: EvaluationResult) -> list[Notice]:
+    """Return a notice if a periodic evaluation's `result` is far below its learner's `last` training episodes."""
+    if last is None or not last.mean_steps or result.mode != "sampled" or result.cut_episodes or spec.evaluation.kwargs:
+        return []
+    training = float(np.mean(last.returns))
+    if not result.mean_return < training or not disagrees([last], result, spec.hyperparameters.rollout_length):
+        return []
+    message = (
+        f"the sampled score is {result.mean_return:.4g}, but the learner's last {len(last.returns):,} training "
+        f"episodes scored {training:.4g}; if its simulators are servers, evaluations and training may be driving the "
+        "same ones, so set spec.evaluation.servers; otherwise the tasks differ, or the network acts differently in "
+        "evaluation mode"
+    )
+    return [Notice(PERIODIC_KIND, message)]
 
 
 def disagrees(learners: Sequence[LastEpisodes], result: EvaluationResult, rollout_length: int) -> bool:

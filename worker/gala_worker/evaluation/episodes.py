@@ -19,6 +19,7 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
+from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation import batch_dependence
 from gala_worker.evaluation.batch_dependence import BatchCheck, act_singly
@@ -242,7 +243,7 @@ def evaluate(
 
     observations = simulators.reset(seed if row is None else seed + row[0])
     # Other environments keep the plain seed, with which stored models have their recorded scores.
-    may_share = isinstance(simulators, VectorSimulators) and simulators.may_use_torch_seed(seed)
+    may_share = isinstance(simulators, VectorSimulators | RemoteSimulator) and simulators.may_use_torch_seed(seed)
     generator = torch.Generator(device=device).manual_seed(derive_action_seed(seed) if may_share else seed)
     simulators.pop_episodes()  # nothing else drains the episode log, which would grow with every evaluation
     cache = ActivationCache(policy, CACHE_STEPS, num, replays=False)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import ClassVar, Final, Self
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
 import torch
 from torch import Tensor
@@ -25,6 +25,7 @@ from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
+from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import DENSE_INDEX, has_vector_entry, takes_dense_index
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.vector import VectorSimulators
@@ -43,6 +44,7 @@ from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, describe_error, require_score
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.sequence import EpisodeBatch, next_batch
+from gala_worker.evaluation.side_by_side import SideBySide
 from gala_worker.flat import FlatState, Schema
 from gala_worker.system.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
@@ -50,6 +52,19 @@ from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 log = logging.getLogger(__name__)
 
 CPU: Final = torch.device("cpu")
+
+
+class Occasion(NamedTuple):
+    """The circumstances of an evaluation."""
+
+    is_beside_training: bool = False
+    """Whether it must keep to `spec.evaluation.servers`."""
+    on_wait: OnWait = lambda awaited: None
+    waits: bool = False
+    """Whether a server that is not ready at the start is waited for."""
+
+
+ON_REQUEST: Final = Occasion()
 
 
 class Evaluator(ABC):
@@ -115,18 +130,25 @@ class Player(Evaluator):
     that training uses for at least as many. A batched environment is played as a whole scene, of the size that it has
     in training, because it may assign terrain and objects by index. For the same reason, an environment that takes
     `dense_simulator_index` is created with each index of the training in turn, and all play equally often.
+    An environment that trains in worker processes plays the same episodes in such processes (`side_by_side`).
     """
 
     def __init__(
-        self, spec: RunSpec, episodes: int, *, endless_steps: int | None = None, opens_scene: bool = False
+        self,
+        spec: RunSpec,
+        episodes: int,
+        *,
+        endless_steps: int | None = None,
+        opens_scene: bool = False,
+        occasion: Occasion = ON_REQUEST,
     ) -> None:
         """Create the policy and the simulators for evaluations of `episodes` episodes.
 
         Args:
             endless_steps: a lower step limit, for a run in whose training no episode has ended. If the first episode
                 reaches it, no more are played.
-            opens_scene: create a batched environment for `evaluate` at once, instead of for `simulators`. Some can be
-                created only once in a process.
+            opens_scene: create the simulators for `evaluate` at once, instead of for `simulators`. Some batched
+                environments can be created only once in a process.
         Raises:
             SimulatorError: the environment cannot be made.
         """
@@ -142,12 +164,25 @@ class Player(Evaluator):
         self._num_opened = 0
         self._opened_task: int | None = None
         self._simulators: Simulators | None = None
+        self._pool: SideBySide | None = None
+        has_tasks = not is_native_atari(environment) and takes_dense_index(environment)
+        servers = spec.evaluation.servers if occasion.is_beside_training else None
+        first_task = spec.learners * spec.environment.simulators if has_tasks and servers else 0
+        self._opened_task = first_task if has_tasks else None
+        has_processes = opens_scene and spec.environment.num_processes > 0 and endless_steps is None
         try:
-            num = self._rows if self._is_parallel else 1
-            simulators = self._open_first_scene(num) if may_be_batched and opens_scene else self._open(num)
-            self._is_scene = _is_batched(simulators)
-            if not is_native_atari(environment) and takes_dense_index(environment):
-                self._plan_tasks()
+            simulators: Simulators
+            if has_processes and not (is_independent or may_be_batched):
+                self._is_scene = False
+                self._plan_tasks(has_tasks, first_task, servers)
+                self._pool = SideBySide(spec, self._episodes, self._tasks, servers=servers, waits=occasion.waits)
+                simulators = self._pool.open_first(occasion.on_wait)
+            else:
+                num = self._rows if self._is_parallel else 1
+                is_whole = may_be_batched and opens_scene
+                simulators = self._open_first_scene(num) if is_whole else self._open(num, self._opened_task)
+                self._is_scene = _is_batched(simulators)
+                self._plan_tasks(has_tasks, first_task, servers)
             self.policy = make_evaluation_policy(spec, simulators)
             self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
@@ -155,11 +190,13 @@ class Player(Evaluator):
             self.close()
             raise
 
-    def _plan_tasks(self) -> None:
+    def _plan_tasks(self, has_tasks: bool, first_task: int, servers: int | None) -> None:
+        if not has_tasks:
+            return
         spec, size = self._spec, self._spec.environment.simulators
         idle = spec.learners - ALGORITHMS[spec.algorithm].count_acting_ranks(spec.learners)
-        self._tasks = range(idle * size, spec.learners * size, size if self._is_scene else 1)
-        self._is_parallel, self._opened_task = False, 0  # the default index of an evaluation
+        bounds = (first_task, first_task + servers) if servers else (idle * size, spec.learners * size)
+        self._tasks, self._is_parallel = range(*bounds, size if self._is_scene else 1), False
         if not self._is_scene:
             self._episodes += -self._episodes % len(self._tasks)
 
@@ -191,7 +228,7 @@ class Player(Evaluator):
         if (check := self._batch_check) is None:
             return play(earlier, on_outcome)
         result, acted_singly = play(earlier, on_outcome), check.acts_singly
-        has_batches = self._simulators is None or self._simulators.num_simulators > 1
+        has_batches = self._pool is None and (self._simulators is None or self._simulators.num_simulators > 1)
         check.run()
         if check.acts_singly and not acted_singly and has_batches:
             result = play((), lambda outcome: None)
@@ -208,6 +245,19 @@ class Player(Evaluator):
     ) -> EvaluationResult:
         environment_id = self._spec.environment.id
         outcomes = list(earlier)
+        options: dict[str, Any] = {"environment_id": environment_id, "mode": mode, "stop": stop, "with_info": True}
+        play_episodes: Callable[..., EvaluationResult] = partial(
+            evaluate, self.policy, batch_check=self._batch_check, **options
+        )
+        if self._pool is not None:
+
+            def play_row(simulator: Simulators, batch: EpisodeBatch, add: Any, report: ProgressCallback) -> None:
+                options = {"episodes": batch.episodes, "seed": batch.seed - batch.row, "row": (batch.row, self._rows)}
+                play_episodes(simulator, on_episode=add, on_progress=report, **options)
+
+            outcomes += self._pool.play(play_row, seed, stop, on_progress)
+            require_score(outcomes)
+            return EvaluationResult.from_outcomes(environment_id, mode, outcomes)
         of_scene: list[Outcome] = []
         progress = EvaluationProgress(0, self._episodes)
 
@@ -234,28 +284,22 @@ class Player(Evaluator):
                     on_progress(progress)
 
             try:
-                return evaluate(
-                    self.policy,
+                return play_episodes(
                     self._open(num, self._tasks[batch.task] if self._tasks else None),
-                    environment_id=environment_id,
                     episodes=batch.episodes,
-                    mode=mode,
                     seed=batch.seed - batch.row,
-                    stop=stop,
                     on_progress=report,
                     max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
                     on_episode=add if is_in_turn else of_scene.append,
                     row=(batch.row, self._rows) if is_in_turn else None,
-                    with_info=True,
                     as_scene=self._is_scene,
-                    batch_check=self._batch_check,
                 )
             except (EvaluationInterrupted, _Endless):
                 raise
             except (Exception, SystemExit) as error:  # a custom environment can raise anything
                 reason = describe_error(error)
                 log.info("the evaluation episode with seed %d failed", batch.seed, exc_info=True)
-                self.close()  # the simulator may be broken
+                self._close_own()  # the simulator may be broken
                 add(FailedEpisode(batch.seed, reason, has_stepped))
                 return None
 
@@ -283,6 +327,11 @@ class Player(Evaluator):
 
     def close(self) -> None:
         """Close the simulators. The policy stays usable."""
+        if self._pool is not None:
+            self._pool.close()
+        self._close_own()
+
+    def _close_own(self) -> None:
         simulators, self._simulators = self._simulators, None
         if simulators is not None:
             simulators.close()
@@ -290,19 +339,25 @@ class Player(Evaluator):
     def _open(self, num: int, task: int | None = None) -> Simulators:
         """Return `num` simulators, with `task` as their dense index if it is given. Others are closed first."""
         if self._simulators is None or (self._num_opened, self._opened_task) != (num, task):
-            self.close()
-            spec, self._opened_task = self._spec, task
-            if task is not None:
-                kwargs = {**(spec.evaluation.kwargs or {}), DENSE_INDEX: task}
-                spec = spec.model_copy(update={"evaluation": spec.evaluation.model_copy(update={"kwargs": kwargs})})
+            self._close_own()
+            spec, self._opened_task = self._choose_task(task), task
             options = {"batch_size": num} if num > self._rows else {}  # only a scene has more
             self._simulators, self._num_opened = make_evaluation_simulators(spec, num, **options), num
         return self._simulators
 
+    def _choose_task(self, task: int | None) -> RunSpec:
+        if task is None:
+            return self._spec
+        evaluation = self._spec.evaluation
+        kwargs = {**(evaluation.kwargs or {}), DENSE_INDEX: task}
+        return self._spec.model_copy(update={"evaluation": evaluation.model_copy(update={"kwargs": kwargs})})
+
     def _open_first_scene(self, num: int) -> Simulators:
         """Return the whole scene; or `num` simulators if the environment is not batched, or that is too large."""
         try:
-            self._simulators = make_evaluation_simulators(self._spec, num, batch_size=self._scene_size)
+            self._simulators = make_evaluation_simulators(
+                self._choose_task(self._opened_task), num, batch_size=self._scene_size
+            )
         except SimulatorError as error:
             if self._scene_size <= num:
                 raise
@@ -311,7 +366,7 @@ class Player(Evaluator):
                 f"of its tasks, because the whole scene could not be created: {describe_error(error)}"
             )
             self._scene_size = num
-            return self._open(num)
+            return self._open(num, self._opened_task)
         self._num_opened = self._scene_size if _is_batched(self._simulators) else num
         return self._simulators
 
@@ -357,7 +412,12 @@ def evaluation_modes(spec: RunSpec) -> tuple[Mode, ...]:
 
 
 def make_evaluator(
-    spec: RunSpec, episodes: int, *, device: torch.device = CPU, endless_steps: int | None = None
+    spec: RunSpec,
+    episodes: int,
+    *,
+    device: torch.device = CPU,
+    endless_steps: int | None = None,
+    occasion: Occasion = ON_REQUEST,
 ) -> Evaluator:
     """Create the evaluator for a run, with `episodes` episodes for each evaluation.
 
@@ -369,11 +429,16 @@ def make_evaluator(
     """
     if spec.trainer is not None:
         return TrainerEvaluator(spec, device)
-    return Player(spec, episodes, endless_steps=endless_steps, opens_scene=True)
+    return Player(spec, episodes, endless_steps=endless_steps, opens_scene=True, occasion=occasion)
 
 
 def make_standalone_evaluator(
-    spec: RunSpec, episodes: int, *, device: torch.device | None = None, endless_steps: int | None = None
+    spec: RunSpec,
+    episodes: int,
+    *,
+    device: torch.device | None = None,
+    endless_steps: int | None = None,
+    occasion: Occasion = ON_REQUEST,
 ) -> Evaluator:
     """Create an evaluator for a process that only evaluates, and configure torch for that.
 
@@ -393,7 +458,7 @@ def make_standalone_evaluator(
     device = device or (CPU if spec.trainer is None else choose_device(0, spec.worker.gpus))
     if device.type == "cuda" and (spec.trainer is not None or device.index):
         configure_torch(device)
-    return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps)
+    return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps, occasion=occasion)
 
 
 def require_policy(plan: RunPlan, what: str) -> None:

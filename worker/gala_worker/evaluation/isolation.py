@@ -9,8 +9,8 @@ import gymnasium
 from gala.spec import Environment
 from gala_worker.environments.factory import is_native_atari
 
-_PACKAGES: Final = ("gymnasium.envs.classic_control.", "gymnasium.envs.toy_text.")
-"""Gymnasium's environments in pure Python, each with its own state and RNG."""
+_PACKAGES: Final = ("gymnasium.envs.classic_control.", "gymnasium.envs.toy_text.", "gymnasium.envs.box2d.lunar_lander:")
+"""Gymnasium's environments of which each instance has its own state and RNG, and each reset a new world."""
 _SHARING_KWARGS: Final = frozenset({"render_mode", "vectorization_mode"})
 """Arguments that bring in pygame's display, subprocesses or another implementation."""
 

@@ -6,6 +6,7 @@
     evaluate()  -- _Request -->               load the parameters and evaluate them
                 <-- EvaluationProgress, PlayedEpisode, FailedEpisode ... --
                 <-- EvaluationResult | _Error --
+    (any time)  <-- None --                   it waits for a simulator, within a timeout of its own
     close()     closes the connection         close the simulator and exit
 
 The child is a new interpreter, unless the caller allows a fork, which saves the seconds that importing torch takes.
@@ -31,13 +32,16 @@ from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn
 
+import psutil
 import torch
 from torch import Tensor
 
 from gala.errors import CheckpointError, GalaError
-from gala.spec import RunSpec
+from gala.processes import descendants
+from gala.spec import RunSpec, Supervision
+from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, Mode
-from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
+from gala_worker.evaluation.evaluators import Evaluator, Occasion, Player, make_standalone_evaluator
 from gala_worker.evaluation.outcomes import (
     EvaluationFailed,
     FailedEpisode,
@@ -48,6 +52,7 @@ from gala_worker.evaluation.outcomes import (
 )
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.sequence import next_batch
+from gala_worker.evaluation.side_by_side import TIMEOUT_SECONDS
 from gala_worker.flat import Schema
 from gala_worker.system import stop_signals, user_program
 from gala_worker.system.slow_imports import exit_now
@@ -73,6 +78,7 @@ class _Setup(NamedTuple):
     device: torch.device | None
     threads: int
     module_path: list[str]
+    is_beside_training: bool
 
 
 class _Request(NamedTuple):
@@ -114,6 +120,7 @@ class EvaluationProcess:
         fork: bool = False,
         directory: Path | None = None,
         has_timeout: bool = True,
+        is_beside_training: bool = False,
     ) -> None:
         """Store the settings.
 
@@ -124,8 +131,10 @@ class EvaluationProcess:
             fork: fork the caller, which must have used neither gRPC, CUDA nor several compute threads.
             directory: the working directory of a child that is not forked; by default the caller's.
             has_timeout: whether the child is killed after `HUNG_SECONDS` without progress.
+            is_beside_training: see `Occasion`. Unless it has `spec.evaluation.servers`, it then waits for no server,
+                since one that training occupies may refuse a second client.
         """
-        self._setup = _Setup(spec, endless_steps, device, threads, list(sys.path))
+        self._setup = _Setup(spec, endless_steps, device, threads, list(sys.path), is_beside_training)
         self._fork, self._directory, self._has_timeout = fork, directory, has_timeout
         self._child: subprocess.Popen[bytes] | BaseProcess | None = None
         self._connection: Connection | None = None
@@ -204,12 +213,16 @@ class EvaluationProcess:
             while self._exit_code() is None and time.monotonic() < deadline:
                 time.sleep(0.01)
             if self._exit_code() is None:
-                _kill_tree(self._child.pid or 0)
+                descendants.send_signal(self.list_processes())  # a simulator's server may hold a licence
             if isinstance(self._child, BaseProcess):
                 self._child.join()
             else:
                 self._child.wait()
         self._child = self._connection = self._schema = None
+
+    def list_processes(self) -> list[psutil.Process]:
+        """Return the child and its descendants."""
+        return [] if self._child is None or self._child.pid is None else descendants.list_tree(self._child.pid)
 
     def _launch(self) -> None:
         self._connection, theirs = multiprocessing.Pipe()
@@ -251,7 +264,9 @@ class EvaluationProcess:
                     message = pickle.loads(self._connection.recv_bytes())
                     if isinstance(message, _Error):
                         raise EvaluationFailed(*message)
-                    return message
+                    if message is not None:
+                        return message
+                    polls = 0
             except (EOFError, OSError):
                 time.sleep(POLL_SECONDS)
             if code is not None:
@@ -262,19 +277,6 @@ class EvaluationProcess:
             if self._has_timeout and polls * POLL_SECONDS > HUNG_SECONDS:
                 self.close(0)
                 raise EvaluationHung(f"the evaluation made no progress for {HUNG_SECONDS:g} s and was stopped")
-
-
-def _kill_tree(pid: int) -> None:
-    """Kill a process and, where /proc lists them, its descendants: a simulator's server may hold a licence."""
-    assert pid > 0
-    children: list[str] = []
-    with contextlib.suppress(OSError):
-        for listing in Path(f"/proc/{pid}/task").glob("*/children"):
-            children += listing.read_text().split()
-    with contextlib.suppress(OSError):
-        os.kill(pid, signal.SIGKILL)
-    for child in children:
-        _kill_tree(int(child))
 
 
 def _send(connection: Connection, message: object) -> None:
@@ -300,12 +302,16 @@ def _serve(connection: Connection, parent: int, parents_end: Connection | None =
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     user_program.host()
     if os.getppid() == parent:
-        with contextlib.suppress(EOFError, ConnectionError, EvaluationInterrupted), stop_signals.reserve():
-            _answer_requests(connection)
+        with (
+            contextlib.suppress(EOFError, ConnectionError, EvaluationInterrupted),
+            stop_signals.reserve(),
+            contextlib.ExitStack() as stack,
+        ):
+            _answer_requests(connection, stack)
     exit_now(0)
 
 
-def _answer_requests(connection: Connection) -> None:
+def _answer_requests(connection: Connection, stack: contextlib.ExitStack) -> None:
     def send(message: object) -> None:
         try:
             _send(connection, message)
@@ -321,9 +327,24 @@ def _answer_requests(connection: Connection) -> None:
     setup: _Setup = pickle.loads(connection.recv_bytes())
     sys.path[:] = setup.module_path
     torch.set_num_threads(setup.threads)
+    spec, shown = setup.spec, {""}
+
+    def on_wait(awaited: str) -> None:
+        send(None)
+        if awaited not in shown:
+            shown.add(awaited)
+            log.warning("%s", awaited)
+
+    waits = not setup.is_beside_training or bool(spec.evaluation.servers)
+    seconds = (spec.supervision or Supervision()).start_timeout_seconds or TIMEOUT_SECONDS
+    stack.enter_context(allow_waiting(seconds if waits else 0.0, on_wait))
     try:
         evaluator = make_standalone_evaluator(
-            setup.spec, setup.spec.evaluation.episodes, device=setup.device, endless_steps=setup.endless_steps
+            spec,
+            spec.evaluation.episodes,
+            device=setup.device,
+            endless_steps=setup.endless_steps,
+            occasion=Occasion(setup.is_beside_training, on_wait, waits),
         )
     except (Exception, SystemExit) as error:  # custom code can raise anything
         send_error(error)

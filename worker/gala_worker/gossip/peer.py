@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -24,6 +25,7 @@ from typing import Any, Final
 
 from torch import Tensor
 
+from gala import names
 from gala.formats.mode import Mode
 from gala.placement import pods
 from gala.plan import RunPlan
@@ -85,6 +87,7 @@ class GossipPeer:
         precision = Precision[plan.spec.gossip.precision.upper()]
 
         is_local_run = transport.is_this_machine(plan.learner(rank).address.gossip)
+        is_local_run &= os.environ.get(names.ENV_SHARED_MEMORY) != "0"
         first, capacity = pods.first_rank(plan.spec, rank), pods.pod_capacity(plan.spec)
         buffers = Buffers(
             num_elements,

@@ -16,8 +16,19 @@ class Case:
     """The global steps before the resume."""
     min_return: float | None
     """The final model's least return with sampled actions; None if only the critic has time to learn."""
+    shares_memory: bool = True
+    """False sends the messages through gRPC, as between pods."""
 
 
+_LAMP_SETTINGS: Final = {
+    "learningRate": 5e-4,
+    "learningRateSchedule": "constant",
+    "rolloutLength": 8,
+    "epochs": 2,
+    "minibatches": 2,
+    "clipRange": 0.2,
+    "discount": 0.5,
+}
 CASES: Final = {
     "a2c-pong": Case(
         fields={
@@ -56,17 +67,25 @@ CASES: Final = {
             "policy": {"network": "nature-32"},
             # Otherwise one learner could finish while the other still starts CUDA.
             "gossip": {"maxStaleness": 2, "peerTimeoutSeconds": 120},
-            "hyperparameters": {
-                "learningRate": 5e-4,
-                "learningRateSchedule": "constant",
-                "rolloutLength": 8,
-                "epochs": 2,
-                "minibatches": 2,
-                "clipRange": 0.2,
-                "discount": 0.5,
-            },
+            "hyperparameters": _LAMP_SETTINGS,
         },
         steps=5_000,
         min_return=8,  # of 10; random actions score 5
+    ),
+    "ppo-independent": Case(
+        fields={
+            "algorithm": "GALA-PPO",
+            "environment": {
+                "id": "gala_worker.gpu_check.lamp:Lamp",
+                "simulators": 12,
+                "independent": True,
+                "processes": 4,
+            },
+            "policy": {"network": "nature-32"},
+            "hyperparameters": _LAMP_SETTINGS,
+        },
+        steps=8_000,
+        min_return=8,
+        shares_memory=False,
     ),
 }

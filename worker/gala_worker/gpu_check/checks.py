@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
+from unittest import mock
 
 import torch
 
+from gala import names
 from gala.api.training import train
 from gala.report.read import Run, read_run
 from gala.support.safe_json import mapping
@@ -50,17 +53,18 @@ def check_case(case: Case, folder: Path, device: torch.device) -> Iterator[Findi
 
 
 def _train(case: Case, folder: Path, steps: int, *, gpus: int) -> Run:
-    run = train(
-        case.fields,
-        name="gpu" if gpus else "cpu",
-        output=folder,
-        progress=False,
-        learners=2,
-        seed=1,
-        total_steps=steps,
-        worker={"gpus": gpus},
-        run_policy={"backoffLimit": 0, "activeDeadlineSeconds": DEADLINE_SECONDS},  # a restart would hide a crash
-    )
+    with mock.patch.dict(os.environ, {names.ENV_SHARED_MEMORY: str(int(case.shares_memory))}):
+        run = train(
+            case.fields,
+            name="gpu" if gpus else "cpu",
+            output=folder,
+            progress=False,
+            learners=2,
+            seed=1,
+            total_steps=steps,
+            worker={"gpus": gpus},
+            run_policy={"backoffLimit": 0, "activeDeadlineSeconds": DEADLINE_SECONDS},  # a restart would hide a crash
+        )
     return read_run(run.path)
 
 
@@ -112,7 +116,7 @@ def check_agreement(run_dir: Path, device: torch.device) -> Finding:
         model_checks.measure_difference(player.policy, observations, device, dtype),
         MAX_DIFFERENCE[dtype],
     )
-    details = f"outputs and gradient differ from the CPU's by {difference:.1e} (at most {most})"
+    details = f"outputs and gradient differ from the CPU's by {difference:.2%} (at most {most:.0%})"
     return Finding("agreement", difference <= most, details)
 
 

@@ -57,6 +57,9 @@ NOTICE_KIND_FORMAT: Final = 5
 """The `format` of a `notice` event that has a kind."""
 LAST_EPISODES_FORMAT: Final = 6
 """The `format` of a record that has `lastEpisodes`. It may also have the keys of formats 2 to 4."""
+RESTART_EVENT: Final = "simulator-restart"
+RESTART_FORMAT: Final = 7
+"""The `format` of that event."""
 
 
 class MetricsWriter:
@@ -155,6 +158,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
+        elif record.get("event") == RESTART_EVENT:
+            stamped["format"] = RESTART_FORMAT
         elif "lastEpisodes" in record:
             stamped["format"] = LAST_EPISODES_FORMAT
         elif not PPO_KEYS.isdisjoint(record):

@@ -29,7 +29,7 @@ from typing import Any, Final, Protocol
 
 from aiohttp import web
 
-from gala.formats import live_files, worker_status
+from gala.formats import live_files, result_archive, worker_status
 from gala_worker.observability import live
 from gala_worker.observability.downloads import Downloads, read_chunks
 from gala_worker.observability.health import LearnerHeartbeat
@@ -52,7 +52,7 @@ class ResultsHost(Protocol):
     def status(self) -> Mapping[str, Any] | None:
         """Return the progress for /status; None if this learner cannot make the model."""
 
-    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self, omission: str = "") -> tuple[AsyncGenerator[bytes, None], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
 
 
@@ -180,7 +180,8 @@ class StatusServer(WorkerServer):
         return web.Response(status=202)
 
     async def _get_archive(self, request: web.Request) -> web.StreamResponse:
-        archive = None if self._results is None else self._results.open_archive()
+        omission = request.query.get(result_archive.OMIT, "")
+        archive = None if self._results is None else self._results.open_archive(omission)
         if archive is None:
             raise web.HTTPConflict(text="this learner has not made the final model\n")
         chunks, num_bytes = archive

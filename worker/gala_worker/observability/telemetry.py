@@ -121,6 +121,8 @@ class Telemetry:
         self.network: dict[str, Any] | None = None
         """See `describe_network`."""
         self.mode: Mode | None = None
+        self.simulator_restarts, self.last_simulator_failure = 0, ""
+        """Of this process."""
         self.notices: tuple[Notice, ...] = ()
         """Set by `Notices`."""
 
@@ -210,6 +212,8 @@ class Telemetry:
             "start": self.start and self.start.to_json(),
             worker_status.NETWORK: self.network,
             worker_status.MODE: self.mode and self.mode.to_json(),
+            worker_status.SIMULATOR_RESTARTS: self.simulator_restarts,
+            worker_status.LAST_SIMULATOR_FAILURE: self.last_simulator_failure or None,
             **write_notices(self.notices),
             "evaluation": self.evaluation,
             worker_status.BEST: best

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Collection, Mapping, Sequence
 from typing import BinaryIO, Final
@@ -17,7 +15,6 @@ MAX_LINE: Final = 8192
 """Bytes after which a line without an end is broken, so that a progress bar cannot fill the memory."""
 DRAIN_SECONDS: Final = 2.0
 """Timeout for the end of an exited learner's output. A daemon that it started may keep the pipe open for ever."""
-_PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 class PodLog:
@@ -44,7 +41,11 @@ class PipedProcess(GuardedProcess):
             OSError: a limit on processes, threads or open files is reached.
         """
         super().__init__(
-            command, environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            command,
+            self._add_mark(environment),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
         )
         self._output = b""
         self._reader = threading.Thread(target=self._forward, args=(log, prefix.encode()), name="log", daemon=True)
@@ -69,12 +70,6 @@ class PipedProcess(GuardedProcess):
 
     def _tail(self) -> str:
         return self._output.decode(errors="replace")
-
-
-def adopt_orphans() -> None:
-    """Become the parent of orphaned descendants, as PID 1 is. With a shared process namespace this is not PID 1."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def reap_orphans(learners: Collection[int]) -> None:

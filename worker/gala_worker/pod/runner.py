@@ -22,12 +22,13 @@ from gala.formats import pod_status
 from gala.placement import pods
 from gala.plan import LearnerPlan, RunPlan
 from gala.processes.gpus import assign_gpu
+from gala.processes.guard import adopt_orphans
 from gala.processes.supervisor import build_worker_environment
 from gala.spec.pod.worker import PodTemplate
 from gala.support.cores import threads_per_learner
 from gala_worker.config import WorkerConfig
 from gala_worker.pod.probes import probe_forever
-from gala_worker.pod.process import PipedProcess, PodLog, adopt_orphans, reap_orphans
+from gala_worker.pod.process import PipedProcess, PodLog, reap_orphans
 from gala_worker.pod.server import SupervisorServer
 from gala_worker.pod.supervisor import PodSupervisor
 

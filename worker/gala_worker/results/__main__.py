@@ -19,6 +19,7 @@ from typing import Final, NoReturn
 from gala import names
 from gala.errors import GalaError
 from gala_worker.system import user_program
+from gala_worker.system.init_process import fork_from_init
 from gala_worker.system.slow_imports import exit_now, without_garbage_collection
 
 LISTEN: Final = f"all:{names.PORT_HTTP}"
@@ -81,4 +82,5 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    fork_from_init()
     exit_now(main())

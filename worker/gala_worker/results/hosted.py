@@ -50,9 +50,9 @@ class HostedResults:
             return {worker_status.STATE: worker_status.IDLE}
         return None if self._has_crashed else self._results.status()
 
-    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self, omission: str = "") -> tuple[AsyncGenerator[bytes, None], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
-        archive = self._results.archive
+        archive = self._results.archive and self._results.archive.without(omission)
         return None if archive is None else (archive.chunks(), archive.num_bytes)
 
     def _run(self) -> None:

@@ -20,7 +20,7 @@ from typing import Any, Literal
 from aiohttp import web
 
 from gala import names
-from gala.formats import worker_status
+from gala.formats import result_archive, worker_status
 from gala.plan import RunPlan
 from gala_worker.observability.metrics import to_json
 from gala_worker.results.archive import Archive
@@ -127,6 +127,7 @@ class ResultsServer(WorkerServer):
         archive = self._results.archive
         if archive is None:
             raise web.HTTPConflict(text=f"not yet: {self._results.status()[worker_status.MESSAGE]}\n")
+        archive = archive.without(request.query.get(result_archive.OMIT, ""))
         return await self.stream(
             request, archive.chunks(), num_bytes=archive.num_bytes, content_type="application/x-tar"
         )

@@ -152,7 +152,7 @@ class TorchActor:
             parameters, self.state = self._cache.act(observations, self._upload_starts(starts))
         else:
             with self._autocast():
-                features = policy.trunk(policy.prepare(observations.clone()))  # a user's network may change its input
+                features = policy.trunk(policy.prepare(self._pad(observations)))[: len(observations)]
             parameters = policy.apply_mask(
                 policy.compute_action_parameters(features), policy.extract_mask(observations)
             )
@@ -170,6 +170,15 @@ class TorchActor:
         with self._autocast():
             inputs = policy.prepare_both(observations.flatten(0, 1).clone())[1]
             return policy.compute_values(policy.critic_trunk(inputs)).view(-1, len(starts))
+
+    def _pad(self, observations: Tensor) -> Tensor:
+        """Return a copy, since a user's network may change its input. On a GPU, repeat rows up to a power of two or B.
+
+        cuDNN and `torch.compile` prepare each batch size anew, while the simulators wait.
+        """
+        num = len(observations)
+        size = min(1 << (num - 1).bit_length(), len(self._columns)) if self._device.type == "cuda" else num
+        return observations.clone() if size == num else torch.cat((observations, observations[: size - num]))
 
     def _upload_starts(self, starts: Flags) -> Tensor:
         return self._unused_starts if self.state is None else to_device(starts, self._device)

@@ -19,6 +19,8 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from gala.errors import GalaError
+from gala.processes.guarded import CONTAINMENT
 from gala_worker.environments import Episode, Simulators, Transition
 from gala_worker.environments.base import Flags
 from gala_worker.environments.pool.simulators import PooledSimulators, Rows
@@ -50,8 +52,8 @@ class _TimeLimit(NamedTuple):
     """[K, H], the recurrent state after the step."""
 
 
-class RolloutInterrupted(Exception):
-    """A stop was requested during a rollout, which is discarded."""
+class RolloutInterrupted(BaseException):
+    """A stop was requested during a rollout, which is discarded. Like KeyboardInterrupt, it passes a user's code."""
 
 
 class Collector:
@@ -128,6 +130,8 @@ class Collector:
         self._last: Rollout | None = None
         self._pending_vectors: Tensor | None = None
         self._time_limits: list[_TimeLimit] = []
+        self._lost: list[npt.NDArray[np.intp]] = []
+        """The positions, in a flattened array [T, B], of the segment's steps that simulators have failed to make."""
 
     @property
     def observations(self) -> Tensor:
@@ -218,7 +222,7 @@ class Collector:
         time_shares.switch(time_shares.SIMULATORS)
         received: tuple[Rows, Transition] | None
         if self._pool is None:
-            received = _ALL, self._idle or self._step(self._next_actions)
+            received = _ALL, self._idle or self._step_all()
         else:
             while (received := self._pool.receive(IDLE_SECONDS)) is None:
                 self.while_waiting()
@@ -226,10 +230,20 @@ class Collector:
         time_shares.switch(time_shares.ACTING)
         return received
 
+    def _step_all(self) -> Transition:
+        try:
+            return self._step(self._next_actions)
+        except Exception as error:  # a custom environment can raise anything
+            if isinstance(self._simulators, VectorSimulators) and not isinstance(error, GalaError):
+                error.add_note(CONTAINMENT)
+            raise
+
     def _store_results(self, t: Any, rows: Rows, step: Transition) -> None:
         """Store the rewards and flags of K rows, at one step or at the steps `t` [K]."""
         flags, self._rewards[t, rows] = self._flags, step.rewards
         flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
+        if step.lost is not None:
+            self._lost.append((t * self._shape[1] + self._columns[rows])[step.lost])
         if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
             final = None if step.final_observations is None else self._upload(step.final_observations)
             state = None if self._actor.state is None else self._actor.state[self._upload(cut)]
@@ -309,6 +323,9 @@ class Collector:
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
+        if self._lost:  # their return is their state's value, so the steps before them end as a rollout's last one does
+            lost, self._lost = self._upload(np.concatenate(self._lost)), []
+            rewards.view(-1).index_copy_(0, lost, values.detach().flatten()[lost].to(rewards.dtype))
         terminated, truncated, valid = map(self._upload, flags)
         num_steps, self._is_first = int(np.count_nonzero(flags[2])), False
         self._last = Rollout(self._cache, actions, values, rewards, terminated, truncated, valid, num_steps, recording)

@@ -39,6 +39,7 @@ class Rollout:
 
     If a simulator resets within the step of a time limit, the next row of `values` belongs to its new episode. That
     step is then marked as terminated instead, and its reward includes the discounted value of the last observation.
+    A step that a failed simulator has not made is terminated too, and not valid, and its reward is its own value.
     """
 
     cache: ActivationCache

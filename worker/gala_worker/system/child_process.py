@@ -8,6 +8,7 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any, TypeVar
 
+from gala.processes import descendants
 from gala_worker.system import user_program
 from gala_worker.system.slow_imports import exit_now
 
@@ -34,7 +35,8 @@ def call_in_child(function: Callable[[], T], *, start_method: str, timeout_secon
     except EOFError:
         raise ChildProcessError("its process ended") from None
     finally:
-        child.kill()
+        if child.is_alive():
+            descendants.send_signal(descendants.list_tree(child.pid))
         child.join()
         receiver.close()
     return result

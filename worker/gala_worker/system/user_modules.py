@@ -11,7 +11,7 @@ from typing import Any
 
 from gala.code.activation import extend_import_path
 from gala.errors import SimulatorError, describe_exception
-from gala_worker.system import user_program
+from gala_worker.system import fork_safety, user_program
 
 
 def disable_jax_preallocation() -> None:
@@ -34,7 +34,8 @@ def import_user_module(field: str, name: str) -> ModuleType:
     if here not in sys.path:
         sys.path.append(here)  # last, so that nothing in the current directory shadows a library
     try:
-        return importlib.import_module(module)
+        with fork_safety.watch_import():
+            return importlib.import_module(module)
     except ModuleNotFoundError as error:
         if error.name is not None and (module == error.name or module.startswith(f"{error.name}.")):
             above = error.name.rpartition(".")[0]

@@ -35,7 +35,6 @@ from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model.numpy import numpy_mlp
-from gala_worker.observability.health import HUNG_SECONDS
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
@@ -46,6 +45,7 @@ from gala_worker.training.fresh_policy import Blueprint
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
+from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
 from gala_worker.training.waiting import WaitingCheck
 
 log = logging.getLogger(__name__)
@@ -57,14 +57,15 @@ MAX_SMALL_STEP: Final = 2_000_000
 core needs about as long for that many products as a step's kernel launches and copies take."""
 
 
-def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int) -> Simulators:
+def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None) -> Simulators:
     """Create a rank's simulators. Those of PPO reset within the step, so that every row of a rollout is a real step."""
     environment, num = spec.environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), bool(spec.policy.raw_observations)
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
     options["resets_at_once"] = ALGORITHMS[spec.algorithm].update == "PPO"
     if environment.num_processes and not is_native_atari(environment):
-        return PooledSimulators(environment, timeout_seconds=HUNG_SECONDS + spec.gossip.peer_timeout_seconds, **options)
+        options |= {"on_wait": watch.on_wait, "on_restart": watch.on_restart} if watch else {}
+        return PooledSimulators(environment, choose_limits(spec), **options)
     return make_simulators(environment, num, threads=threads, **options)
 
 
@@ -72,7 +73,14 @@ class Agent:
     """A policy and its simulators. Owned by the learner thread."""
 
     def __init__(
-        self, plan: RunPlan, me: LearnerPlan, *, device: torch.device, threads: int, may_unwrap: bool = False
+        self,
+        plan: RunPlan,
+        me: LearnerPlan,
+        *,
+        device: torch.device,
+        threads: int,
+        may_unwrap: bool = False,
+        watch: SimulatorWatch | None = None,
     ) -> None:
         """Create the simulators and a matching policy, initialised from the run's seed.
 
@@ -88,7 +96,7 @@ class Agent:
         memory = MemoryCheck(plan, me.rank, device)
         allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
-            plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads
+            plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch
         )
         normalisers = getattr(self._simulators, "normalisers", ())  # Atari has none
         report_normalisers(environment.id, normalisers)
@@ -144,6 +152,8 @@ class Agent:
     @property
     def simulates_on_gpu(self) -> bool:
         """Whether the environment is known to compute on the GPU, with torch or JAX. Read it after `begin`."""
+        if isinstance(self._simulators, PooledSimulators):
+            return self._device.type == "cuda" and self._simulators.uses_gpu
         if self._device.type != "cuda" or not isinstance(self._simulators, VectorSimulators):
             return False
         jax = sys.modules.get("jax")
@@ -199,6 +209,8 @@ class Agent:
         if not algorithm.acts:
             self.close()  # the simulators were needed only for their spaces
             return None
+        if algorithm.mode.stepping == "independent" and self._device.type == "cuda":
+            torch.backends.cudnn.benchmark = False  # the sizes of its minibatches vary, and each would be tuned
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
         collector = Collector(
             self._simulators,

@@ -11,6 +11,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -27,6 +28,7 @@ from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
+from gala_worker.evaluation import agreement
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
 from gala_worker.flat import FlatState
@@ -41,6 +43,8 @@ log = logging.getLogger(__name__)
 DISK_FULL_SECONDS: Final = 600.0
 """Time for which writing the final model is retried, so that a full disk can be cleared."""
 RETRY_SECONDS: Final = 5.0
+MAX_SNAPSHOTS: Final = 64
+"""The evaluations that may become due while one runs, and it can still be compared with the training."""
 
 
 class CheckpointManager:
@@ -82,8 +86,8 @@ class CheckpointManager:
         self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
-        self._evaluator = BackgroundEvaluator(
-            plan.spec,
+        self._make_evaluator = partial(
+            BackgroundEvaluator,
             schema_hash=flat.schema.hash,
             # All ranks evaluate on the same episodes, so that scores compare. The final evaluation uses other ones.
             seed=evaluation_seed(plan) + MAX_PARALLEL_EPISODES,
@@ -93,6 +97,9 @@ class CheckpointManager:
             on_notice=self._notices.add,
             directory=directory,
         )
+        self._evaluator = self._make_evaluator(plan.spec)
+        self._last_episodes: dict[int, agreement.LastEpisodes | None] = {}
+        """The training's, by the steps of the snapshots that are being evaluated."""
 
     def load_latest(self) -> checkpoint.LearnerCheckpoint | None:
         """Return this rank's newest readable checkpoint, if any."""
@@ -158,7 +165,11 @@ class CheckpointManager:
 
     def set_plan(self, plan: RunPlan, counters: Counters) -> None:
         """Schedule the next checkpoint and evaluation according to `plan`."""
-        self._plan = plan
+        before, self._plan = self._plan.spec, plan
+        servers = plan.spec.evaluation.servers
+        if servers != before.evaluation.servers or (servers and plan.spec.learners != before.learners):
+            self._evaluator.close()  # its servers may be the training's now
+            self._evaluator = self._make_evaluator(plan.spec)
         self._next_checkpoint = _next_multiple(plan.spec.checkpoint.every_steps, counters.global_steps)
         self._next_evaluation = _next_multiple(plan.spec.evaluation.every_steps, counters.global_steps)
 
@@ -263,8 +274,13 @@ class CheckpointManager:
         self._evaluator.close()
 
     def _is_own_turn(self, milestone: float) -> bool:
-        """Return whether this rank evaluates at these steps. The stateful ranks take turns in round-robin order."""
+        """Return whether this rank evaluates at these steps. The stateful ranks take turns in round-robin order.
+
+        Reserved servers belong to the first, since the ranks' evaluations may overlap.
+        """
         ranks = self._plan.stateful_ranks
+        if (servers := self._plan.spec.evaluation.servers) is not None:
+            return servers > 0 and ranks[0] == self._rank
         number = int(milestone // (self._plan.spec.evaluation.every_steps or milestone))
         return ranks[number % len(ranks)] == self._rank
 
@@ -273,6 +289,8 @@ class CheckpointManager:
         share = self._plan.spec.evaluation.max_time_share or DEFAULT_EVALUATION_SHARE
         if self._evaluator.is_within_share(share):
             self._is_evaluation_due = False
+            last = None if self._telemetry.is_task_changed else self._telemetry.window.by_simulator.summarise()
+            self._last_episodes = dict([*self._last_episodes.items(), (steps, last)][-MAX_SNAPSHOTS:])
             self._evaluator.submit(self._flat.gather(), global_steps=steps)
         else:
             self._notices.add(
@@ -305,6 +323,8 @@ class CheckpointManager:
         self._metrics.evaluation(result, global_steps=global_steps)
         for topic, problem in result.describe_problems().items():
             self._notices.add(f"at {global_steps:,} steps, {problem}", topic)
+        for notice in agreement.check_periodic_score(self._plan.spec, self._last_episodes.get(global_steps), result):
+            self._notices.add(f"at {global_steps:,} steps, {notice.message}", kind=notice.kind)
         self._telemetry.evaluation = {
             "globalSteps": global_steps,
             "mode": result.mode,

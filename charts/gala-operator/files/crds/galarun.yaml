@@ -339,6 +339,11 @@ spec:
                     type: integer
                     minimum: 1
                     maximum: 65536
+                  threadsPerProcess:
+                    description: Compute threads of torch, BLAS and OpenMP in each worker process. Unset = 1.
+                    type: integer
+                    minimum: 1
+                    maximum: 1024
                   preset:
                     description: 'Atari protocol. paper: up to 30 no-ops, losing a life ends an episode for the learner, no
                       sticky actions, minimal action set. modern: sticky actions with probability 0.25, no life-loss signal,
@@ -1186,7 +1191,7 @@ spec:
                     type: array
                     default: []
                     items:
-                      description: One environment variable of a learner's container.
+                      description: One environment variable of a container.
                       type: object
                       required:
                       - name
@@ -1899,11 +1904,12 @@ spec:
                                 minimum: 1
                                 maximum: 2147483647
                           initContainers:
-                            description: Containers that run in turn before the learners, and before the final evaluation.
+                            description: Containers that start in turn before the learners, and before the final evaluation.
+                              Those with restartPolicy Always are sidecars, which keep running.
                             type: array
                             items:
-                              description: A container that has the learner's variables, /tmp, CPU, memory and confinement,
-                                and no GPU.
+                              description: A container with the learner's variables, /tmp and confinement, and unless a sidecar
+                                with its CPU and memory.
                               type: object
                               required:
                               - name
@@ -1915,6 +1921,11 @@ spec:
                                 message: 'must be set if there is no image; say what to run: the learners'' image would start
                                   a learner'
                                 fieldPath: .command
+                              - rule: has(self.restartPolicy) || !(has(self.resources) || has(self.startupProbe) || has(self.livenessProbe)
+                                  || has(self.readinessProbe))
+                                message: must be Always if there are resources or probes; set it to make the container a sidecar,
+                                  or remove them
+                                fieldPath: .restartPolicy
                               properties:
                                 name:
                                   description: Name of the container.
@@ -1985,6 +1996,382 @@ spec:
                                   x-kubernetes-list-map-keys:
                                   - mountPath
                                   x-kubernetes-list-type: map
+                                env:
+                                  description: Variables that add to or replace the learner's.
+                                  type: array
+                                  items:
+                                    description: One environment variable of a container.
+                                    type: object
+                                    required:
+                                    - name
+                                    x-kubernetes-validations:
+                                    - rule: '!self.name.startsWith(''GALA_'')'
+                                      message: 'must not begin with GALA_; use another name: the launcher configures its workers
+                                        with these variables'
+                                      fieldPath: .name
+                                    - rule: '!(has(self.value) && has(self.valueFrom))'
+                                      message: must not be set together with value; keep one of value and valueFrom
+                                      fieldPath: .valueFrom
+                                    properties:
+                                      name:
+                                        description: Name of the variable. Names that begin with GALA_ are reserved.
+                                        type: string
+                                        maxLength: 256
+                                        minLength: 1
+                                        pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                      value:
+                                        description: The value.
+                                        type: string
+                                        maxLength: 32768
+                                      valueFrom:
+                                        description: Source of the value, instead of `value`.
+                                        type: object
+                                        x-kubernetes-validations:
+                                        - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given,
+                                            given)'
+                                          message: must have exactly one of secretKeyRef, configMapKeyRef and fieldRef; keep
+                                            one of them
+                                        properties:
+                                          secretKeyRef:
+                                            description: A key of a Secret.
+                                            type: object
+                                            required:
+                                            - name
+                                            - key
+                                            properties:
+                                              name:
+                                                description: Name of the object, in the run's namespace.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                              key:
+                                                description: The key to read.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                              optional:
+                                                description: Start the pod even if the object or the key does not exist.
+                                                type: boolean
+                                                default: false
+                                          configMapKeyRef:
+                                            description: A key of a ConfigMap.
+                                            type: object
+                                            required:
+                                            - name
+                                            - key
+                                            properties:
+                                              name:
+                                                description: Name of the object, in the run's namespace.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                              key:
+                                                description: The key to read.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                              optional:
+                                                description: Start the pod even if the object or the key does not exist.
+                                                type: boolean
+                                                default: false
+                                          fieldRef:
+                                            description: A field of the pod.
+                                            type: object
+                                            required:
+                                            - fieldPath
+                                            properties:
+                                              fieldPath:
+                                                description: Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank'].
+                                                type: string
+                                                maxLength: 512
+                                  maxItems: 32
+                                  x-kubernetes-list-map-keys:
+                                  - name
+                                  x-kubernetes-list-type: map
+                                restartPolicy:
+                                  description: 'Always makes it a sidecar: it keeps running, is restarted when it exits, and
+                                    ends with the pod.'
+                                  type: string
+                                  enum:
+                                  - Always
+                                resources:
+                                  description: A sidecar's resources. Without cpu and memory, the operator requests small
+                                    amounts.
+                                  type: object
+                                  properties:
+                                    requests:
+                                      description: Resources that the scheduler reserves for it.
+                                      type: object
+                                      default: {}
+                                      maxProperties: 16
+                                      additionalProperties:
+                                        description: One entry.
+                                        minimum: 0
+                                        anyOf:
+                                        - type: integer
+                                        - type: string
+                                        maxLength: 32
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                    limits:
+                                      description: 'Its maximum resources, and GPUs such as {nvidia.com/gpu: 1}.'
+                                      type: object
+                                      default: {}
+                                      maxProperties: 16
+                                      additionalProperties:
+                                        description: One entry.
+                                        minimum: 0
+                                        anyOf:
+                                        - type: integer
+                                        - type: string
+                                        maxLength: 32
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                startupProbe:
+                                  description: The next container starts once this has succeeded.
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - rule: '[has(self.tcpSocket), has(self.httpGet), has(self.grpc), has(self.exec)].exists_one(given,
+                                      given)'
+                                    message: must have exactly one of tcpSocket, httpGet, grpc and exec; keep one of them
+                                  properties:
+                                    tcpSocket:
+                                      description: The port must accept a connection.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    httpGet:
+                                      description: The port must answer an HTTP request.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                        path:
+                                          description: The request's path.
+                                          type: string
+                                          default: /
+                                          maxLength: 1024
+                                    grpc:
+                                      description: The port must answer gRPC's health check.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    exec:
+                                      description: A command in the container must succeed.
+                                      type: object
+                                      required:
+                                      - command
+                                      properties:
+                                        command:
+                                          description: The program and its arguments.
+                                          type: array
+                                          items:
+                                            description: One entry.
+                                            type: string
+                                            maxLength: 32768
+                                          maxItems: 64
+                                          minItems: 1
+                                    initialDelaySeconds:
+                                      description: Time before the first check; unset = 0.
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 2147483647
+                                    periodSeconds:
+                                      description: Time between checks; unset = 10.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    timeoutSeconds:
+                                      description: Timeout of a check; unset = 1.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    failureThreshold:
+                                      description: Failed checks in a row that count; unset = 3.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                livenessProbe:
+                                  description: The sidecar is restarted if this fails.
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - rule: '[has(self.tcpSocket), has(self.httpGet), has(self.grpc), has(self.exec)].exists_one(given,
+                                      given)'
+                                    message: must have exactly one of tcpSocket, httpGet, grpc and exec; keep one of them
+                                  properties:
+                                    tcpSocket:
+                                      description: The port must accept a connection.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    httpGet:
+                                      description: The port must answer an HTTP request.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                        path:
+                                          description: The request's path.
+                                          type: string
+                                          default: /
+                                          maxLength: 1024
+                                    grpc:
+                                      description: The port must answer gRPC's health check.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    exec:
+                                      description: A command in the container must succeed.
+                                      type: object
+                                      required:
+                                      - command
+                                      properties:
+                                        command:
+                                          description: The program and its arguments.
+                                          type: array
+                                          items:
+                                            description: One entry.
+                                            type: string
+                                            maxLength: 32768
+                                          maxItems: 64
+                                          minItems: 1
+                                    initialDelaySeconds:
+                                      description: Time before the first check; unset = 0.
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 2147483647
+                                    periodSeconds:
+                                      description: Time between checks; unset = 10.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    timeoutSeconds:
+                                      description: Timeout of a check; unset = 1.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    failureThreshold:
+                                      description: Failed checks in a row that count; unset = 3.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                readinessProbe:
+                                  description: The pod is not ready while this fails.
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - rule: '[has(self.tcpSocket), has(self.httpGet), has(self.grpc), has(self.exec)].exists_one(given,
+                                      given)'
+                                    message: must have exactly one of tcpSocket, httpGet, grpc and exec; keep one of them
+                                  properties:
+                                    tcpSocket:
+                                      description: The port must accept a connection.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    httpGet:
+                                      description: The port must answer an HTTP request.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                        path:
+                                          description: The request's path.
+                                          type: string
+                                          default: /
+                                          maxLength: 1024
+                                    grpc:
+                                      description: The port must answer gRPC's health check.
+                                      type: object
+                                      required:
+                                      - port
+                                      properties:
+                                        port:
+                                          description: The port's number.
+                                          type: integer
+                                          minimum: 1
+                                          maximum: 65535
+                                    exec:
+                                      description: A command in the container must succeed.
+                                      type: object
+                                      required:
+                                      - command
+                                      properties:
+                                        command:
+                                          description: The program and its arguments.
+                                          type: array
+                                          items:
+                                            description: One entry.
+                                            type: string
+                                            maxLength: 32768
+                                          maxItems: 64
+                                          minItems: 1
+                                    initialDelaySeconds:
+                                      description: Time before the first check; unset = 0.
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 2147483647
+                                    periodSeconds:
+                                      description: Time between checks; unset = 10.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    timeoutSeconds:
+                                      description: Timeout of a check; unset = 1.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    failureThreshold:
+                                      description: Failed checks in a row that count; unset = 3.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
                             maxItems: 8
                             x-kubernetes-list-map-keys:
                             - name
@@ -2199,6 +2586,31 @@ spec:
                     maxLength: 253
                     minLength: 1
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+              supervision:
+                description: Timeouts and restarts of simulators. A change applies from each learner's next start.
+                type: object
+                properties:
+                  stepTimeoutSeconds:
+                    description: Longest time for a step of a simulator in a worker process, with the reset that follows it.
+                      The process is then restarted. Unset = 300 plus gossip.peerTimeoutSeconds.
+                    type: number
+                    minimum: 0
+                    maximum: 1000000
+                    exclusiveMinimum: true
+                  startTimeoutSeconds:
+                    description: Longest time for which a simulator that cannot connect to its server is tried again, and
+                      for the creation and first reset of one in a worker process. Unset = 1800 in training, and 300 in evaluations.
+                    type: number
+                    minimum: 0
+                    maximum: 1000000
+                    exclusiveMinimum: true
+                  maxRestarts:
+                    description: Restarts of one worker process that its later episodes and steps have not made up for. The
+                      next failure ends the learner. 0 = no restarts.
+                    type: integer
+                    default: 10
+                    minimum: 0
+                    maximum: 1000000
               checkpoint:
                 description: Checkpoint schedule and storage.
                 type: object
@@ -2280,6 +2692,11 @@ spec:
                 default:
                   everySteps: 1000000
                   episodes: 10
+                x-kubernetes-validations:
+                - rule: '!has(self.servers) || self.servers > 0 || !(has(self.stopAtReturn) || has(self.patience))'
+                  message: must be greater than 0 when stopAtReturn or patience is set; reserve a server for the periodic
+                    evaluations that they need, or remove them
+                  fieldPath: .servers
                 properties:
                   everySteps:
                     description: Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means
@@ -2324,6 +2741,13 @@ spec:
                     description: In a cluster, whether the final model is evaluated in a pod with a GPU. Unset = if a learner
                       finds that its environment uses one, or one of the environment's kwargs names cuda.
                     type: boolean
+                  servers:
+                    description: Simulator servers that are reserved for periodic evaluations. Their dense_simulator_index
+                      follows those of the training, and only one learner evaluates. 0 = only the final model is evaluated,
+                      on the training's servers. Unset = evaluations take the training's indices.
+                    type: integer
+                    minimum: 0
+                    maximum: 1024
                   kwargs:
                     description: Keyword arguments for the environment in evaluations, such as other data than in training.
                       Each replaces the one of the same name in environment.kwargs. The spaces must stay the same.
@@ -2725,6 +3149,15 @@ spec:
                     stepsPerSecond:
                       description: Environment steps per second of this learner.
                       type: number
+                    simulatorRestarts:
+                      description: Restarts of its simulators' processes since it started; absent = 0.
+                      type: integer
+                      minimum: 0
+                      format: int64
+                    lastSimulatorFailure:
+                      description: The cause of the last one.
+                      type: string
+                      maxLength: 120
                     sentBytesPerSecond:
                       description: Payload that it sends to other ranks, in bytes per second.
                       type: number
@@ -2919,6 +3352,28 @@ spec:
                     type: integer
                     minimum: 0
                     format: int32
+                  heldWorkloads:
+                    description: Workloads that Kueue has evicted.
+                    type: array
+                    items:
+                      description: A Workload of Kueue that the run owns, so that it keeps its place in the queue while its
+                        pods are replaced.
+                      type: object
+                      properties:
+                        name:
+                          description: Name of the Workload and of its pod group.
+                          type: string
+                          maxLength: 63
+                        pod:
+                          description: One of its pods.
+                          type: string
+                          maxLength: 253
+                        size:
+                          description: Number of its pods.
+                          type: integer
+                          minimum: 0
+                          format: int32
+                    maxItems: 1024
               crashLogs:
                 description: Each rank's last failure, newest first, for `gala logs --previous`.
                 type: array
@@ -3107,6 +3562,10 @@ spec:
                         maxItems: 64
                       sha256:
                         description: SHA-256 of the joined parts.
+                        type: string
+                        maxLength: 64
+                      omits:
+                        description: 'Files that did not fit, and are left out: learnerModels or allButFinal.'
                         type: string
                         maxLength: 64
               refusal:

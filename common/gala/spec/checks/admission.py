@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
 from posixpath import normpath
@@ -26,7 +26,9 @@ from gala.spec.parsing import problems
 from gala.spec.parsing.spellings import find_python_spellings
 from gala.spec.pod.affinity import PodSpecAffinity
 from gala.spec.pod.dns import DnsConfig
+from gala.spec.pod.init_containers import SidecarResources
 from gala.spec.pod.quantity import parse_quantity
+from gala.spec.pod.variables import EnvironmentVariable
 from gala.spec.pod.volumes import Volume, VolumeMount
 from gala.spec.pod.worker import PodSpec, Resources, Worker, is_extended_resource
 from gala.spec.run import GalaRun, RunSpec, parse
@@ -237,15 +239,18 @@ def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
     yield from _check_object_names(
         path, priorityClassName=worker.priority_class_name, serviceAccountName=worker.service_account_name
     )
-    yield from _check_variables(path, worker)
+    yield from _check_variables(path, worker.env)
+    for index, each in enumerate(worker.env_from or ()):
+        for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
+            yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)
     if (template := worker.pod_template) is not None:
         for check in (_check_metadata, _check_pod_group):
             yield from check(f"{path}.podTemplate.metadata", template.metadata.labels, template.metadata.annotations)
         yield from _check_pod_spec(f"{path}.podTemplate.spec", template.spec)
 
 
-def _check_variables(path: str, worker: Worker) -> Iterator[Problem]:
-    for index, variable in enumerate(worker.env):
+def _check_variables(path: str, variables: Sequence[EnvironmentVariable]) -> Iterator[Problem]:
+    for index, variable in enumerate(variables):
         if (source := variable.value_from) is not None:
             for field, ref in (("secretKeyRef", source.secret_key_ref), ("configMapKeyRef", source.config_map_key_ref)):
                 if ref is not None:
@@ -254,9 +259,6 @@ def _check_variables(path: str, worker: Worker) -> Iterator[Problem]:
             if source.field_ref is not None:
                 entry = f"{path}.env[{index}].valueFrom.fieldRef.fieldPath"
                 yield from _check_field_path(entry, source.field_ref.field_path)
-    for index, each in enumerate(worker.env_from or ()):
-        for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
-            yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)
 
 
 def _check_field_path(path: str, field: str) -> Iterator[Problem]:
@@ -275,7 +277,9 @@ def _check_affinity(path: str, affinity: Mapping[str, Any]) -> Iterator[Problem]
             yield replace(problem, path=f"{path}.{problem.path}", message=message)
 
 
-def _check_resources(path: str, resources: Resources) -> Iterator[Problem]:
+def _check_resources(
+    path: str, resources: Resources | SidecarResources, *, is_worker: bool = True
+) -> Iterator[Problem]:
     requests, limits = resources.requests, resources.limits
     for field, amounts in (("requests", requests), ("limits", limits)):
         for name, amount in amounts.items():
@@ -293,7 +297,7 @@ def _check_resources(path: str, resources: Resources) -> Iterator[Problem]:
     named = {*requests, *limits}
     if any(name.startswith(_HUGE_PAGES) for name in named) and not named & {"cpu", "memory"}:
         yield _problem(path, MISSING, "must have cpu or memory when it has huge pages", "add one of the two")
-    if "memory" in limits and 0 < parse_quantity(limits["memory"]) < parse_quantity(MIN_MEMORY_LIMIT):
+    if is_worker and "memory" in limits and 0 < parse_quantity(limits["memory"]) < parse_quantity(MIN_MEMORY_LIMIT):
         remedy = "give a unit such as Mi or Gi: a plain number is bytes, and m is a thousandth of a byte"
         yield _problem(f"{path}.limits.memory", limits["memory"], f"must be at least {MIN_MEMORY_LIMIT}", remedy)
 
@@ -321,6 +325,11 @@ def _check_pod_spec(path: str, pod: PodSpec) -> Iterator[Problem]:
     for index, container in enumerate(pod.init_containers or ()):
         yield from _check_image(f"{path}.initContainers[{index}].image", container.image)
         yield from _check_mounts(f"{path}.initContainers[{index}]", container.volume_mounts)
+        yield from _check_variables(f"{path}.initContainers[{index}]", container.env or ())
+        if container.resources is not None:
+            yield from _check_resources(
+                f"{path}.initContainers[{index}].resources", container.resources, is_worker=False
+            )
     yield from _check_name_resolution(path, pod)
     for index, secret in enumerate(pod.image_pull_secrets):
         yield from _check_object_names(f"{path}.imagePullSecrets[{index}]", name=secret.name)

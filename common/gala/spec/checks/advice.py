@@ -7,6 +7,7 @@ from gala.algorithms import ALGORITHMS
 from gala.spec.defaults import choose_defaults
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
+from gala.spec.supervision import Supervision
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -30,6 +31,16 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
         warnings.append(
             "spec.gossip.maxBytesPerSecond: has no effect, because these learners wait for each other's messages;"
             " remove it, or use gossip without maxStaleness"
+        )
+    limits, environment = run.spec.supervision or Supervision(), run.spec.environment
+    has_restarts = limits.max_restarts not in (0, Supervision().max_restarts)
+    if (
+        limits.step_timeout_seconds or has_restarts or environment.threads_per_process
+    ) and not environment.num_processes:
+        field = "environment.threadsPerProcess" if environment.threads_per_process else "supervision"
+        warnings.append(
+            f"spec.{field}: has no effect on steps, because the simulators are in the learner's process; set"
+            " spec.environment.processes"
         )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
 

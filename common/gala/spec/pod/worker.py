@@ -13,9 +13,7 @@ from pydantic import Field, StringConstraints
 from gala import names
 from gala.spec.base import (
     EMPTY_MEANS_UNSET,
-    ENVIRONMENT_VARIABLE,
     LABEL_KEY,
-    DataKey,
     DnsLabel,
     Integer,
     Labels,
@@ -25,16 +23,15 @@ from gala.spec.base import (
     Quantity,
     Rule,
     Section,
-    Switch,
     unique_by,
 )
 from gala.spec.pod.dns import DnsConfig, HostAlias
 from gala.spec.pod.init_containers import Image, InitContainer
 from gala.spec.pod.scheduling import Affinity, SpreadConstraint, Toleration
+from gala.spec.pod.variables import EnvironmentSource, EnvironmentVariable
 from gala.spec.pod.volumes import ClaimMetadata, Volume, VolumeMount
 
 GPU_RESOURCE: Final = "nvidia.com/gpu"
-RESERVED_PREFIX: Final = "GALA_"
 PROFILE_PREFIXES: Final = (
     "container.apparmor.security.beta.kubernetes.io/",
     "container.seccomp.security.alpha.kubernetes.io/",
@@ -42,8 +39,6 @@ PROFILE_PREFIXES: Final = (
 )
 """Prefixes of annotations that, on some API servers, override the confinement in a pod's securityContext."""
 
-_VariableName = Annotated[str, StringConstraints(min_length=1, max_length=256, pattern=ENVIRONMENT_VARIABLE)]
-_RESERVED_REMEDY: Final = "use another name: the launcher configures its workers with these variables"
 _UNIQUE_NAMES, _BY_NAME = unique_by("name")
 _UNIQUE_PATHS, _BY_PATH = unique_by("mount_path")
 
@@ -51,97 +46,6 @@ _UNIQUE_PATHS, _BY_PATH = unique_by("mount_path")
 def is_extended_resource(name: str) -> bool:
     """Return whether a resource is outside Kubernetes' own domain, as those of device plugins are."""
     return "/" in name and "kubernetes.io/" not in name
-
-
-class KeySelector(Section):
-    """One key of a Secret or ConfigMap."""
-
-    name: ObjectName = Field(description="Name of the object, in the run's namespace.")
-    key: DataKey = Field(description="The key to read.")
-    optional: Switch = Field(default=False, description="Start the pod even if the object or the key does not exist.")
-
-
-class FieldSelector(Section):
-    """A field of the pod."""
-
-    field_path: Annotated[str, StringConstraints(max_length=512)] = Field(
-        description="Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank']."
-    )
-
-
-class ValueSource(Section):
-    """The source of an environment variable's value."""
-
-    secret_key_ref: KeySelector | None = Field(default=None, description="A key of a Secret.")
-    config_map_key_ref: KeySelector | None = Field(default=None, description="A key of a ConfigMap.")
-    field_ref: FieldSelector | None = Field(default=None, description="A field of the pod.")
-
-    rules: ClassVar[tuple[Rule, ...]] = (
-        Rule(
-            path="",
-            holds=lambda source: [source.secret_key_ref, source.config_map_key_ref, source.field_ref].count(None) == 2,
-            cel="[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given, given)",
-            message="must have exactly one of secretKeyRef, configMapKeyRef and fieldRef",
-            remedy="keep one of them",
-        ),
-    )
-
-
-class EnvironmentVariable(Section):
-    """One environment variable of a learner's container."""
-
-    name: _VariableName = Field(description="Name of the variable. Names that begin with GALA_ are reserved.")
-    value: Annotated[str, StringConstraints(max_length=32768)] | None = Field(default=None, description="The value.")
-    value_from: ValueSource | None = Field(default=None, description="Source of the value, instead of `value`.")
-
-    rules: ClassVar[tuple[Rule, ...]] = (
-        Rule(
-            path="name",
-            holds=lambda variable: not variable.name.startswith(RESERVED_PREFIX),
-            cel=f"!self.name.startsWith('{RESERVED_PREFIX}')",
-            message=f"must not begin with {RESERVED_PREFIX}",
-            remedy=_RESERVED_REMEDY,
-        ),
-        Rule(
-            path="valueFrom",
-            holds=lambda variable: variable.value is None or variable.value_from is None,
-            cel="!(has(self.value) && has(self.valueFrom))",
-            message="must not be set together with value",
-            remedy="keep one of value and valueFrom",
-        ),
-    )
-
-
-class ObjectSelector(Section):
-    """All keys of a Secret or ConfigMap."""
-
-    name: ObjectName = Field(description="Its name, in the run's namespace.")
-    optional: Switch = Field(default=False, description="Start the pod even if it does not exist.")
-
-
-class EnvironmentSource(Section):
-    """A Secret or ConfigMap whose keys become environment variables."""
-
-    secret_ref: ObjectSelector | None = Field(default=None, description="A Secret.")
-    config_map_ref: ObjectSelector | None = Field(default=None, description="A ConfigMap.")
-    prefix: _VariableName | None = Field(default=None, description="Put before each key.")
-
-    rules: ClassVar[tuple[Rule, ...]] = (
-        Rule(
-            path="",
-            holds=lambda source: (source.secret_ref is None) != (source.config_map_ref is None),
-            cel="has(self.secretRef) != has(self.configMapRef)",
-            message="must have exactly one of secretRef and configMapRef",
-            remedy="keep one of the two",
-        ),
-        Rule(
-            path="prefix",
-            holds=lambda source: not (source.prefix or "").startswith(RESERVED_PREFIX),
-            cel=f"!has(self.prefix) || !self.prefix.startsWith('{RESERVED_PREFIX}')",
-            message=f"must not begin with {RESERVED_PREFIX}",
-            remedy=_RESERVED_REMEDY,
-        ),
-    )
 
 
 class Resources(Section):
@@ -251,7 +155,8 @@ class PodSpec(Section):
         Annotated[tuple[InitContainer, ...], Field(max_length=8), _UNIQUE_NAMES] | None, EMPTY_MEANS_UNSET
     ] = Field(
         default=None,
-        description="Containers that run in turn before the learners, and before the final evaluation.",
+        description="Containers that start in turn before the learners, and before the final evaluation. Those with"
+        " restartPolicy Always are sidecars, which keep running.",
         json_schema_extra=_BY_NAME,
     )
     dns_config: DnsConfig | None = Field(default=None, description="Additions to /etc/resolv.conf.")
@@ -348,6 +253,12 @@ class Worker(Section):
         Field(default=None, description="Secrets and ConfigMaps whose keys become variables, unless `env` has them.")
     )
     pod_template: PodTemplate | None = Field(default=None, description="Additional, restricted settings of the pods.")
+
+    @property
+    def sidecars(self) -> tuple[InitContainer, ...]:
+        """The init containers that keep running beside the learners."""
+        containers = (self.pod_template and self.pod_template.spec.init_containers) or ()
+        return tuple(container for container in containers if container.restart_policy)
 
     @property
     def gpu_resource(self) -> str:

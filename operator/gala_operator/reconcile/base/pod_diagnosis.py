@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from gala_operator import times
 from gala_operator.manifests.overlay import CODE_VOLUME
-from gala_operator.observed import PREPARING, ObservedPod
+from gala_operator.observed import PREPARING, AwaitedContainer, ObservedPod
 from gala_operator.reconcile.base.failure_policy import MISCONFIGURED, FailureHistory
 
 _WAITING: Final[Mapping[str, str]] = {
@@ -38,6 +38,8 @@ OVERDUE: Final = timedelta(seconds=60)
 """Time after its grace period at which a terminating pod's node counts as lost."""
 SLOW_START: Final = timedelta(minutes=5)
 """Time after which a container that has not been created is reported without a `warning`. A pull takes minutes."""
+SLOW_CONTAINER: Final = timedelta(minutes=1)
+"""The same for a pod that waits for an init container which is running."""
 FULL_NODES: Final = re.compile(r"\b(Insufficient|Too many pods)\b")
 """Matches the scheduler's message about nodes that are suitable but full."""
 WARNING_REASONS: Final = frozenset(
@@ -69,8 +71,12 @@ class PodProblem:
     """True for "back-off pulling image", which says less than the previous message; that one is kept."""
 
 
-def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
-    """Return the reason why a pod does not start; None if it only needs time."""
+def diagnose_startup(pod: ObservedPod, now: datetime, cpu_remedy: Callable[[], str] = str) -> PodProblem | None:
+    """Return the reason why a pod does not start; None if it only needs time.
+
+    Args:
+        cpu_remedy: returns the advice for a pod that finds no node with enough CPU, or "".
+    """
     if pod.phase != "Pending":
         return None
     if pod.workload is not None and not pod.workload.is_active:
@@ -85,18 +91,24 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
             ", which a queueing system such as Kueue removes when there is capacity",
         )
     if pod.scheduling_problem is not None:
-        return PodProblem(reason=UNSCHEDULABLE, message=f"{pod.name}: {pod.scheduling_problem}")
+        remedy = cpu_remedy() if "Insufficient cpu" in pod.scheduling_problem else ""
+        cause = f"{pod.scheduling_problem.rstrip('. ')}; {remedy}" if remedy else pod.scheduling_problem
+        return PodProblem(reason=UNSCHEDULABLE, message=f"{pod.name}: {cause}")
     if pod.waiting_reason is not None and pod.waiting_reason in _WAITING:
         return PodProblem(
             reason=_WAITING[pod.waiting_reason],
             message=f"{pod.name}: {pod.waiting_message or pod.waiting_reason}",
             is_repetition=pod.waiting_reason == "ImagePullBackOff",
         )
+    told_at = _slow_start_time(pod)
+    if (awaited := pod.awaited_container) is not None:
+        is_due = awaited.failure or (told_at is not None and now >= told_at)
+        return _describe_awaited(pod.name, awaited) if is_due else None
     if pod.waiting_reason is not None and pod.is_preparing and pod.warning is not None:
         lacks_code = f'volume "{CODE_VOLUME}"' in pod.warning and "not found" in pod.warning
         remedy = "; submit the run again from its folder, which restores its code" if lacks_code else ""
         return PodProblem(reason=pod.waiting_reason, message=f"{pod.name}: {pod.warning}{remedy}")
-    if pod.waiting_reason is not None and (told_at := _slow_start_time(pod)) is not None and now >= told_at:
+    if pod.waiting_reason is not None and told_at is not None and now >= told_at:
         since = times.format_time(pod.scheduled or pod.created)
         mounted = f" (it mounts {', '.join(pod.secrets)})" if pod.secrets else ""
         return PodProblem(
@@ -106,6 +118,16 @@ def diagnose_startup(pod: ObservedPod, now: datetime) -> PodProblem | None:
             f" that was added to the pod; see the pod's Events (kubectl describe pod {pod.name})",
         )
     return None
+
+
+def _describe_awaited(pod: str, container: AwaitedContainer) -> PodProblem:
+    what = f"its init container {container.name}, which is still running"
+    if container.is_sidecar:
+        state = f"has exited ({container.failure})" if container.failure else "has not passed its startup probe"
+        what = f"its sidecar {container.name}, which {state}"
+    return PodProblem(
+        reason="PodInitializing", message=f"{pod} waits for {what}; see kubectl logs {pod} -c {container.name}"
+    )
 
 
 def _describe_deactivation(pod: ObservedPod) -> PodProblem:
@@ -118,7 +140,8 @@ def _describe_deactivation(pod: ObservedPod) -> PodProblem:
 
 def _slow_start_time(pod: ObservedPod) -> datetime | None:
     """Return the time from which a pod that its node is preparing counts as slow."""
-    return (pod.scheduled or pod.created) + SLOW_START if pod.is_preparing else None
+    delay = SLOW_START if pod.awaited_container is None else SLOW_CONTAINER
+    return (pod.scheduled or pod.created) + delay if pod.is_preparing else None
 
 
 def diagnose_deletion(pod: ObservedPod, now: datetime) -> PodProblem | None:

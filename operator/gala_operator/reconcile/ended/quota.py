@@ -1,4 +1,4 @@
-"""What the runs of a namespace know of each other under a full ResourceQuota: who waits, and whose pod is in the way.
+"""What the runs of a namespace know of each other under a full quota or queue: who waits, and whose pod is in the way.
 
 While a run waits, the ended runs give up the pods that serve their models; see `results_serving`.
 """
@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala.crd.status_schema import SERVED, CopyFailure, FinalModel, ResultArchive, ResultsStatus, RunStatus
+from gala.crd.status_schema import SERVED, CopyFailure, FinalModel, QueueStatus, ResultArchive, ResultsStatus, RunStatus
 from gala_operator import times
-from gala_operator.observed import RunObject
+from gala_operator.observed import ObservedPod, RunObject
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.status.status import MAX_MESSAGE
 
@@ -20,6 +20,8 @@ TOO_LARGE: Final = "TooLarge"
 """Reason of a `CopyFailure` that is not retried."""
 UNREADABLE: Final = "Unreadable"
 """Reason of a `CopyFailure` that usually passes, as when the kubelet has yet to mount the operator's token."""
+NO_ROOM: Final = "NoRoom"
+"""Reason of a `CopyFailure` that lasts until other runs are deleted."""
 UNREADABLE_RETRY: Final = timedelta(seconds=5)
 REFUSED_RETRY: Final = timedelta(minutes=1)
 _POD_QUOTA: Final = re.compile(
@@ -32,6 +34,25 @@ def is_waiting(status: RunStatus) -> bool:
     """Return whether a run that has not ended lacks quota that a results pod uses, or has released its pods for it."""
     cause = conditions.get_refusal(status) or (status.gang and status.gang.cause) or ""
     return not status.has_ended and bool(_POD_QUOTA.search(cause))
+
+
+def is_blocked(status: RunStatus) -> bool:
+    """Return whether a run `is_waiting`, or waits in a queue."""
+    return is_waiting(status) or (not status.has_ended and QueueStatus.read(status.queue).waiting_time is not None)
+
+
+def is_wanted(run: RunObject, pods: Iterable[ObservedPod], neighbours: Iterable[RunObject]) -> bool:
+    """Return whether another run waits for what the ended run's results pod uses, or would use if it came back."""
+    results = [pod for pod in pods if pod.rank is None and pod.run_uid == run.uid and not pod.deleting]
+    was_given_up = not results and run.recorded.results.copy_failure is not None
+    waits = is_blocked if was_given_up or any(pod.is_queue_managed for pod in results) else is_waiting
+    return any(waits(other.recorded) for other in neighbours)
+
+
+def count_parts(status: RunStatus) -> int:
+    """Return the number of ConfigMaps that hold a run's results."""
+    archive = status.final_model and status.final_model.archive
+    return len(archive.config_maps or ()) if archive else 0
 
 
 def next_copy_time(failure: CopyFailure | None, now: datetime) -> datetime | None:
@@ -53,7 +74,7 @@ def with_copy(status: Mapping[str, Any], outcome: ResultArchive | CopyFailure) -
 
 def with_holders(status: Mapping[str, Any], neighbours: Iterable[RunObject]) -> Mapping[str, Any]:
     """Return the JSON of a status whose message, if the run waits, names a pod that an ended run cannot give up."""
-    if not (status.get("refusal") or status.get("gang")) or not is_waiting(RunStatus.read(status)):
+    if not any(map(status.get, ("refusal", "gang", "queue"))) or not is_blocked(RunStatus.read(status)):
         return status
     holders = [
         (run.name, (model.location or "").removeprefix("pod/"), failure.message)

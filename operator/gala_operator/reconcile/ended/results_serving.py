@@ -12,6 +12,7 @@ If the model's claim is bound to a lost node, the model is made again from the l
 
 While another run waits for quota (see `quota`), the results are copied into ConfigMaps, and the pod goes once the
 status records the copy. If they cannot be copied, the pod goes only if a claim has them, and only until no run waits.
+A results pod that a queue manages, as a namespace's default queue does, has its results copied at once.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ from gala.crd.status_schema import (
     RunStatus,
 )
 from gala.errors import SpecError
+from gala.formats.result_archive import OMISSIONS
 from gala.placement import pods
 from gala.spec import GalaRun
 from gala_operator import manifests, times
@@ -105,6 +107,8 @@ def assess_serving(
         return ServingState(history=FailureHistory(), reason=STORED, detail=detail)
     if model.archive is not None:
         detail = "The results were copied to ConfigMaps, so that a waiting run gets the quota of their pod."
+        if omitted := OMISSIONS.get(model.archive.omits or ""):
+            detail += f" {omitted} did not fit, and are left out."
         delete = plan_deletions(pod for pod in context.select_run_pods(run, observed) if pod.rank is None)
         return ServingState(history=FailureHistory(), reason=IN_CONFIG_MAPS, detail=detail, delete=delete)
     try:
@@ -166,7 +170,12 @@ class _ServingAssessor:
             return self._without_pods()
         remake = remaking.choose_source(self._run, self._document.spec, self._observed, self._losses, self._now)
         served = self._from_own_place() if remake.source is None else self._make_again(remake.source, remake.survivors)
-        if self._observed.is_quota_wanted and remake.source is None and served.reason in (SERVED, RESTORING):
+        is_queued = any(pod.rank is None and pod.is_queue_managed for pod in self._pods.values())
+        if (
+            (self._observed.is_quota_wanted or is_queued)
+            and remake.source is None
+            and served.reason in (SERVED, RESTORING)
+        ):
             served = self._free_quota(served)
         needed = {manifests.files_pod_name(self._run.name, rank) for rank in remake.survivors if served.remake_claim}
         needed.add(self.results_name)
@@ -187,9 +196,9 @@ class _ServingAssessor:
         pod = self._pods.get(served.location or self.results_name) if served.reason == SERVED else None
         due = quota.next_copy_time(failure, now)
         if pod is not None and pod.ip is not None and due is not None and due <= now:
-            copy = CopyResult(pod=pod, ip=pod.ip, port=served.port, sha256=self._model.sha256)
+            copy = CopyResult(pod=pod, ip=pod.ip, port=served.port, sha256=self._model.sha256, may_omit=not self.claim)
             return replace(served, copy=copy, create=(), requeue_at=now + failure_policy.STATUS_WRITE_DELAY)
-        if self.claim and failure is not None and failure.reason != quota.UNREADABLE:
+        if self._observed.is_quota_wanted and self.claim and failure is not None and failure.reason != quota.UNREADABLE:
             detail = f"No pod serves the model while another run waits for quota; it is on the claim {self.claim}."
             delete = plan_deletions([self._pods.get(self.results_name)])
             return ServingState(history=served.history, detail=detail, delete=delete, requeue_at=now + QUOTA_RECHECK)

@@ -3,19 +3,22 @@
 The pods without which the run cannot train form one group, and every other pod a group of its own. Kueue makes the
 Workloads, and they end with their pods. A replacement takes the vacant place in a group that still has live members;
 otherwise it begins a new group at the end of the queue.
+
+An eviction takes all members at once, and their replacements need their names. The run then becomes a further owner of
+the Workload, which so outlives them with its place and its back-off. `status.queue.heldWorkloads` lists these.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
-from gala.crd.status_schema import QueueStatus
+from gala.crd.status_schema import HeldWorkload, QueueStatus, RunStatus
 from gala.placement import pods
 from gala.support.safe_json import mapping
 from gala_operator import times
-from gala_operator.actions import AnnotatePod, Manifest
+from gala_operator.actions import Actions, AnnotatePod, Manifest
 from gala_operator.manifests import kueue
 from gala_operator.manifests.kueue import QueueGroup
 from gala_operator.manifests.metadata import hash_json
@@ -64,7 +67,9 @@ def _place(ctx: ReconcileContext, firsts: Sequence[int], plan: GroupPlan) -> Non
     prefix = kueue.build_group_prefix(ctx.run, list(roles.values()))
     live = {name: pod for name in roles if (pod := ctx.pods.get(name)) is not None and pod.is_live}
     missing = [name for name in roles if name not in live]
-    groups = _group_members(live.values())
+    held = (each for each in read_held(ctx.recorded) if each.pod in roles)
+    groups: dict[QueueGroup, list[ObservedPod]] = {QueueGroup(each.name, each.size or 0): [] for each in held}
+    groups |= _group_members(live.values())
     for group in sorted(groups, key=lambda each: all(pod.is_queued for pod in groups[each])):
         members, is_current = groups[group], group.name.startswith(prefix)
         vacancies = max(0, group.size - len(members))
@@ -111,12 +116,50 @@ def select_released_pods(run: RunObject | None, candidates: Iterable[ObservedPod
     """Return the deleted pods from which to remove Kueue's finalizer. `run` is None if it no longer exists.
 
     Kueue keeps a member until its replacement exists, which needs the member's name. Only the pods of a deactivated
-    Workload stay: they preserve it, so that the learners stop until it is activated again.
+    Workload stay: they preserve it, so that the learners stop until it is activated again. Those of an evicted one
+    stay until the status holds it.
     """
-    suspend = run is not None and mapping(run.document, "spec", "runPolicy").get("suspend") is True
-    uid = None if run is None or suspend or run.deleting or run.recorded.has_ended else run.uid
-    deleted = (pod for pod in candidates if pod.deleting and pod.has_queue_finalizer)
-    return [pod for pod in deleted if not (pod.is_deactivated and pod.run_uid == uid)]
+    deleted = [pod for pod in candidates if pod.deleting and pod.has_queue_finalizer]
+    if run is None or not deleted or not _is_active(run):
+        return deleted
+    held = {each.name for each in read_held(run.recorded)}
+    kept = (pod for pod in deleted if pod.is_deactivated or (pod.was_evicted and pod.queue_group not in held))
+    kept_uids = {pod.uid for pod in kept if pod.run_uid == run.uid}
+    return [pod for pod in deleted if pod.uid not in kept_uids]
+
+
+def _is_active(run: RunObject) -> bool:
+    suspend = mapping(run.document, "spec", "runPolicy").get("suspend") is True
+    return not (suspend or run.deleting or run.recorded.has_ended)
+
+
+def read_held(status: RunStatus) -> list[HeldWorkload]:
+    """Return `status.queue.heldWorkloads`."""
+    return QueueStatus.read(status.queue).held_workloads or []
+
+
+def with_held_workloads(run: RunObject, known: Iterable[ObservedPod], actions: Actions) -> Actions:
+    """Return the actions with the Workloads that the run holds in their status.
+
+    It holds one from its eviction for as long as it has a pod, or one is being created for it. The controller makes the
+    run an owner only while the status says so, so that no Workload is forgotten.
+    """
+    own = [pod for pod in known if pod.run_uid == run.uid and pod.queue_group] if _is_active(run) else []
+    evicted = (pod for pod in own if pod.was_evicted)
+    held = {
+        pod.queue_group: HeldWorkload(name=pod.queue_group, pod=pod.name, size=pod.queue_group_size) for pod in evicted
+    }
+    held |= {each.name: each for each in read_held(run.recorded)}
+    if not held:
+        return actions
+    used = {pod.queue_group for pod in own} | {
+        pod["metadata"]["labels"].get(kueue.GROUP_NAME) for pod in actions.create
+    }
+    status = RunStatus.read(actions.status)
+    kept = [held[name] for name in sorted(held) if name in used]
+    queue = QueueStatus.read(status.queue) | QueueStatus(held_workloads=kept or None)
+    status |= RunStatus(queue=queue if queue.to_json() else None)
+    return replace(actions, status=status.to_json())
 
 
 def assess_waiting_time(ctx: ReconcileContext) -> QueueStatus | None:
@@ -126,7 +169,7 @@ def assess_waiting_time(ctx: ReconcileContext) -> QueueStatus | None:
     is_waiting = all(pod.gates or pod.is_deactivated for pod in live) if live else before.waiting_time is not None
     since = times.not_after(before.waiting_time, ctx.now)
     if is_waiting:
-        return before | QueueStatus(waiting_time=since)
+        return before | QueueStatus(waiting_time=since, held_workloads=None)
     seconds = min((before.waited_seconds or 0) + int((ctx.now - since).total_seconds()), MAX_COUNT)
     return QueueStatus(waited_seconds=seconds) if seconds else None
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from gala.crd.status_schema import Complaint, RunStatus
 from gala.formats import notices
-from gala.formats.complaints import CHECKPOINT_FAILED, MAX_COMPLAINTS
+from gala.formats.complaints import CHECKPOINT_FAILED, MAX_COMPLAINTS, SIMULATOR_NOT_READY
 from gala.formats.notices import GENERAL, MAX_MESSAGE_LENGTH, Notice
 from gala_operator.actions import RunEvent
 from gala_operator.reconcile.base.conditions import Conditions
@@ -30,7 +30,8 @@ def collect_complaints(ctx: ReconcileContext, learners: Sequence[LearnerAssessme
     reports = {
         each.rank: () if each.progress is None else each.progress.complaints
         for each in learners
-        if each.state == FAILED or (each.progress is not None and each.progress.state != "starting")
+        if each.state == FAILED
+        or (each.progress is not None and (each.progress.state != "starting" or each.progress.complaints))
     }
     return _merge(ctx, reports, replaces=True)
 
@@ -64,7 +65,7 @@ def with_complaints(ctx: ReconcileContext, status: RunStatus, complaints: list[C
     table, message = Conditions(status, generation=ctx.run.generation, now=ctx.now), status.message
     if complaints:
         table.set("LearnersHealthy", False, complaints[0].kind, " ".join(each.describe() for each in complaints))
-        if status.ready_learners and not status.has_ended:
+        if (status.ready_learners or complaints[0].kind == SIMULATOR_NOT_READY) and not status.has_ended:
             message = f"{message.removesuffix('.')}. {complaints[0].describe()}"[:MAX_MESSAGE]
     elif status.condition("LearnersHealthy").type:
         table.set("LearnersHealthy", True, RECOVERED, "No learner complains any more.")

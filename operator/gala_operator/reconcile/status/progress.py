@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from gala.crd.status_schema import MAX_CAUSE, LearnerStatus, RunStatus
+from gala.crd.status_schema import MAX_CAUSE, MAX_SIMULATOR_FAILURE, LearnerStatus, RunStatus
 from gala.formats import notices, worker_status
 from gala_operator import times
 from gala_operator.observed import LearnerProgress
@@ -28,6 +28,8 @@ LEARNER_FIELDS: Final = (
     "meanReturn",
     "staleness",
     "disagreement",
+    "simulatorRestarts",
+    "lastSimulatorFailure",
     *USAGE_FIELDS,
 )
 STARTING: Final = "starting"
@@ -91,6 +93,8 @@ def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -
     return _drop_none(
         steps=max(0, progress.steps),
         pendingSteps=progress.pending_steps if active and progress.pending_steps else None,
+        simulatorRestarts=progress.simulator_restarts or None,
+        lastSimulatorFailure=progress.last_simulator_failure[:MAX_SIMULATOR_FAILURE] or None,
         sentBytesPerSecond=_round_significant(traffic if active or traffic is None else 0.0),
         stepsPerSecond=_round(progress.steps_per_second, 1) if active else 0.0,
         meanReturn=_round(progress.mean_return, 2),

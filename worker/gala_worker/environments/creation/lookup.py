@@ -15,6 +15,7 @@ from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
 from gala_worker.environments.atari import atari_ids
+from gala_worker.system import fork_safety
 from gala_worker.system.user_modules import import_object, import_user_module
 
 FIELD: Final = "spec.environment.id"
@@ -78,7 +79,8 @@ def list_parameters(function: Callable[..., Any]) -> list[str]:
 
 def load_creator(entry_point: Any) -> Any:
     """Return the class or function that an entry point is or names."""
-    return load_env_creator(entry_point) if isinstance(entry_point, str) else entry_point
+    with fork_safety.watch_import():
+        return load_env_creator(entry_point) if isinstance(entry_point, str) else entry_point
 
 
 def _creates_batches(creator: Callable[..., Any]) -> bool:

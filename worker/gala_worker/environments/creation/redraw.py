@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 import numpy as np
 
 from gala.errors import GalaError, describe_exception
+from gala_worker.environments.creation.readiness import wait_until_ready
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -29,15 +30,25 @@ T = TypeVar("T")
 class Redraw:
     """Watches the start of one simulator: its creation, and then its first reset."""
 
-    def __init__(self, environment_id: str) -> None:
-        self._id = environment_id
+    def __init__(self, environment_id: str, seed: int | None = None) -> None:
+        """`seed` is that of the global RNGs at its creation."""
+        self._id, self._seed = environment_id, seed
         self._has_drawn = False
 
     def attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception] = Exception) -> T:
-        """Return the result of `action` or, if that fails and the simulator has drawn numbers, that of `retry`.
+        """Return the result of `action`, or of `retry` if that fails after drawing numbers, or its server is not ready.
 
-        Raises: the error of `action`, if the retries fail too.
+        Raises: the error of `action`, if the retries fail too. Otherwise as `wait_until_ready`.
         """
+
+        def begin_again() -> T:
+            if self._seed is not None:
+                seed_global_rngs(self._seed)
+            return self._attempt(retry, retry, errors)
+
+        return wait_until_ready(self._id, lambda: self._attempt(action, retry, errors), begin_again)
+
+    def _attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception]) -> T:
         before = _read_states()
         try:
             result = action()

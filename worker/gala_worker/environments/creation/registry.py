@@ -24,9 +24,10 @@ import gymnasium
 from gymnasium.envs.registration import EnvSpec
 from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 
+from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.formats.conventions import UNWRAPPED
-from gala.plan import training_index
+from gala.plan import evaluation_index, training_index
 from gala.spec import Environment
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.creation import native
@@ -46,7 +47,7 @@ from gala_worker.environments.creation.single import (
 )
 from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
 from gala_worker.environments.infos import InfoTally
-from gala_worker.system import debugging
+from gala_worker.system import debugging, fork_safety
 from gala_worker.system.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -173,7 +174,12 @@ def takes_dense_index(environment: Environment) -> bool:
 
 
 def list_indices(environment: Environment) -> set[str]:
-    """Return those of `simulator_index` and `DENSE_INDEX` that the constructor has as parameters, and no kwargs set.
+    """Return those of `simulator_index` and `DENSE_INDEX` that are in `list_offered`."""
+    return list_offered(environment) - {"simulator_seed"}
+
+
+def list_offered(environment: Environment) -> set[str]:
+    """Return the constructor's parameters that get their values from GALA, since no kwargs set them.
 
     Raises:
         SimulatorError: the id or the `vectorization_mode` is invalid.
@@ -181,7 +187,13 @@ def list_indices(environment: Environment) -> set[str]:
     spec = find_spec(environment.id)
     is_native = _choose_mode(environment, spec) == "vector_entry_point" or spec.entry_point is None
     asked = list_parameters(load_creator(spec.vector_entry_point if is_native else spec.entry_point))
-    return {"simulator_index", DENSE_INDEX}.intersection(asked) - {*spec.kwargs, *environment.kwargs}
+    return {"simulator_index", DENSE_INDEX, "simulator_seed"}.intersection(asked) - {*spec.kwargs, *environment.kwargs}
+
+
+def find_evaluation_index(environment: Environment) -> int:
+    """Return the first `simulator_index` of this process's evaluations and checks."""
+    rank = os.environ.get(names.ENV_RANK, "")  # a learner's child processes inherit it
+    return evaluation_index(environment.simulators, int(rank) if rank.isdecimal() else None)
 
 
 def make_env(environment: Environment) -> gymnasium.Env[Any, Any]:
@@ -271,7 +283,7 @@ class _Recipe:
         if native.get_external_time_limit(spec, kwargs) is not None:
             return "has a time limit but no parameter max_episode_steps"
         create = partial(native.create_native, environment, spec, kwargs, num)
-        env = Redraw(environment.id).attempt(create, create)
+        env = Redraw(environment.id, self.seed).attempt(create, create)
         with ExitStack() as unused:
             unused.callback(_close, env, environment.id)
             bypass_normalisers(env, observations=environment.conventions >= UNWRAPPED)
@@ -302,7 +314,7 @@ class _Recipe:
             limit = get_time_limit(environment)
             return env if limit is None else gymnasium.wrappers.TimeLimit(env, limit)
 
-        redraw = Redraw(environment.id)
+        redraw = Redraw(environment.id, None if self.seed is None else self.seed + index)
         env = redraw.attempt(create, create)
         with _closing_on_refusal(env, environment.id):
             if isinstance(getattr(env, "observation_space", None), GameSpace):  # it reads its agents' infos itself
@@ -365,14 +377,12 @@ def _make_sync(recipe: _Recipe, num: int) -> VectorEnv[Any, Any, Any]:
 def prepare_start_method() -> str:
     """Return the multiprocessing start method for simulators, and configure it.
 
-    Forking is fastest and shares the memory of all imports. It is unsafe once CUDA is initialised, so then the
-    simulators are forked from a fork server: a new interpreter that has imported torch but has not used CUDA.
+    Forking is fastest and shares the memory of all imports. Where it is unsafe, the simulators are forked from a fork
+    server: a new interpreter that has imported torch, but has neither used CUDA nor imported the user's module.
     """
-    torch = sys.modules.get("torch")
-    if torch is None or not torch.cuda.is_initialized():
+    if fork_safety.is_fork_safe():
         return "fork"
-    # Not the user's module, whose import may initialise CUDA.
-    multiprocessing.set_forkserver_preload(["torch", __name__])
+    multiprocessing.set_forkserver_preload(["torch", "gala_worker.environments.pool.worker"])
     # The tracker removes semaphores after the worker has exited. Its warning about that would follow the worker's last
     # line of stderr, which launchers report as the reason for the exit.
     sys.warnoptions.append("ignore:resource_tracker")

@@ -1,35 +1,39 @@
 """The program of a simulator process, and the messages and memory that it shares with its learner.
 
 The process holds some consecutive simulators as an ordinary `VectorSimulators`. It answers each request with one
-message, in order. A step's arrays go into shared memory, and its message is empty unless an episode has ended.
+message, in order. A step's arrays go into shared memory, and its message is empty unless an episode has ended. After
+a failure it closes its simulators and exits, and the learner decides on a new process.
 """
 
 from __future__ import annotations
 
+import faulthandler
 import logging
 import math
 import mmap
-import multiprocessing
 import os
 import pickle
-import signal
-from collections.abc import Callable, Iterable
+import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, NoReturn
 
 import cloudpickle
 import gymnasium
 import numpy as np
+import threadpoolctl
 
-from gala.errors import GalaError, describe_exception
-from gala.processes.guard import exit_with_parent
+from gala.errors import describe_exception
+from gala.spec import Environment
 from gala_worker.environments.base import Episode, Observations
 from gala_worker.environments.creation.normalisers import Normaliser
+from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.system import user_program
+from gala_worker.system import fork_safety, user_program
+from gala_worker.system.keeper import STACK_SIGNAL
 from gala_worker.system.slow_imports import exit_now
 
 log = logging.getLogger(__name__)
@@ -37,8 +41,10 @@ log = logging.getLogger(__name__)
 FORWARDED_LOGGER: Final = "gala_worker.environments"
 """Its records are logged by the learner, which turns the warnings into notices."""
 
-Command = Literal["step", "share", "reset", "call", "set_attr", "set_attr_later", "close"]
-"""`set_attr_later` has no answer unless it fails."""
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+
+Command = Literal["create", "share", "reset", "step", "play", "inspect", "call", "set_attr", "close"]
+"""`play` is a step whose whole `Transition` is in the answer, and `inspect` is `may_use_torch_seed`."""
 
 
 class Description(NamedTuple):
@@ -52,6 +58,20 @@ class Description(NamedTuple):
     environment_observation_space: gymnasium.Space[Any]
     environment_action_space: gymnasium.Space[Any]
     has_masks: bool
+
+    def make_adapter(self, environment: Environment, *, raw: bool) -> SpaceAdapter:
+        """Return an adapter like that of the process, which converts the observations and actions itself."""
+        spaces = self.environment_observation_space, self.environment_action_space
+        options: dict[str, Any] = {"conventions": environment.conventions, "environment_id": environment.id}
+        return SpaceAdapter(*spaces, masked=self.has_masks, raw=raw, **options)
+
+
+class ResetResult(NamedTuple):
+    """The answer to a reset."""
+
+    observations: Observations
+    uses_gpu: bool
+    """Whether the process is known to compute on a GPU, with torch or JAX."""
 
 
 class StepDetails(NamedTuple):
@@ -76,6 +96,8 @@ class Answer(NamedTuple):
 
     result: Any = None
     error: Exception | None = None
+    """That of a `call` or `set_attr`, after which the process goes on."""
+    failure: Failure | None = None
     logs: tuple[LogLine, ...] = ()
 
 
@@ -101,34 +123,39 @@ class Layout:
 
 def encode(command: Command, *arguments: Any) -> bytes:
     """Return a request. A callback's arguments may be local functions or classes, which pickle refuses."""
-    dumps = pickle.dumps if command == "step" else cloudpickle.dumps
+    dumps = pickle.dumps if command in ("step", "play") else cloudpickle.dumps
     request: bytes = dumps((command, arguments), pickle.HIGHEST_PROTOCOL)
     return request
 
 
-def serve(
-    connection: Connection[Any, Any], make: Callable[[], VectorSimulators], inherited: Iterable[Connection[Any, Any]]
-) -> None:
-    """Create the simulators and answer requests, until the learner closes them or is gone.
-
-    Args:
-        inherited: the learner's ends of the connections, which a fork has too. They would hide the learner's exit.
-    """
-    for other in inherited:
-        other.close()
-    exit_with_parent(os.getppid())
-    signal.set_wakeup_fd(-1)
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    signal.signal(signal.SIGINT, lambda number, frame: None)  # the learner closes its simulators after its checkpoint
-    multiprocessing.current_process().daemon = False  # so that a simulator may start processes
+def serve(connection: Connection[Any, Any], *, threads: int) -> NoReturn:
+    """Answer requests with that many compute threads, until the simulators are closed or fail, or the owner is gone."""
+    with suppress(OSError, ValueError):  # stderr may be no file
+        faulthandler.enable(2)
+        faulthandler.register(STACK_SIGNAL, 2)
+    _limit_threads(threads)
     user_program.host()
     server = _Server(connection)
     with suppress(EOFError, ConnectionError):
-        server.answer(server.create, make)
-        while server.simulators is not None:
-            server.answer(server.execute, connection.recv_bytes())
+        while server.answer(connection.recv_bytes()):
+            pass
     server.close()
     exit_now(0)
+
+
+def _limit_threads(threads: int) -> None:
+    """Keep the processes from each starting a thread for every core. A simulator's own later choice holds."""
+    if os.environ.get(THREAD_VARIABLES[0]) != str(threads):
+        threadpoolctl.threadpool_limits(threads, user_api="blas")
+    os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(threads)))
+    if (torch := sys.modules.get("torch")) is not None and not fork_safety.has_set_torch_threads():
+        torch.set_num_threads(threads)
+
+
+def _uses_gpu() -> bool:
+    torch, jax = sys.modules.get("torch"), sys.modules.get("jax")
+    has_tensors = torch is not None and torch.cuda.is_initialized() and torch.cuda.memory_allocated() > 0
+    return has_tensors or (jax is not None and jax.default_backend() == "gpu")
 
 
 class _LogLines(logging.Handler):
@@ -151,55 +178,64 @@ class _Server:
     def __init__(self, connection: Connection[Any, Any]) -> None:
         self._connection = connection
         self._logs = _LogLines().lines
-        self.simulators: VectorSimulators | None = None
+        self._simulators: VectorSimulators | None = None
 
-    def create(self, make: Callable[[], VectorSimulators]) -> Answer:
-        made = self.simulators = make()
-        adapter = made.adapter
-        spaces = adapter.environment_observation_space, adapter.environment_action_space
-        facts = made.num_simulators, made.num_agents, made.is_batched, made.max_episode_steps, made.normalisers
-        return Answer(Description(*facts, *spaces, adapter.masked))
+    def answer(self, request: bytes) -> bool:
+        """Execute a request and send its answer. Returns whether the process goes on."""
+        command = None
+        try:
+            command, arguments = pickle.loads(request)  # from this process's learner
+            answer = Answer(self._execute(command, arguments))
+            message = self._encode(answer)
+        except (Exception, SystemExit) as error:  # a custom environment can raise anything
+            failure = Failure.from_exception(error)
+            if failure.error is None and (self._simulators is not None or failure.kind != "outage"):
+                log.exception("a simulator failed")
+            is_survived = command in ("call", "set_attr") and failure.kind != "outage"
+            error_as_text = failure.error or RuntimeError(describe_exception(error))
+            answer = Answer(error=error_as_text) if is_survived else Answer(failure=failure)
+            message = self._encode(answer)
+        self._logs.clear()
+        self._connection.send_bytes(message)
+        return answer.failure is None and command != "close"
 
-    def execute(self, request: bytes) -> Answer | None:
-        """Execute a request, and return its answer if it has one."""
-        assert self.simulators is not None
-        command, arguments = pickle.loads(request)  # from this process's learner
+    def close(self) -> None:
+        simulators, self._simulators = self._simulators, None
+        if simulators is not None:
+            simulators.close()
+
+    def _encode(self, answer: Answer) -> bytes:
+        is_empty = answer.result is None and answer.error is None and answer.failure is None and not self._logs
+        return b"" if is_empty else bytes(cloudpickle.dumps(answer._replace(logs=tuple(self._logs))))
+
+    def _execute(self, command: Command, arguments: Any) -> Any:
+        if command == "create":
+            made = self._simulators = arguments[0]()
+            spaces = made.adapter.environment_observation_space, made.adapter.environment_action_space
+            facts = made.num_simulators, made.num_agents, made.is_batched, made.max_episode_steps, made.normalisers
+            return Description(*facts, *spaces, made.adapter.masked)
+        simulators = self._simulators
+        assert simulators is not None
         match command:
             case "step":
                 content, dtype, shape = arguments
-                return self._step(self.simulators, np.ndarray(shape, dtype, bytearray(content)))
-            case "share":
-                self._share(*arguments)
+                return self._step(simulators, np.ndarray(shape, dtype, bytearray(content)))
+            case "play":
+                return simulators.step(*arguments), simulators.pop_episodes()
             case "reset":
-                return Answer(self.simulators.reset(*arguments))
+                return ResetResult(simulators.reset(*arguments), _uses_gpu())
+            case "inspect":
+                return simulators.may_use_torch_seed(*arguments)
             case "call":
                 name, positional, keywords = arguments
-                return Answer(self.simulators.call(name, *positional, **keywords))
-            case "set_attr" | "set_attr_later":
-                self.simulators.set_attr(*arguments)
+                return simulators.call(name, *positional, **keywords)
+            case "share":
+                self._share(*arguments)
+            case "set_attr":
+                simulators.set_attr(*arguments)
             case "close":
                 self.close()
-        return None if command == "set_attr_later" else Answer()
-
-    def answer(self, function: Callable[[Any], Answer | None], argument: Any) -> None:
-        """Send the function's result, or its error as text: a custom exception may not be picklable."""
-        try:
-            if (answer := function(argument)) is None:
-                return
-            is_empty = answer.result is None and not self._logs
-            message = b"" if is_empty else cloudpickle.dumps(answer._replace(logs=tuple(self._logs)))
-        except GalaError as error:
-            message = cloudpickle.dumps(Answer(error=error, logs=tuple(self._logs)))
-        except (Exception, SystemExit) as error:  # a custom environment can raise anything
-            log.exception("a simulator failed")
-            message = cloudpickle.dumps(Answer(error=RuntimeError(describe_exception(error)), logs=tuple(self._logs)))
-        self._logs.clear()
-        self._connection.send_bytes(message)
-
-    def close(self) -> None:
-        simulators, self.simulators = self.simulators, None
-        if simulators is not None:
-            simulators.close()
+        return None
 
     def _share(self, layout: Layout, rows: slice) -> None:
         descriptor = reduction.recv_handle(self._connection)
@@ -207,10 +243,9 @@ class _Server:
         os.close(descriptor)
         self._rewards, self._flags, self._observations = rewards[rows], flags[:, rows], observations[rows]
 
-    def _step(self, simulators: VectorSimulators, actions: Any) -> Answer:
+    def _step(self, simulators: VectorSimulators, actions: Any) -> StepDetails | None:
         step = simulators.step(actions)
         self._rewards[:], self._observations[:] = step.rewards, step.observations
         self._flags[:] = step.terminated, step.truncated, step.valid, step.starts
-        if not (episodes := simulators.pop_episodes()):
-            return Answer()
-        return Answer(StepDetails(episodes, step.resets_at_once, step.final_observations))
+        episodes = simulators.pop_episodes()
+        return StepDetails(episodes, step.resets_at_once, step.final_observations) if episodes else None

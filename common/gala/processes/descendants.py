@@ -1,0 +1,47 @@
+"""The descendants of a process, whatever their process group or session. It needs the `worker` extra."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import Iterable
+
+import psutil
+
+
+def list_tree(pid: int) -> list[psutil.Process]:
+    """Return a process and then its descendants; nothing if it has ended."""
+    try:
+        root = psutil.Process(pid)
+        return [root, *root.children(recursive=True)]
+    except psutil.Error:
+        return []
+
+
+def list_marked(variable: str, value: str) -> list[psutil.Process]:
+    """Return the processes that were started with this environment variable, and their descendants.
+
+    Unlike `list_tree`, it finds those whose parent has ended.
+    """
+    found: list[psutil.Process] = []
+    for pid in psutil.pids():
+        with contextlib.suppress(psutil.Error, OSError):
+            if psutil.Process(pid).environ().get(variable) == value:
+                found += list_tree(pid)
+    return found
+
+
+def send_signal(processes: Iterable[psutil.Process], number: int = signal.SIGKILL) -> None:
+    """Send a signal to those of the processes that still exist."""
+    for process in processes:
+        with contextlib.suppress(psutil.Error):
+            process.send_signal(number)
+
+
+def list_servers(processes: Iterable[psutil.Process]) -> set[tuple[str, int]]:
+    """Return the addresses and ports at the other end of the processes' TCP connections."""
+    found: set[tuple[str, int]] = set()
+    for process in processes:
+        with contextlib.suppress(psutil.Error, OSError):
+            found.update((each.raddr.ip, each.raddr.port) for each in process.net_connections("tcp") if each.raddr)
+    return found

@@ -1,0 +1,343 @@
+"""One simulator process as its owner sees it: a queue of requests, and a new process after a failure.
+
+    stopped -> running -> ending -> resting -> running ...
+
+A request is written only after the last one's answer has been read. The process is then reading, so no size of a value
+can block both ends of the pipe.
+"""
+
+from __future__ import annotations
+
+import pickle
+import selectors
+import socket
+import struct
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from multiprocessing import reduction
+from multiprocessing.connection import Connection
+from typing import Any, Final, Literal, NamedTuple, Protocol
+
+import numpy as np
+
+from gala.errors import SimulatorError
+from gala_worker.environments.creation import readiness
+from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOSE_SECONDS
+from gala_worker.environments.pool.failures import Failure, RestartBudget
+from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
+from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system.keeper import Keeper
+
+LATE_SECONDS: Final = 3.0
+"""Time after which a start that has failed is reported as a wait."""
+SLOW_SECONDS: Final = 60.0
+"""The same for one that is only slow."""
+UNKILLABLE_SECONDS: Final = 60.0
+TRANSFER_SECONDS: Final = 60
+"""Timeout for a message that has begun, in case its process is frozen."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Limits:
+    """The values of `spec.supervision`."""
+
+    step_seconds: float
+    start_seconds: float
+    max_restarts: int
+    """With 0, a failure is raised, and the next request starts a new process."""
+    waits_at_first: bool = True
+    """Whether an outage is waited out before the simulator has ever started."""
+
+
+class Request(NamedTuple):
+    """An encoded request."""
+
+    command: Command
+    content: bytes
+    key: str = ""
+    """The name of the attribute or method that it sets or calls."""
+    descriptor: int | None = None
+    """A file that the process gets with it."""
+    on_result: Callable[[Any], None] | None = None
+    """For a caller that waits for several processes, one of which may restart after its answer."""
+
+
+class Owner(Protocol):
+    """What a process needs of its `Supervisor`."""
+
+    limits: Limits
+    selector: selectors.BaseSelector
+
+    def log(self, line: LogLine) -> None:
+        """Log a line of the process."""
+
+    def report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
+        """Report that the process is going to be restarted."""
+
+
+class SimulatorProcess:
+    """Some consecutive simulators in a worker process, which starts with the first request.
+
+    The owner calls its selector's handlers, and `check`. They raise the error for which the process is given up:
+    SimulatorError for a fault that GALA has diagnosed, TimeoutError, or RuntimeError.
+    """
+
+    def __init__(self, owner: Owner, keeper: Keeper, simulators: range, make: Callable[[], VectorSimulators]) -> None:
+        self._owner, self.keeper, self.simulators = owner, keeper, simulators
+        self._budget = RestartBudget(owner.limits.max_restarts)
+        self._state: Literal["stopped", "running", "ending", "resting"] = "stopped"
+        self._connection: Connection[Any, Any] | None = None
+        self._queue: deque[Request] = deque()
+        """While it is running, the first has been written."""
+        self._setup: dict[tuple[Command, str], Request] = {}
+        """The requests that give a new process the state of the last."""
+        self.set_maker(make)
+        self.description: Description
+        self.first: ResetResult | None = None
+        """The result of its last reset."""
+        self.result: Any = None
+        """That of the last request."""
+        self.error: Exception | None = None
+        """That of a `call` or `set_attr`, which the simulators have survived. The owner clears it."""
+        self.is_lost = False
+        """Whether a failure has cut off its episodes. The owner clears it once the process `is_ready`."""
+        self.on_step: Callable[[], None] = lambda: None
+        """Called after the answer to a step, and after the reset that follows a failure."""
+        self._seed, self._restarts, self._attempts = 0, 0, 0
+        self._failure: Failure | None = None
+        self._since, self._waited = 0.0, 0.0
+        """The beginning of the request or the state, and the time since then without that of a frozen pod."""
+        self._starting_seconds: float | None = None
+        """The time since the start began, over all its attempts; None once the simulators have been reset."""
+        self._due = 0.0
+
+    @property
+    def name(self) -> str:
+        """Its simulators, for messages."""
+        first, last = self.simulators[0], self.simulators[-1]
+        return f"simulator {first}" if first == last else f"simulators {first} to {last}"
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether all requests have been answered."""
+        return not self._queue
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it is running, and its simulators have been reset."""
+        return self._state == "running" and self._starting_seconds is None
+
+    def describe_wait(self) -> str:
+        """Return a message if it is late to start; else ""."""
+        if (self._starting_seconds or 0.0) < (LATE_SECONDS if self._failure else SLOW_SECONDS) or self.is_idle:
+            return ""
+        return readiness.describe_wait(self.name, self._owner.limits.start_seconds, self._describe_obstacle())
+
+    def set_maker(self, make: Callable[[], VectorSimulators]) -> None:
+        """Set the function that creates the simulators in the next process."""
+        self._setup["create", ""] = Request("create", encode("create", make))
+
+    def start(self) -> None:
+        """Start the process unless it has been started."""
+        if self._state == "stopped":
+            self._starting_seconds, self._attempts, self._failure = 0.0, 0, None
+            self._queue.extend(self._setup.values())
+            self._launch()
+
+    def submit(self, request: Request) -> None:
+        """Queue a request. A `set_attr` replaces one of the same name that is still waiting."""
+        self.start()
+        if request.command == "set_attr" and request.on_result is None:
+            for index in range(1, len(self._queue)):
+                if (self._queue[index].command, self._queue[index].key) == (request.command, request.key):
+                    self._queue[index] = request
+                    return
+        self._queue.append(request)
+        if len(self._queue) == 1:  # so it is running: a restart begins with other requests
+            self._write()
+
+    def reset(self, seed: int) -> None:
+        """Queue a reset, whose result will be `first`."""
+        self._seed, self._restarts = seed, 0
+        self.submit(Request("reset", encode("reset", seed)))
+
+    def remember(self, request: Request) -> None:
+        """Repeat a request in every later process, in place of an earlier one of its kind and key."""
+        self._setup.pop((request.command, request.key), None)
+        self._setup[request.command, request.key] = request
+
+    def check(self, now: float, elapsed: float) -> None:
+        """Enforce the timeouts, and end a back-off. `elapsed` is the time to count since the last call."""
+        limits = self._owner.limits
+        self._waited = min(self._waited + elapsed, now - self._since)
+        if self._starting_seconds is not None and self._queue:
+            self._starting_seconds += elapsed
+        if self._state == "ending":
+            if self._waited > UNKILLABLE_SECONDS:
+                raise RuntimeError(f"the process of {self.name} cannot be killed; check the machine's GPU and disks")
+            if self._waited > CLOSE_SECONDS:
+                self.keeper.kill_child()
+        elif self._state == "resting":
+            if now >= self._due:
+                self._launch()
+        elif self._queue and self._starting_seconds is not None:
+            if self._starting_seconds > limits.start_seconds:
+                self._end(Failure("timeout", ""), kills=True)
+        elif self._queue and self._waited > limits.step_seconds:
+            cause = f"has not responded within {limits.step_seconds:g} s (spec.supervision.stepTimeoutSeconds)"
+            self._end(Failure("timeout", cause), kills=True)
+
+    def begin_stop(self) -> None:
+        """Ask the process to close its simulators. `finish_stop` must follow."""
+        if self._connection is not None:
+            with suppress(OSError):
+                self._connection.send_bytes(encode("close"))
+
+    def finish_stop(self, began: float) -> None:
+        """Wait for the process to end. One that is still busy a short time after `began` is killed."""
+        if (connection := self._connection) is not None:
+            with suppress(EOFError, OSError):
+                while connection.poll(
+                    began + (CLOSE_SECONDS if self._queue else TOTAL_CLOSE_SECONDS) - time.monotonic()
+                ):
+                    self._queue.clear()
+                    self._read()  # for its log lines; it raises once the process has ended
+                self.keeper.kill_child()
+            self._end(None)
+        if self._state == "ending":
+            self._owner.selector.unregister(self.keeper.connection)
+            with suppress(EOFError, OSError):
+                if not self.keeper.connection.poll(max(1.0, began + CLOSE_SECONDS - time.monotonic())):
+                    self.keeper.kill_child()
+                if self.keeper.connection.poll(CLOSE_SECONDS):
+                    self.keeper.connection.recv()
+        self._state = "stopped"
+        self._queue.clear()
+
+    def _launch(self) -> None:
+        self._state, self._connection = "running", self.keeper.start_child()
+        with socket.fromfd(self._connection.fileno(), socket.AF_UNIX, socket.SOCK_STREAM) as end:
+            end.setblocking(True)  # a user's `socket.setdefaulttimeout` would apply to it
+            for option in (socket.SO_SNDTIMEO, socket.SO_RCVTIMEO):
+                end.setsockopt(socket.SOL_SOCKET, option, struct.pack("ll", TRANSFER_SECONDS, 0))
+        self._owner.selector.register(self._connection, selectors.EVENT_READ, self._on_answer)
+        self._write()
+
+    def _write(self) -> None:
+        assert self._connection is not None
+        request, self._since, self._waited = self._queue[0], time.monotonic(), 0.0
+        try:
+            self._connection.send_bytes(request.content)
+            if request.descriptor is not None:
+                reduction.send_handle(self._connection, request.descriptor, 0)
+        except OSError:
+            self._end(None)
+
+    def _read(self) -> Answer:
+        assert self._connection is not None
+        message = self._connection.recv_bytes()
+        answer: Answer = pickle.loads(message) if message else Answer()  # from this learner's own process
+        for line in answer.logs:
+            self._owner.log(line)
+        return answer
+
+    def _on_answer(self) -> None:
+        try:
+            answer = self._read()
+        except (EOFError, OSError):
+            self._end(None)
+            return
+        if answer.failure is not None:
+            self._end(answer.failure)
+            return
+        request, self.result, self.error = self._queue.popleft(), answer.result, self.error or answer.error
+        command = request.command
+        if request.on_result is not None:
+            request.on_result(answer.result)
+        if command == "step":
+            self._budget.add_step(ends_episode=answer.result is not None)
+        elif command == "create":
+            self.description = answer.result
+        elif command == "reset":
+            self.first, self._starting_seconds, self._failure = answer.result, None, None
+        try:
+            if command == "step" or (command == "reset" and self.is_lost):
+                self.on_step()
+        finally:
+            if self._queue:
+                self._write()
+
+    def _end(self, failure: Failure | None, *, kills: bool = False) -> None:
+        """Give the process up, and await its exit. Without a `failure`, its exit code is the cause."""
+        assert self._connection is not None
+        self._owner.selector.unregister(self._connection)
+        self._owner.selector.register(self.keeper.connection, selectors.EVENT_READ, lambda: self._on_exit(failure))
+        self._connection.close()
+        self._state, self._connection, self._since, self._waited = "ending", None, time.monotonic(), 0.0
+        if kills:
+            self.keeper.kill_child()
+        self.is_lost = self.first is not None
+        self._queue = self._plan_restart(has_failed=self._starting_seconds is None)
+
+    def _plan_restart(self, *, has_failed: bool) -> deque[Request]:
+        """Return the requests for the next process: the setup, a reset, and those that a caller waits for."""
+        setup = list(self._setup.values())
+        awaited = [each for each in self._queue if each.on_result is not None]
+        if self.first is not None or any(each.command == "reset" for each in self._queue):
+            self._restarts += has_failed
+            # Another seed, since the same episodes might meet the same fault. A start that is only late keeps its own.
+            derived = np.random.SeedSequence(self._seed, spawn_key=(2, self._restarts)).generate_state(1)[0] >> 2
+            setup.append(Request("reset", encode("reset", int(derived) if self._restarts else self._seed)))
+        return deque([*setup, *awaited])
+
+    def _on_exit(self, failure: Failure | None) -> None:
+        self._owner.selector.unregister(self.keeper.connection)
+        self._state = "stopped"
+        try:
+            code = self.keeper.connection.recv()
+            delay = self._choose_delay(failure or Failure.from_exit(code))
+        except BaseException as error:
+            self._queue.clear()
+            if isinstance(error, EOFError | ConnectionError):
+                raise RuntimeError(
+                    f"the parent process of {self.name} has ended; check the memory and the log"
+                ) from None
+            raise
+        self._state, self._due = "resting", time.monotonic() + delay
+        if not delay:
+            self._launch()
+
+    def _choose_delay(self, failure: Failure) -> float:
+        """Return the seconds until the next process starts, or raise the error for which there is none."""
+        limits, has_started = self._owner.limits, self.first is not None
+        if self._starting_seconds is not None:
+            self._failure = self._failure if failure.kind == "timeout" else failure
+            if self._starting_seconds > limits.start_seconds:
+                message = readiness.describe_expiry(self.name, limits.start_seconds, self._describe_obstacle())
+                raise SimulatorError(message) if self._failure and not has_started else TimeoutError(message)
+            # A simulator that has worked is waited for whatever its error: many clients have their own for an outage.
+            is_outage = failure.kind == "outage" and (has_started or limits.waits_at_first)
+            if is_outage or (has_started and limits.max_restarts):
+                self._attempts += 1
+                return readiness.choose_delay(self._attempts)
+            self._restarts += 1
+            self._queue = self._plan_restart(has_failed=False)
+        if failure.error is not None:
+            raise failure.error
+        if (delay := self._budget.add_failure(failure.kind)) is None:
+            raise self._describe_end(failure)
+        self._owner.report_restart(self, failure)
+        self._starting_seconds, self._attempts, self._failure = 0.0, 0, None
+        return delay
+
+    def _describe_obstacle(self) -> str:
+        return "" if self._failure is None else f"it {self._failure.cause}"
+
+    def _describe_end(self, failure: Failure) -> Exception:
+        message = f"{self.name} {failure.cause}"
+        if owed := self._budget.owed:
+            message += f", after {owed} restarts without enough progress between them (spec.supervision.maxRestarts)"
+        return TimeoutError(message) if failure.kind == "timeout" else RuntimeError(message)

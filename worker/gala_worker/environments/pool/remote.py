@@ -1,0 +1,98 @@
+"""One simulator in a worker process, for an evaluation. Several of them play side by side, each on its own thread."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import Any
+
+import gymnasium
+import numpy.typing as npt
+
+from gala.spec import Environment
+from gala_worker.environments.base import Episode, Flags, Observations, Transition, WithoutAttributes
+from gala_worker.environments.pool.process import Limits, Request
+from gala_worker.environments.pool.supervisor import Supervisor
+from gala_worker.environments.pool.worker import encode
+from gala_worker.environments.vector import VectorSimulators
+
+
+class RemoteSimulator(WithoutAttributes):
+    """Implements `Simulators`, once it is open. After an error of `SimulatorProcess`, `reset` makes a new simulator."""
+
+    def __init__(self, environment: Environment, limits: Limits, *, seed: int, index: int, raw: bool) -> None:
+        """Prepare a process for the simulator with this `simulator_index`. The calling thread must outlive it."""
+        self._environment, self._raw = environment, raw
+        self._make = partial(VectorSimulators, num=1, seed=seed, first_index=index, raw=raw)
+        self.supervisor = Supervisor(limits, threads=environment.threads_per_process or 1)
+        self._process = self.supervisor.add(range(index, index + 1), partial(self._make, environment.in_sync_mode()))
+        self._episodes: list[Episode] = []
+        self.waiting: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns the context in which it waits for its process."""
+
+    @property
+    def has_started(self) -> bool:
+        """Whether a reset has ever succeeded."""
+        return self._process.first is not None
+
+    def open(self, environment: Environment) -> None:
+        """Create the simulator, unless there is one of this environment already."""
+        if environment != self._environment:
+            self.stop()
+            self._environment = environment
+            self._process.set_maker(partial(self._make, environment.in_sync_mode()))
+        self._process.start()
+        self._wait()
+        description = self._process.description
+        adapter = description.make_adapter(environment, raw=self._raw)
+        self.observation_space: gymnasium.Space[Any] = adapter.observation_space
+        self.action_space = adapter.action_space
+        self.environment_action_space = description.environment_action_space
+        self.num_simulators, self.num_agents = description.num_simulators, description.num_agents
+        self.max_episode_steps = description.max_episode_steps
+
+    def reset(self, seed: int) -> Observations:
+        """See `Simulators.reset`."""
+        self._process.reset(seed)
+        self._wait()
+        assert self._process.first is not None
+        return self._process.first.observations
+
+    def may_use_torch_seed(self, seed: int) -> bool:
+        """See `VectorSimulators.may_use_torch_seed`."""
+        self._process.submit(Request("inspect", encode("inspect", seed)))
+        self._wait()
+        return bool(self._process.result)
+
+    def step(self, actions: npt.NDArray[Any]) -> Transition:
+        """See `Simulators.step`."""
+        self._process.submit(Request("play", encode("play", actions)))
+        self._wait()
+        step: Transition
+        step, episodes = self._process.result
+        self._episodes += episodes
+        return step
+
+    def dismiss(self, which: Flags) -> None:
+        """Do nothing: its caller stops stepping it."""
+
+    def pop_episodes(self) -> list[Episode]:
+        """Return the episodes that ended since the last call."""
+        episodes, self._episodes = self._episodes, []
+        return episodes
+
+    def stop(self) -> None:
+        """Close the simulator. `open` makes a new one."""
+        with self.waiting():
+            self._process.begin_stop()
+            self._process.finish_stop(time.monotonic())
+
+    def close(self) -> None:
+        """See `Simulators.close`."""
+        self.supervisor.close()
+
+    def _wait(self) -> None:
+        with self.waiting():
+            self.supervisor.wait_until_idle()
