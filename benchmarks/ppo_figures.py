@@ -21,7 +21,17 @@ import matplotlib
 from contenders import BENCHMARKS
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from ppo_contenders import INDEPENDENT, ONE_PEER, RING, SAMPLE_FACTORY, STABLE_BASELINES3, SYNCHRONOUS, TASKS
+from ppo_contenders import (
+    COMPLETE,
+    INDEPENDENT,
+    ONE_PEER,
+    RING,
+    SAMPLE_FACTORY,
+    SINGLE,
+    STABLE_BASELINES3,
+    SYNCHRONOUS,
+    TASKS,
+)
 from sleeping_simulators import LEARNERS, TIMINGS
 
 Run = dict[str, Any]
@@ -29,7 +39,9 @@ Run = dict[str, Any]
 CHARTED_TASK: Final = "Pendulum-v1"
 LIMIT: Final = "limit"
 LABELS: Final = {
-    INDEPENDENT: "GALA-PPO, independent simulators",
+    SINGLE: "GALA-PPO, one learner",
+    INDEPENDENT: "GALA-PPO, ring of eight",
+    COMPLETE: "GALA-PPO, complete graph",
     RING: "GALA-PPO, ring",
     ONE_PEER: "GALA-PPO, one-peer graph",
     SAMPLE_FACTORY: "Sample Factory",
@@ -38,22 +50,24 @@ LABELS: Final = {
     LIMIT: "limit",
 }
 COLOURS: Final = {
-    INDEPENDENT: "#2f5fd0",
+    SINGLE: "#2f5fd0",
+    INDEPENDENT: "#7fa2ee",
     RING: "#7fa2ee",
     ONE_PEER: "#2f5fd0",
     SAMPLE_FACTORY: "#3c9a6b",
     SYNCHRONOUS: "#d9822b",
     LIMIT: "#9aa0a8",
 }
-CHARTED: Final = {
-    INDEPENDENT: "GALA-PPO, independent",
-    RING: "GALA-PPO, lockstep",
-    **{name: LABELS[name] for name in (SAMPLE_FACTORY, SYNCHRONOUS, LIMIT)},
+CHARTED: Final = {name: LABELS[name] for name in (SINGLE, INDEPENDENT, SAMPLE_FACTORY, SYNCHRONOUS, LIMIT)}
+CONDITIONS: Final = {
+    "uneven": "Uneven simulators",
+    "resets": "Resets of 5 s",
+    "slow": "Eight 10 times slower",
+    "costly": "Costly updates",
 }
-CONDITIONS: Final = {"uneven": "Uneven simulators", "resets": "Resets of 5 s", "slow": "One learner 10 times slower"}
 """Those of the chart."""
 PAGE, INK, MUTED, GRID = "#f6f6f3", "#1b1d21", "#5f646d", "#dcdee2"
-DARK: Final = {PAGE: "#1c1e22", INK: "#eceded", MUTED: "#9da3ad", GRID: "#3a3e46", COLOURS[INDEPENDENT]: "#5580e8"}
+DARK: Final = {PAGE: "#1c1e22", INK: "#eceded", MUTED: "#9da3ad", GRID: "#3a3e46", COLOURS[SINGLE]: "#5580e8"}
 """The colours that change in a dark theme."""
 STYLE: Final[dict[Any, Any]] = {
     "svg.fonttype": "none",
@@ -83,10 +97,10 @@ def read_runs(file: Path) -> list[Run]:
 
 
 def compute_limits(runs: list[Run]) -> list[Run]:
-    """Return, for each run of synchronous PPO, the time that its steps take at the simulators' full rate."""
-    limits = []
-    for run in runs:
-        if run["contender"] == SYNCHRONOUS and run["condition"] in TIMINGS:
+    """Return, for each task, condition and seed, the time that the fewest steps take at the simulators' full rate."""
+    limits, by_steps = [], sorted(runs, key=lambda run: -run["thousands"])
+    for run in {(run["task"], run["condition"], run["seed"], run["learners"]): run for run in by_steps}.values():
+        if run["condition"] in TIMINGS:
             length = gymnasium.spec(run["task"]).max_episode_steps or math.inf  # shorter episodes only raise the limit
             rate = TIMINGS[run["condition"]].count_steps_per_second(run["learners"], length)
             limits.append(run | {"contender": LIMIT, "seconds": run["learners"] * run["steps_per_learner"] / rate})
@@ -118,13 +132,16 @@ def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
     longest = max(filter(math.isfinite, select(runs, "seconds", task=CHARTED_TASK, condition=condition)))
     for row, name in enumerate(CHARTED):
         seconds = select(runs, "seconds", task=CHARTED_TASK, condition=condition, contender=name)
+        if not seconds:
+            axes.text(0.04 * longest, row, "not run", va="center", color=MUTED)
+            continue
         median, reached = statistics.median(seconds), list(filter(math.isfinite, seconds))
         axes.barh(row, median, 0.68, color=COLOURS[name])
         axes.plot(reached, [row] * len(reached), "o", color=INK, markersize=2.5, alpha=0.6)
         label = f"{median:.0f} s{'' if reached == seconds else '*'}"
         axes.text(max(reached) + 0.04 * longest, row, label, va="center")
     axes.set_title(CONDITIONS[condition], loc="left", fontsize=10, color=MUTED)
-    axes.set(xlim=(0, 1.32 * longest), ylim=(len(CHARTED) - 0.5, -0.5), xticks=[])
+    axes.set(xlim=(0, 1.42 * longest), ylim=(len(CHARTED) - 0.5, -0.5), xticks=[])
     axes.set_yticks(range(len(CHARTED)), list(CHARTED.values()), color=INK)
     axes.tick_params(length=0)
     axes.spines["bottom"].set_visible(False)
@@ -132,12 +149,12 @@ def draw_condition(axes: Axes, runs: list[Run], condition: str) -> None:
 
 def draw_times(runs: list[Run]) -> Figure:
     """Draw the time to the goal in each condition."""
-    figure = Figure(figsize=(9, 3.1), layout="constrained")
+    figure = Figure(figsize=(10, 3.1), layout="constrained")
     for axes, condition in zip(figure.subplots(1, len(CONDITIONS), sharey=True), CONDITIONS, strict=True):
         draw_condition(axes, runs, condition)
     title = "Time to solve Pendulum with 64 slow simulators; shorter is better"
     figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
-    note = "Bars: medians. Dots: seeds. Each panel has its own scale. Limit: synchronous PPO's steps without any wait."
+    note = "Bars: medians. Dots: seeds. Each panel has its own scale. Limit: the fewest steps without any wait."
     figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)
     return figure
 

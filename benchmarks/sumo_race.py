@@ -159,7 +159,7 @@ def build_command(contender: str, folder: Path, seed: int, stretch: float) -> li
     spec["environment"] |= {"id": "sumo_race:TimedJunction", "kwargs": kwargs}
     spec |= {"seed": seed, "code": None, "evaluation": {"everySteps": 0, "episodes": 1}}
     (folder / "run.yaml").write_text(yaml.safe_dump(document))
-    return [sys.executable, "-m", "gala", "run", str(folder / "run.yaml"), "--output", str(folder), "--no-code"]
+    return [sys.executable, "-m", "gala", "run", str(folder / "run.yaml"), "--output", str(folder)]
 
 
 def race(contender: str, seed: int, stretch: float, *, crashes: bool, env: Junction) -> dict[str, Any]:

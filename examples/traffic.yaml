@@ -10,7 +10,7 @@ spec:
     simulators: 16            # each starts its own SUMO
     independent: true         # in a process each, at its own pace
   code:
-    requirements: [eclipse-sumo, traci]   # installed for the run
+    requirements: [eclipse-sumo, traci]   # installed for the run; SUMO also needs the system's libgl1
   learners: 1
   totalSteps: 20000           # of five simulated seconds each
   seed: 1

@@ -1,4 +1,5 @@
 # The traffic light of examples/traffic.py in a cluster, with each pod's SUMO servers in a sidecar.
+#   docker build -t registry.example.com/sumo:1 - < examples/cluster/sumo.Dockerfile      and push it to your registry
 #   gala submit examples/cluster/traffic.yaml --follow      from the repository's root, which has the module
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
@@ -34,22 +35,8 @@ spec:
         initContainers:
           - name: sumo
             restartPolicy: Always               # a sidecar
-            # Without an image it has the learners', and installs SUMO. With an image that has SUMO, drop two lines.
-            # A server ends with its client, so it has a loop, and no TCP probe. The learner waits for it.
-            command: [sh, -ec]
-            args:
-              - |
-                pip install --quiet --no-cache-dir --upgrade --target /tmp/sumo eclipse-sumo
-                export SUMO_HOME=/tmp/sumo/sumo PATH=/tmp/sumo/sumo/bin:$PATH
-                netgenerate --grid --grid.number 1 --grid.attach-length 150 --tls.set A0 --no-turnarounds -o /tmp/net.xml
-                for port in 8813 8814 8815 8816; do
-                  while true; do sumo --net-file /tmp/net.xml --no-step-log --remote-port $port || sleep 1; done &
-                done
-                trap exit TERM
-                wait
+            image: registry.example.com/sumo:1  # from sumo.Dockerfile
+            args: ["8813", "8814", "8815", "8816"]
             resources:
               requests: {cpu: 300m, memory: 300Mi}
-            startupProbe:
-              exec: {command: [test, -e, /tmp/net.xml]}
-              periodSeconds: 2
-              failureThreshold: 300
+            # No probe: a server ends with its first client. The learner waits for it.

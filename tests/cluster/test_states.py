@@ -34,6 +34,16 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
         "command": ["sh", "-c", "echo fetched with $token as $(id -u) > /data/note"],
         "volumeMounts": [{"name": "scratch", "mountPath": "/data"}],
     }
+    sidecar = {
+        "name": "server",
+        "restartPolicy": "Always",
+        "command": ["sh", "-c", "touch /tmp/served; trap exit TERM; sleep 1000 & wait"],
+        "startupProbe": {
+            "exec": {"command": ["test", "-e", "/tmp/served"]},
+            "periodSeconds": 2,
+            "failureThreshold": 99,
+        },
+    }
     fails = {"name": "fetch", "command": ["sh", "-c", "echo no such data set; exit 2"]}
     namespace.apply(
         with_pod_fields(slow_pole("no-data", learners=1, runPolicy={"backoffLimit": 1}), initContainers=[fails]),
@@ -44,7 +54,7 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
         slow_pole("no-gpus", learners=1, worker={"gpus": 5}),
         with_pod_fields(
             slow_pole("no-secret", learners=1, worker=variables),
-            initContainers=[fetch],
+            initContainers=[fetch, sidecar],
             hostAliases=[{"ip": "127.0.0.9", "hostnames": ["licences.invalid"]}],
             dnsConfig={"searches": ["data.invalid"]},
         ),
@@ -76,6 +86,11 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
     assert note == "fetched with 1 as 65532"
     assert values.split() == ["1", "0", namespace.get("pods", "no-secret-0")["spec"]["nodeName"]]
     assert (host.split()[0], search.split()[-1]) == ("127.0.0.9", "data.invalid")
+
+    # The sidecar runs beside the learner, whose pod reaps orphans.
+    assert namespace.get("pods", "no-secret-0")["status"]["initContainerStatuses"][1]["started"]
+    script = "test -e /tmp/served && orphan=$(sh -c 'true & echo $!') && while [ -e /proc/$orphan ]; do sleep 0.1; done"
+    namespace.kubectl("exec", "no-secret-0", "--", "timeout", "60", "sh", "-c", script)
 
     # An init container's failure is retried whatever its exit code.
     (learner,) = namespace.wait_state("no-data", "Failed")["learnerStatuses"]

@@ -5,6 +5,7 @@ It plays the environment too, because a library may import a package only then, 
 """
 
 import contextlib
+import importlib.util
 import json
 import os
 import re
@@ -114,5 +115,7 @@ def test_exactly_the_templates_that_the_image_cannot_load_name_requirements(imag
 
 @pytest.mark.parametrize("template", [name for name, requirements in REQUIREMENTS.items() if requirements])
 def test_a_templates_requirements_are_enough(image, tmp_path, template):
+    if template == "traffic" and not importlib.util.find_spec("sumo"):
+        pytest.skip("needs the extra traffic, which takes 500 MB and the system's libgl1")
     installed = link_distributions(list_required_distributions(REQUIREMENTS[template]), tmp_path / "packages")
     assert find_errors([template], [installed, image], tmp_path) == {}
