@@ -62,7 +62,7 @@ CHARTED: Final = {name: LABELS[name] for name in (SINGLE, INDEPENDENT, SAMPLE_FA
 CONDITIONS: Final = {
     "uneven": "Uneven simulators",
     "resets": "Resets of 5 s",
-    "slow": "Eight 10 times slower",
+    "slow": "An eighth ten times slower",
     "costly": "Costly updates",
 }
 """Those of the chart."""
@@ -103,7 +103,9 @@ def compute_limits(runs: list[Run]) -> list[Run]:
         if run["condition"] in TIMINGS:
             length = gymnasium.spec(run["task"]).max_episode_steps or math.inf  # shorter episodes only raise the limit
             rate = TIMINGS[run["condition"]].count_steps_per_second(run["learners"], length)
-            limits.append(run | {"contender": LIMIT, "seconds": run["learners"] * run["steps_per_learner"] / rate})
+            # The first reset is made before the clock starts.
+            seconds = run["learners"] * run["steps_per_learner"] / rate - TIMINGS[run["condition"]].reset_seconds
+            limits.append(run | {"contender": LIMIT, "seconds": seconds})
     return limits
 
 

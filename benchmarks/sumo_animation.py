@@ -31,7 +31,7 @@ class FilmedJunction(Junction):
         self.scenes: list[tuple[list[Any], str]] = []
 
     def run_until(self, seconds: int) -> None:
-        cars, x, y = self.sumo.vehicle, *self.sumo.junction.getPosition("A0")
+        cars, (x, y) = self.sumo.vehicle, self.sumo.junction.getPosition("A0")
         while self.seconds < seconds:
             super().run_until(self.seconds + 1)
             found = [(*cars.getPosition(car), cars.getAngle(car), cars.getSpeed(car)) for car in cars.getIDList()]

@@ -79,7 +79,7 @@ class LocalBackend:
         command += ["--force"] if afresh else []
         if self._file is not None and (run.run.spec.code or run.run.spec.storage):
             command += [f"--relative-to={self._file}"]
-        process = WorkerProcess(command, {}, self._folder.log_file(run.name))
+        process = WorkerProcess(command, {}, self._folder.log_file(run.name), is_launcher=True)
         self._processes[run.name] = process
         self._slots[run.name] = slot = min(set(range(len(self._cores))) - set(self._slots.values()), default=0)
         if len(self._cores) > 1:

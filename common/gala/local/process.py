@@ -30,13 +30,15 @@ class WorkerProcess(GuardedProcess):
         stdin: Path | None = None,
         stdout: Path | None = None,
         fork_server: ForkServer | None = None,
+        is_launcher: bool = False,
     ) -> None:
         """Start `command`. By default it has no input, and both of its output streams go to `log`.
 
-        A `fork_server` starts it if it can. It takes no `stdin` or `stdout`.
+        A `fork_server` starts it if it can. It takes no `stdin` or `stdout`. Its descendants are killed once it has
+        exited, unless it `is_launcher`, whose workers then write their checkpoints.
         """
         log.parent.mkdir(parents=True, exist_ok=True)
-        self._log, environment = log, self._add_mark(environment)
+        self._log, environment = log, environment if is_launcher else self._add_mark(environment)
         with contextlib.ExitStack() as files:
             output = files.enter_context(log.open("ab"))
             self._log_start = output.tell()

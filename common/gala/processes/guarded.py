@@ -45,6 +45,8 @@ class GuardedProcess(ABC):
         cwd: Path | str | None = None,
     ) -> None:
         """Start `command`, with `environment` added to this process's. The other arguments are those of `Popen`."""
+        if ENV_MARK in os.environ:  # a worker's tracker gets SIGTERM instead, and time to send its last records
+            environment = {ENV_MARK: "", **environment}
         self._process: Any = subprocess.Popen(
             [sys.executable, "-I", "-S", str(GUARD), str(os.getpid()), *command],
             env=complete_environment(environment),

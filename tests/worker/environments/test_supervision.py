@@ -153,9 +153,9 @@ def test_a_server_that_starts_late_is_waited_for_within_the_timeout(start, tmp_p
     environment, waits = Environment(id="fragile:Cue", kwargs={"folder": str(tmp_path)}), []
 
     def create(seconds, on_wait):
-        if has_processes:
-            return start(1, start_seconds=seconds, on_wait=on_wait)
-        with allow_waiting(seconds, on_wait):
+        with allow_waiting(seconds, on_wait):  # as in a learner, whose forks inherit it
+            if has_processes:
+                return start(1, start_seconds=seconds, on_wait=on_wait)
             return make_simulators(environment, 1, seed=5, first_index=0)
 
     def boot(awaited):

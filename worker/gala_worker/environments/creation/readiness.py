@@ -6,13 +6,14 @@ A pool waits for its simulators itself, with a new process for each attempt.
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from gala.errors import SimulatorError, describe_exception
@@ -31,6 +32,8 @@ OnWait = Callable[[str], None]
 class _Patience:
     seconds: float
     on_wait: OnWait
+    pid: int = field(default_factory=os.getpid)
+    """A fork must not report for its parent."""
 
 
 _patience: ContextVar[_Patience | None] = ContextVar("patience", default=None)
@@ -89,7 +92,7 @@ def wait_until_ready(name: str, action: Callable[[], T], retry: Callable[[], T])
         try:
             result = retry() if attempts else action()
         except Exception as error:  # a custom environment can raise anything
-            if patience is None or not patience.seconds or not is_outage(error):
+            if patience is None or not patience.seconds or patience.pid != os.getpid() or not is_outage(error):
                 raise
             cause = describe_exception(error)
             if time.monotonic() - began >= (seconds := patience.seconds):
