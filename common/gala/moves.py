@@ -451,6 +451,9 @@ MOVES: Final = Moves(
             "by_algorithm": "algorithm_dependent_field",
         },
         "gala.spec_problems": {"REFUSED": "FORBIDDEN_POD_FIELDS", "problems": "translate_errors"},
+        "gala.spec_worker": {
+            name: f"gala.spec.pod.variables:{name}" for name in ("RESERVED_PREFIX", "KeySelector", "ValueSource")
+        },
         "gala.streams": {"writing": "report_write_errors"},
         "gala.topology": {"Topology": "TopologyLike"},
     },

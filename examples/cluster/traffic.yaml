@@ -22,6 +22,8 @@ spec:
     discount: 0.9
     epochs: 8
     minibatches: 2
+  checkpoint:
+    volume: {size: 1Gi}
   evaluation:
     servers: 0                # there are no spare servers, so only the final model is evaluated
     episodes: 16

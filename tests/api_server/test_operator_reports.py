@@ -67,10 +67,10 @@ def wait_event(namespace, reason):
 @pytest.mark.usefixtures("log")
 def test_a_gpu_run_in_a_queue_reports_its_unused_gpu_and_an_eviction(api_namespace, learner):
     ip, answer = learner
-    create_run(api_namespace, labels=KUEUE | {"team": "a"}, worker={"gpus": 1}, runPolicy={"backoffLimit": 0})
+    create_run(api_namespace, labels=KUEUE | {"app": "a"}, worker={"gpus": 1}, runPolicy={"backoffLimit": 0})
     pod = api_namespace.start_pod("pole-0", ip=ip)
     assert KUEUE.items() <= pod["metadata"]["labels"].items()
-    assert "team" not in pod["metadata"]["labels"]
+    assert "app" not in pod["metadata"]["labels"]
     assert {"key": "nvidia.com/gpu", "operator": "Exists", "effect": "NoSchedule"} in pod["spec"]["tolerations"]
 
     answer |= {"device": "cpu", "gpuProblem": "no NVIDIA driver was found"}

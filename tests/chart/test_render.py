@@ -258,11 +258,11 @@ def test_the_operators_rules_match_the_kinds_that_it_manages(render: Render) -> 
     assert rules(one(render(), "ClusterRole", "gala-operator")) == expected
 
 
-def test_the_operator_cannot_create_runs_and_can_delete_only_runs_pods_and_claims(render: Render) -> None:
+def test_the_operator_cannot_create_runs_and_can_delete_only_runs_pods_claims_and_config_maps(render: Render) -> None:
     allowed = rules(one(render(), "ClusterRole", "gala-operator"))
     assert not {("gala.dev", "galaruns", verb) for verb in ("create", "update", "deletecollection")} & allowed
     deletable = {resource for _, resource, verb in allowed if verb == "delete"}
-    assert deletable == {"galaruns", "pods", "persistentvolumeclaims"}
+    assert deletable == {"galaruns", "pods", "persistentvolumeclaims", "configmaps"}
 
 
 def test_leases_are_granted_only_for_leader_election(render: Render) -> None:

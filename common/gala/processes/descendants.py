@@ -1,16 +1,22 @@
-"""The descendants of a process, whatever their process group or session. It needs the `worker` extra."""
+"""The descendants of a process, whatever their process group or session.
+
+psutil is part of the `worker` extra, and is imported on first use.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import signal
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
-import psutil
+if TYPE_CHECKING:
+    import psutil
 
 
 def list_tree(pid: int) -> list[psutil.Process]:
     """Return a process and then its descendants; nothing if it has ended."""
+    import psutil
+
     try:
         root = psutil.Process(pid)
         return [root, *root.children(recursive=True)]
@@ -23,6 +29,8 @@ def list_marked(variable: str, value: str) -> list[psutil.Process]:
 
     Unlike `list_tree`, it finds those whose parent has ended.
     """
+    import psutil
+
     found: list[psutil.Process] = []
     for pid in psutil.pids():
         with contextlib.suppress(psutil.Error, OSError):
@@ -31,15 +39,19 @@ def list_marked(variable: str, value: str) -> list[psutil.Process]:
     return found
 
 
-def send_signal(processes: Iterable[psutil.Process], number: int = signal.SIGKILL) -> None:
-    """Send a signal to those of the processes that still exist."""
+def send_signal(processes: Iterable[psutil.Process], number: int | None = None) -> None:
+    """Send a signal to those of the processes that still exist. By default, kill them."""
+    import psutil
+
     for process in processes:
         with contextlib.suppress(psutil.Error):
-            process.send_signal(number)
+            process.kill() if number is None else process.send_signal(number)
 
 
 def list_servers(processes: Iterable[psutil.Process]) -> set[tuple[str, int]]:
     """Return the addresses and ports at the other end of the processes' TCP connections."""
+    import psutil
+
     found: set[tuple[str, int]] = set()
     for process in processes:
         with contextlib.suppress(psutil.Error, OSError):

@@ -17,6 +17,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final
 
+from gala.processes import descendants
+
 GUARD: Final = Path(__file__).with_name("guard.py")
 ENV_MARK: Final = "GALA_PROCESS_MARK"
 """A random value that a worker's descendants inherit, and by which they are found once it has exited."""
@@ -91,8 +93,6 @@ class GuardedProcess(ABC):
             self._has_exited = True
             kill_group(self._process.pid)
             if self._mark:
-                from gala.processes import descendants  # commands that start no worker lack psutil
-
                 descendants.send_signal(descendants.list_marked(ENV_MARK, self._mark))
         return code
 

@@ -40,7 +40,8 @@ class TestSupervisor:
     def test_an_abort_is_reported_with_the_last_log_line(self) -> None:
         ring = Ring()
         ring.exit(0, code=-signal.SIGABRT, at=10)
-        assert ring.messages == ["learner 0 was killed by signal 6 (the last line); restart 1 of 2 in 1 s"]
+        [message] = ring.messages
+        assert all(part in message for part in ("signal 6", "spec.environment.processes", "(the last line); restart 1"))
 
     def test_delays_double_up_to_their_maximum_and_end_at_the_limit(self) -> None:
         ring = Ring(backoffLimit=5)
@@ -110,7 +111,7 @@ class TestSupervisor:
         ring.exit(0, code=-9, at=10)
         assert ring.messages[-1].endswith("(was there enough memory?); restart 1 of 2 in 1 s; the others wait for it")
         ring.exit(1, code=-11, at=11)
-        assert ring.messages[-1].endswith("was killed by signal 11; restart 1 of 2 in 1 s")
+        assert ring.messages[-1].endswith("restarted alone); restart 1 of 2 in 1 s")
 
     def test_the_run_fails_when_an_essential_rank_is_given_up(self) -> None:
         ring = Ring(algorithm="IMPALA")

@@ -35,10 +35,10 @@ def test_every_pod_of_a_gpu_run_tolerates_the_gpu_taint(scene, worker, expected)
 
 
 @pytest.mark.parametrize(("template", "expected"), [({}, "of-the-run"), ({QUEUE: "of-the-pods"}, "of-the-pods")])
-def test_the_queue_label_reaches_every_pod_and_the_pod_template_wins(scene, template, expected):
+def test_the_queue_label_reaches_every_learner_and_the_pod_template_wins(scene, template, expected):
     run = scene(worker={"podTemplate": {"metadata": {"labels": template}}})
     run.run = dataclasses.replace(run.run, labels={QUEUE: "of-the-run"})
-    assert {pod["metadata"]["labels"][QUEUE] for pod in all_pods(run)} == {expected}
+    assert [pod["metadata"]["labels"].get(QUEUE) for pod in all_pods(run)] == [expected] * 3 + [None]
 
 
 def test_a_new_run_with_a_misspelt_affinity_is_not_started(scene):

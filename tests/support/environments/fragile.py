@@ -109,6 +109,29 @@ class Playlist(Cue):
         return observation, float(self.level), *rest
 
 
+class Weekdays(Cue):
+    """Counts its resets, and shows nothing of it. Every third episode pays ten times as much."""
+
+    day = 0
+
+    def reset(self, *, seed=None, options=None):
+        self.day += 1
+        return super().reset(seed=seed)
+
+    def step(self, action):
+        observation, reward, *rest = super().step(action)
+        return observation, reward * (10 if self.day % 3 == 0 else 1), *rest
+
+
+class Tape(Cue):
+    """Each episode goes on from where the last one's steps have ended, and pays the position."""
+
+    def step(self, action):
+        self.level += 1
+        observation, _, *rest = super().step(action)
+        return observation, float(self.level), *rest
+
+
 class Camera(gymnasium.Env):
     """Every step meets the time limit, so its answer holds a large last observation."""
 

@@ -31,7 +31,7 @@ def list_tracks(folder):
     return sorted(int(file.name.removeprefix("track-")) for file in folder.glob("track-*"))
 
 
-@pytest.mark.parametrize("name", ["Cue", "Playlist"])
+@pytest.mark.parametrize("name", ["Cue", "Playlist", "Weekdays", "Tape"])
 def test_the_results_are_those_of_one_simulator_in_turn(name):
     in_turn = score(describe(name, None))
     assert score(describe(name)) == in_turn

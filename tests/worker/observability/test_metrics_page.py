@@ -20,7 +20,7 @@ from gala_worker.environments import Episode
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.outcomes import FailedEpisode, PlayedEpisode, summarise_info
 from gala_worker.observability import prometheus, tensorboard
-from gala_worker.observability.metrics import PPO_KEYS
+from gala_worker.observability.metrics import PPO_KEYS, RESTART_EVENT
 from gala_worker.transport.stats import EdgeStats
 from gala_worker.worker import Worker
 from ports import free_ports
@@ -114,7 +114,7 @@ def test_events_and_their_keys_are_documented(learner):
     common = {"event", *documented("Keys of every record")}
     logged = [(record["event"], set(record) - common) for record in records if record["kind"] == "event"]
     logged += [(name, logged[0][1]) for name in START_EVENTS]
-    logged += events_in_source()
+    logged += [*events_in_source(), (RESTART_EVENT, {"simulators", "failure", "text", "traceback"})]
     assert documented("Event records") == {name for name, _ in logged}
     for name, keys in logged:
         assert any(row[0] == [name] and keys <= set(row[1]) for row in rows("Event records")), (name, keys)

@@ -168,14 +168,17 @@ class VectorSimulators:
             return self._finish_same_step(*results)
         return (self._finish_games_step if GAMES_KEY in results[-1] else self._finish_step)(*results)
 
+    def list_layers(self) -> list[Any]:
+        """Return the vector environment, its instances, and all their wrappers."""
+        *_, inner = iter_layers(env := self._require_env())
+        return [layer for each in (env, *getattr(inner, "envs", ())) for layer in iter_layers(each)]
+
     def may_use_torch_seed(self, seed: int) -> bool:
         """Return whether the last `reset` may have seeded a torch generator with `seed`.
 
         Any vector environment of the user's may have. Otherwise the global generator and the attributes are inspected.
         """
-        torch, env = sys.modules["torch"], self._require_env()
-        *_, inner = iter_layers(env)
-        layers = [layer for each in (env, *getattr(inner, "envs", ())) for layer in iter_layers(each)]
+        torch, layers = sys.modules["torch"], self.list_layers()
         values = [
             torch.default_generator,
             *(each for layer in layers for each in getattr(layer, "__dict__", {}).values()),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
@@ -170,6 +171,7 @@ class Player(Evaluator):
         first_task = spec.learners * spec.environment.simulators if has_tasks and servers else 0
         self._opened_task = first_task if has_tasks else None
         has_processes = opens_scene and spec.environment.num_processes > 0 and endless_steps is None
+        has_processes &= sys.platform != "win32"  # it cannot fork
         try:
             simulators: Simulators
             if has_processes and not (is_independent or may_be_batched):

@@ -30,9 +30,8 @@ from collections.abc import Mapping
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
-import psutil
 import torch
 from torch import Tensor
 
@@ -56,6 +55,9 @@ from gala_worker.evaluation.side_by_side import TIMEOUT_SECONDS
 from gala_worker.flat import Schema
 from gala_worker.system import stop_signals, user_program
 from gala_worker.system.slow_imports import exit_now
+
+if TYPE_CHECKING:
+    import psutil
 
 log = logging.getLogger(__name__)
 

@@ -2,6 +2,9 @@
 
 Each row of `sequence` is played by one simulator with a batch of one, exactly as in turn, so the episodes and scores
 are the same. A thread drives each simulator. The threads take turns, and give theirs up only to wait for their process.
+
+An instance's episodes may also depend on its earlier ones (`environments.history`). If it only counts its resets, each
+simulator first makes those of the rows before its own. Otherwise one simulator plays all rows.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import numpy as np
 from gala.plan import EVALUATION_INDICES
 from gala.spec import RunSpec, Supervision
 from gala_worker.environments.creation.registry import DENSE_INDEX, find_evaluation_index, list_offered
+from gala_worker.environments.history import probe_history
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.episodes import EvaluationInterrupted, count_rows
@@ -33,6 +37,8 @@ TIMEOUT_SECONDS: Final = 300.0
 """The default of both timeouts of `spec.supervision` in evaluations."""
 MAX_TIMEOUTS_IN_A_ROW: Final = 2
 REPORT_SECONDS: Final = 0.1
+MAX_REPEATED_RESET_SECONDS: Final = 0.25
+"""Slower resets are not made in every process, since on few cores that would take longer than playing in turn."""
 
 PlayBatch = Callable[[RemoteSimulator, EpisodeBatch, Callable[[PlayedEpisode], None], ProgressCallback], object]
 """Plays a batch on an open simulator, and reports each episode and step."""
@@ -69,6 +75,10 @@ class SideBySide:
             for n in range(min(most, self._num_rows, spec.environment.num_processes, servers or most))
         ]
         self._is_probed, self._num_used = bool(tasks), len(self.simulators)
+        self._resets: dict[RemoteSimulator, int] | None = None
+        """Each simulator's resets, if it counts them."""
+        self._earlier_episodes = 0
+        self._has_played: set[RemoteSimulator] = set()
         self._turn = threading.Lock()
 
     def open_first(self, on_wait: Callable[[str], None]) -> RemoteSimulator:
@@ -137,6 +147,7 @@ class SideBySide:
         # A further simulator may lack a licence or a server.
         if left := [row for each, own in pairs[1:] if not each.has_started for row in own]:
             run(lambda: work(self.simulators[0], left))
+        self._earlier_episodes += self._episodes
         report()
         return [outcome for row in rows for outcome in row.outcomes]
 
@@ -152,19 +163,35 @@ class SideBySide:
         simulator.open(environment.with_kwargs(**{DENSE_INDEX: self._tasks[row]}) if self._tasks else environment)
 
     def _probe(self, seed: int) -> None:
-        """Keep only one simulator if episodes ignore their seed and follow from earlier ones, as those of a list do.
-
-        New instances would all play the same episode.
-        """
+        """Find out how the episodes of one instance can be played by several."""
         first, second = self.simulators[:2]
         self._is_probed = True
         with suppress(Exception):  # the rows meet the same error, and report it
             self._open(second, 0)
-            start = first.reset(seed)
-            if np.array_equal(start, second.reset(seed + 1)) and not np.array_equal(start, first.reset(seed)):
-                for simulator in self.simulators:
-                    simulator.stop()
+            history = second.apply(probe_history, seed)
+            if not (history.is_observed or history.counts_resets):
+                return
+            if history.is_observed and not np.array_equal(history.first, first.reset(seed)):
+                return  # no seed repeats its episodes
+            if history.is_observed or history.reset_seconds > MAX_REPEATED_RESET_SECONDS:
+                log.info("episodes of %s depend on earlier ones, and are played in turn", self._environment.id)
                 self._num_used = 1
+            else:
+                self._resets = dict.fromkeys(self.simulators, 0)
+            for simulator in (first, second) if history.is_observed else (second,):
+                simulator.stop()
+
+    def _prepare(self, simulator: RemoteSimulator, row: _Row, seed: int) -> None:
+        """Give the row the simulator that it has in turn: a new one for each task, or one with as many resets."""
+        if len(self._tasks) > 1 and simulator in self._has_played:
+            simulator.stop()
+        self._has_played.add(simulator)
+        self._open(simulator, row.index)
+        if self._resets is not None:
+            before = self._earlier_episodes + row.episodes_before
+            for _ in range(before - self._resets[simulator]):
+                simulator.reset(seed)
+            self._resets[simulator] = before + row.quota
 
     def _play_row(
         self, play: PlayBatch, simulator: RemoteSimulator, row: _Row, seed: int, check_abort: Callable[[], None]
@@ -181,7 +208,7 @@ class SideBySide:
                 row.progress = before[0] + update.ended, before[1] + update.steps, before[2] + update.score
 
             try:
-                self._open(simulator, row.index)
+                self._prepare(simulator, row, seed)
                 play(simulator, batch, row.outcomes.append, report)
             except EvaluationInterrupted:
                 raise
@@ -211,7 +238,8 @@ class _Row:
 
     def __init__(self, index: int, episodes: int, num_rows: int) -> None:
         self.index, self._num_rows = index, num_rows
-        self._quota = episodes // num_rows + (index < episodes % num_rows)
+        self.quota = episodes // num_rows + (index < episodes % num_rows)
+        self.episodes_before = index * (episodes // num_rows) + min(index, episodes % num_rows)
         self.outcomes: list[Outcome] = []
         self.progress = (0, 0, 0.0)
         """Its ended episodes, its steps and its score."""
@@ -223,10 +251,10 @@ class _Row:
     def next_batch(self, seed: int, *, has_tasks: bool) -> EpisodeBatch | None:
         """Return what `sequence.next_batch` does, but with retries whose seeds do not depend on the other rows."""
         played, index = self.played, self.index
-        if played == self._quota:
+        if played == self.quota:
             return None
         if failures := len(self.outcomes) - played:
             return EpisodeBatch(
-                seed + RETRY_SEED_OFFSET + failures * self._num_rows + index, 0, self._quota - played, index
+                seed + RETRY_SEED_OFFSET + failures * self._num_rows + index, 0, self.quota - played, index
             )
-        return EpisodeBatch(seed + index, 0 if has_tasks else index, self._quota, index)
+        return EpisodeBatch(seed + index, 0 if has_tasks else index, self.quota, index)

@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-
-import psutil
 
 _threads: set[int] = set()
 """The ids of the threads that began during an import of the user's."""
@@ -49,9 +48,9 @@ def is_fork_safe() -> bool:
 
 
 def _list_threads() -> set[int]:
-    if sys.platform == "linux":  # far faster than psutil, which reads each thread's times
+    if sys.platform == "linux":
         return set(map(int, os.listdir("/proc/self/task")))  # noqa: PTH208
-    return {thread.id for thread in psutil.Process().threads()}
+    return {thread.native_id or 0 for thread in threading.enumerate()}
 
 
 def _count_torch_threads() -> int | None:

@@ -23,8 +23,8 @@ from typing import Any, Final, NoReturn
 from gala.processes import descendants
 from gala.processes.guard import adopt_orphans, exit_with_parent
 
-STACK_SIGNAL: Final = signal.SIGUSR2
-"""A child gets it shortly before it is killed, and may print its stack."""
+STACK_SIGNAL: Final = getattr(signal, "SIGUSR2", 0)
+"""A child gets it shortly before it is killed, and may print its stack. Windows has neither it nor keepers."""
 GRACE_SECONDS: Final = 1.0
 """Time between SIGTERM and SIGKILL for a child's descendants."""
 KILL_SECONDS: Final = 5.0

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import gymnasium
 import numpy.typing as npt
@@ -17,6 +17,8 @@ from gala_worker.environments.pool.process import Limits, Request
 from gala_worker.environments.pool.supervisor import Supervisor
 from gala_worker.environments.pool.worker import encode
 from gala_worker.environments.vector import VectorSimulators
+
+T = TypeVar("T")
 
 
 class RemoteSimulator(WithoutAttributes):
@@ -62,9 +64,14 @@ class RemoteSimulator(WithoutAttributes):
 
     def may_use_torch_seed(self, seed: int) -> bool:
         """See `VectorSimulators.may_use_torch_seed`."""
-        self._process.submit(Request("inspect", encode("inspect", seed)))
+        return self.apply(VectorSimulators.may_use_torch_seed, seed)
+
+    def apply(self, function: Callable[[VectorSimulators, int], T], seed: int) -> T:
+        """Return the result of a function of the simulator in its process."""
+        self._process.submit(Request("apply", encode("apply", function, seed)))
         self._wait()
-        return bool(self._process.result)
+        result: T = self._process.result
+        return result
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """See `Simulators.step`."""

@@ -43,8 +43,8 @@ FORWARDED_LOGGER: Final = "gala_worker.environments"
 
 THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 
-Command = Literal["create", "share", "reset", "step", "play", "inspect", "call", "set_attr", "close"]
-"""`play` is a step whose whole `Transition` is in the answer, and `inspect` is `may_use_torch_seed`."""
+Command = Literal["create", "share", "reset", "step", "play", "apply", "call", "set_attr", "close"]
+"""`play` is a step whose whole `Transition` is in the answer, and `apply` calls a function with the simulators."""
 
 
 class Description(NamedTuple):
@@ -224,8 +224,8 @@ class _Server:
                 return simulators.step(*arguments), simulators.pop_episodes()
             case "reset":
                 return ResetResult(simulators.reset(*arguments), _uses_gpu())
-            case "inspect":
-                return simulators.may_use_torch_seed(*arguments)
+            case "apply":
+                return arguments[0](simulators, *arguments[1:])
             case "call":
                 name, positional, keywords = arguments
                 return simulators.call(name, *positional, **keywords)
