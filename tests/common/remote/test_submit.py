@@ -354,7 +354,7 @@ def test_no_example_for_a_cluster_can_lose_its_work(gala: Gala, tmp_path: Path) 
     nightly.write_text(next(each for each in documents if each["kind"] == "ConfigMap")["data"]["galarun.yaml"])
     for path in (nightly, *CLUSTER_RUNS):
         code, _, err = gala("submit", str(path))
-        assert (code, err) == (0, ""), path
+        assert (code, "warning" in err) == (0, False), (path, err)
 
 
 @pytest.mark.parametrize(

@@ -48,7 +48,7 @@ def test_a_failed_episode_is_played_again_and_a_simulator_that_cannot_start_is_d
     (tmp_path / "late-2").write_text("always")
     expected = score(describe("Cue", None))[1]
     assert score(describe("Cue", folder=str(tmp_path)))[1] == expected
-    (tmp_path / "signal-1").touch()
+    (tmp_path / "signal-0").touch()
     greedy, sampled = score(describe("Cue", folder=str(tmp_path)))
     assert (len(greedy.returns), ["SIGSEGV" in each.error for each in greedy.failures]) == (12, [True])
     assert sampled == expected

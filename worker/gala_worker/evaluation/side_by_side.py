@@ -36,6 +36,7 @@ log = logging.getLogger(__name__)
 TIMEOUT_SECONDS: Final = 300.0
 """The default of both timeouts of `spec.supervision` in evaluations."""
 MAX_TIMEOUTS_IN_A_ROW: Final = 2
+PROBE_ATTEMPTS: Final = 2
 REPORT_SECONDS: Final = 0.1
 MAX_REPEATED_RESET_SECONDS: Final = 0.25
 """Slower resets are not made in every process, since on few cores that would take longer than playing in turn."""
@@ -163,23 +164,27 @@ class SideBySide:
         simulator.open(environment.with_kwargs(**{DENSE_INDEX: self._tasks[row]}) if self._tasks else environment)
 
     def _probe(self, seed: int) -> None:
-        """Find out how the episodes of one instance can be played by several."""
+        """Find out how the episodes of one instance can be played by several. Without an answer, only one is used."""
         first, second = self.simulators[:2]
-        self._is_probed = True
-        with suppress(Exception):  # the rows meet the same error, and report it
-            self._open(second, 0)
-            history = second.apply(probe_history, seed)
-            if not (history.is_observed or history.counts_resets):
-                return
-            if history.is_observed and not np.array_equal(history.first, first.reset(seed)):
-                return  # no seed repeats its episodes
-            if history.is_observed or history.reset_seconds > MAX_REPEATED_RESET_SECONDS:
-                log.info("episodes of %s depend on earlier ones, and are played in turn", self._environment.id)
-                self._num_used = 1
-            else:
-                self._resets = dict.fromkeys(self.simulators, 0)
-            for simulator in (first, second) if history.is_observed else (second,):
-                simulator.stop()
+        self._is_probed, self._num_used = True, 1
+        for _ in range(PROBE_ATTEMPTS):
+            with suppress(Exception):  # the rows meet the same error, and report it
+                self._open(first, 0)
+                self._open(second, 0)
+                history = second.apply(probe_history, seed)
+                is_random = history.is_observed and not np.array_equal(history.first, first.reset(seed))
+                break
+        else:
+            return
+        if is_random or not (history.is_observed or history.counts_resets):
+            self._num_used = len(self.simulators)
+            return
+        if history.is_observed or history.reset_seconds > MAX_REPEATED_RESET_SECONDS:
+            log.info("episodes of %s depend on earlier ones, and are played in turn", self._environment.id)
+        else:
+            self._num_used, self._resets = len(self.simulators), dict.fromkeys(self.simulators, 0)
+        for simulator in (first, second) if history.is_observed else (second,):
+            simulator.stop()
 
     def _prepare(self, simulator: RemoteSimulator, row: _Row, seed: int) -> None:
         """Give the row the simulator that it has in turn: a new one for each task, or one with as many resets."""
