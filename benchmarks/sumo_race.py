@@ -2,7 +2,7 @@
 
     python benchmarks/sumo_race.py [--seeds 1 2 3] [--stretches 0 7] [--output FILE]
 
-Both have the example's settings and 16 SUMO servers. With crashes, a random server is killed 15 s after the first step
+Both have the example's settings and 16 SUMO servers. With crashes, a random server is killed 5 s after the first step
 and then every 30 s. Stable-Baselines3 then ends, and is started again from the checkpoint of its last update. A stretch
 of 7 makes each step sleep for seven times its CPU time, as if 16 slower cores ran the simulators.
 The clock runs from the first step until the last 16 training episodes reach `THRESHOLD`. The final score is that of
@@ -15,6 +15,7 @@ import argparse
 import contextlib
 import itertools
 import json
+import multiprocessing
 import os
 import random
 import statistics
@@ -38,8 +39,9 @@ from examples.traffic import Junction as Junction  # noqa: E402
 from gala.processes import descendants  # noqa: E402
 
 GALA, STABLE_BASELINES3 = "GALA-PPO", "Stable-Baselines3"
-THRESHOLD: Final = -10.0
-FIRST_KILL_SECONDS, KILL_SECONDS = 15.0, 30.0
+THRESHOLD: Final = -8.0
+"""Just above the score of `serve_more_cars`."""
+FIRST_KILL_SECONDS, KILL_SECONDS = 5.0, 30.0
 TEST_SEEDS: Final = range(10_000, 10_016)
 
 Policy = Callable[[Any, int], Any]
@@ -91,7 +93,9 @@ def train_stable_baselines3(folder: Path, seed: int, stretch: float) -> None:
     torch.set_num_threads(1)
     spec = read_example()["spec"]
     hyper, num, total = spec["hyperparameters"], spec["environment"]["simulators"], spec["totalSteps"]
-    simulators = SubprocVecEnv([partial(TimedJunction, str(folder / "episodes"), stretch)] * num, start_method="fork")
+    # This shortens a restart. With the start method "fork" it would be shorter still, but a crash would hang the run.
+    multiprocessing.set_forkserver_preload(["stable_baselines3", "sumo_race"])
+    simulators = SubprocVecEnv([partial(TimedJunction, str(folder / "episodes"), stretch)] * num)
     size = num * hyper["rolloutLength"]
     if (folder / "model.zip").exists():
         env = VecNormalize.load(str(folder / "statistics"), simulators)
@@ -175,7 +179,7 @@ def race(contender: str, seed: int, stretch: float, *, crashes: bool, env: Junct
             if process is None or process.poll() is not None:
                 descendants.send_signal(descendants.list_marked("SUMO_RACE", name))
                 if (starts := starts + 1) > kills + 1:
-                    raise RuntimeError(f"{contender} has failed by itself:\n{(folder / 'log').read_text()[-3000:]}")
+                    raise RuntimeError(f"{contender} has failed by itself:\n{(folder / 'log').read_text()}")
                 process = subprocess.Popen(command, stdout=log, stderr=log, env=os.environ | variables, cwd=folder)
             time.sleep(0.1)
             began = began or (time.time() if (folder / "episodes").exists() else None)

@@ -133,14 +133,16 @@ def start_server() -> tuple[subprocess.Popen[bytes], Any]:
         command = [str(programs / "netgenerate"), *NETWORK.split(), "-o", str(own)]
         subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, check=True)
         own.replace(network)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    command = [str(programs / "sumo"), "--net-file", str(network), "--no-step-log", "--remote-port", str(port)]
-    server = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL)
-    while True:
-        try:
-            return server, connect(port)
-        except ConnectionError:
-            if server.poll() is not None:  # another simulator may have taken the port
-                raise
-            time.sleep(0.02)
+    with socket.socket() as reserved:  # until SUMO listens, so that no other simulator is given the same port
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        port = reserved.getsockname()[1]
+        command = [str(programs / "sumo"), "--net-file", str(network), "--no-step-log", "--remote-port", str(port)]
+        server = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL)
+        while True:
+            try:
+                return server, connect(port)
+            except ConnectionError:
+                if server.poll() is not None:
+                    raise
+                time.sleep(0.02)

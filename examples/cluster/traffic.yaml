@@ -27,7 +27,7 @@ spec:
   evaluation:
     servers: 0                # there are no spare servers, so only the final model is evaluated
     episodes: 16
-    minReturn: -15            # the best fixed-time plan scores about -20
+    minReturn: -15            # the best fixed-time plan scores about -23
   worker:
     gpus: 0
     resources:

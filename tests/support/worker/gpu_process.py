@@ -85,7 +85,7 @@ class FakeGpuWorkers:
         self._folder = folder
         lines = [
             "import os, sys",
-            "if any(word.startswith('gala_worker') for word in sys.orig_argv):",
+            "if any('gala_worker' in word for word in sys.orig_argv):  # also the simulators' fork server",
             f"    sys.path.append({str(Path(__file__).parent)!r})",
             "    import fake_cuda, fake_nccl",
             f"    fake_cuda.install({str(folder)!r} + '/trace-' + os.environ.get('GALA_RANK', 'final'))",

@@ -6,6 +6,7 @@ from unittest import mock
 import numpy as np
 import pytest
 import torch
+from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
@@ -19,6 +20,7 @@ from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector, RolloutInterrupted
+from gala_worker.rollout.actors import TorchActor
 from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
@@ -126,6 +128,24 @@ def test_independent_simulators_do_so_on_a_gpu():
 
     sys.path.append(ENVIRONMENTS)
     check_columns({}, "cuda")
+
+
+@pytest.mark.slow
+@pytest.mark.gpu
+@pytest.mark.usefixtures("gpu_processes")
+@on_fake_gpu
+def test_acting_on_a_gpu_uses_few_batch_sizes():
+    policy = make_policy(spaces.Box(-1, 1, (3,)), spaces.Box(-1, 1, (1,)), Policy(**RAW), seed=1).to("cuda")
+    options = {"num_simulators": 12, "compute_type": torch.float32, "steps_on_device": False}
+    actor, sizes = TorchActor(policy, None, torch.Generator("cuda"), **options), set()
+    observations, starts = torch.rand(12, 3).cuda(), np.zeros(12, bool)
+    policy.trunk.register_forward_pre_hook(lambda module, inputs: sizes.add(len(inputs[0])))
+    actor.begin(is_fixed=False)
+    expected = actor.act(observations, starts, np.arange(12))[0].parameters.cpu()
+    for num in range(1, 12):
+        found = actor.act(observations[:num], starts[:num], np.arange(num))[0].parameters.cpu()
+        torch.testing.assert_close(found, expected[:num])
+    assert sizes == {1, 2, 4, 8, 12}
 
 
 @pytest.mark.slow

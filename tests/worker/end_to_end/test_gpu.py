@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from gala.formats import worker_status
+from gala.formats.notices import ENVIRONMENT_ON_GPU, EVENT_KIND
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
 from run_documents import lasting
 
@@ -28,6 +29,17 @@ RUNS = {
         "algorithm": "GALA-PPO",
         "environment": {"id": "Pendulum-v1", "simulators": 2},
         "hyperparameters": {"rolloutLength": 32, "epochs": 2},
+    },
+    "simulators on the GPU": {
+        "algorithm": "GALA-PPO",
+        "environment": {
+            "id": "intrusive_environments:HiddenGpu",
+            "simulators": 2,
+            "independent": True,
+            "kwargs": {"device": "cuda"},
+        },
+        "hyperparameters": {"rolloutLength": 32, "epochs": 1},
+        "evaluation": {"episodes": 1, "everySteps": 0},
     },
     "A2C": {"algorithm": "A2C", "learners": 2, "environment": LEVERS},
     "A3C": {"algorithm": "A3C", "learners": 2, "environment": LEVERS},
@@ -66,6 +78,8 @@ def test_a_run_trains_on_the_gpu(live_run, tmp_path, monkeypatch, name):
         assert any(run.records(rank, "evaluation") for rank in ranks)
         for log in run.directory.glob("learner-*/log.txt"):
             assert "resource_tracker" not in log.read_text()
+    notices = {event.get(EVENT_KIND) for rank in ranks for event in run.records(rank, "event")}
+    assert (ENVIRONMENT_ON_GPU in notices) == (name == "simulators on the GPU")
     if fake:
         operations = {operation for rank in (*ranks, "final") for operation in fake.trace(rank)}
         assert any(operation.endswith("_backward") for operation in operations), operations
