@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from gala.formats import worker_status
-from gala.formats.notices import ENVIRONMENT_ON_GPU, EVENT_KIND
 from gpu_process import HAS_REAL_GPU, FakeGpuWorkers
 from run_documents import lasting
 
@@ -78,8 +77,11 @@ def test_a_run_trains_on_the_gpu(live_run, tmp_path, monkeypatch, name):
         assert any(run.records(rank, "evaluation") for rank in ranks)
         for log in run.directory.glob("learner-*/log.txt"):
             assert "resource_tracker" not in log.read_text()
-    notices = {event.get(EVENT_KIND) for rank in ranks for event in run.records(rank, "event")}
-    assert (ENVIRONMENT_ON_GPU in notices) == (name == "simulators on the GPU")
+    if (
+        RUNS[name]["algorithm"] == "GALA-PPO"
+    ):  # a small network is advised against the GPU, unless its simulators need it
+        is_advised = any("spec.worker.gpus" in event.get("text", "") for event in run.records(0, "event"))
+        assert is_advised == (name == "GALA-PPO")
     if fake:
         operations = {operation for rank in (*ranks, "final") for operation in fake.trace(rank)}
         assert any(operation.endswith("_backward") for operation in operations), operations
