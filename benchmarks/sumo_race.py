@@ -34,7 +34,7 @@ import yaml
 ROOT: Final = Path(__file__).resolve().parents[1]
 sys.path.append(str(ROOT))
 
-from examples.traffic import Junction as Junction  # noqa: E402
+from examples.traffic import Junction as Junction  # noqa: E402 it needs the line above
 
 from gala.processes import descendants  # noqa: E402
 

@@ -24,4 +24,4 @@ OMISSIONS: Final = {
     "learnerModels": "The learners' own models",
     "allButFinal": "The learners' own models, the best intermediate model and TensorBoard's events",
 }
-"""What a smaller tar leaves out, in the order in which they are tried."""
+"""The omissions that make the archive smaller, in the order in which they are tried, with their descriptions."""

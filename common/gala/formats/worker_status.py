@@ -208,7 +208,7 @@ class WorkerStatus:
     mode: str = ""
     """The description of its `Mode`."""
     simulator_restarts: int = 0
-    """Of its simulators' worker processes, since its own process started."""
+    """The number of restarts of simulator processes since the learner's process started."""
     last_simulator_failure: str = ""
     notices: tuple[Notice, ...] = ()
     complaints: tuple[Notice, ...] = ()

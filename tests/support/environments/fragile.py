@@ -37,7 +37,7 @@ class Cue(gymnasium.Env):
         if self.take("late"):
             raise ConnectionRefusedError(111, "Connection refused")
         if self.take("stuck"):
-            time.sleep(600)
+            time.sleep(600)  # hangs until it is killed
 
     def take(self, fault):
         if self.folder is None or not (file := self.folder / f"{fault}-{self.index}").exists():
@@ -74,7 +74,7 @@ class Cue(gymnasium.Env):
         if self.take("exit"):
             os._exit(9)
         if self.take("timeout"):
-            time.sleep(600)
+            time.sleep(600)  # hangs until it is killed
         for fault, error in (("exception", RuntimeError), ("bug", KeyError), ("outage", ConnectionResetError)):
             if self.take(fault):
                 raise error("wheel")
@@ -203,7 +203,7 @@ class _Visit(socketserver.StreamRequestHandler):
         with contextlib.suppress(ConnectionError):
             for line in self.rfile:
                 with world.lock:
-                    time.sleep(0.002)
+                    time.sleep(0.002)  # so that the steps of two clients interleave
                     action, world.steps = int(line), world.steps + 1
                     world.most_clients = max(world.most_clients, world.clients)
                     if world.drops_every and world.steps % world.drops_every == 0:

@@ -122,7 +122,7 @@ class Telemetry:
         """See `describe_network`."""
         self.mode: Mode | None = None
         self.simulator_restarts, self.last_simulator_failure = 0, ""
-        """Of this process."""
+        """The number of simulator restarts since this process started, and the cause of the last."""
         self.notices: tuple[Notice, ...] = ()
         """Set by `Notices`."""
 

@@ -1,4 +1,4 @@
-"""What the runs of a namespace know of each other under a full quota or queue: who waits, and whose pod is in the way.
+"""Contention for a namespace's quota or queue: the runs that wait, and the ended runs' pods that block them.
 
 While a run waits, the ended runs give up the pods that serve their models; see `results_serving`.
 """

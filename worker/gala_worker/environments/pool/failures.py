@@ -60,7 +60,7 @@ class RestartBudget:
         self._limit = limit
         self._owed: list[Kind] = []
         self._steps, self._has_episode = 0, False
-        """Since the last failure was made up for."""
+        """The progress since the last failure was made up for."""
         self._has_ever_stepped = self._has_ever_ended = False
 
     @property

@@ -34,7 +34,7 @@ from gala_worker.system.keeper import Keeper
 LATE_SECONDS: Final = 3.0
 """Time after which a start that has failed is reported as a wait."""
 SLOW_SECONDS: Final = 60.0
-"""The same for one that is only slow."""
+"""Time after which a start that is slow, but has not failed, is reported as a wait."""
 UNKILLABLE_SECONDS: Final = 60.0
 TRANSFER_SECONDS: Final = 60
 """Timeout for a message that has begun, in case its process is frozen."""
@@ -66,7 +66,7 @@ class Request(NamedTuple):
 
 
 class Owner(Protocol):
-    """What a process needs of its `Supervisor`."""
+    """The interface of `Supervisor` that a `SimulatorProcess` uses."""
 
     limits: Limits
     selector: selectors.BaseSelector
@@ -91,7 +91,7 @@ class SimulatorProcess:
         self._state: Literal["stopped", "running", "ending", "resting"] = "stopped"
         self._connection: Connection[Any, Any] | None = None
         self._queue: deque[Request] = deque()
-        """While it is running, the first has been written."""
+        """The unanswered requests. While the process is running, the first has been sent."""
         self._setup: dict[tuple[Command, str], Request] = {}
         """The requests that give a new process the state of the last."""
         self.set_maker(make)
@@ -99,9 +99,9 @@ class SimulatorProcess:
         self.first: ResetResult | None = None
         """The result of its last reset."""
         self.result: Any = None
-        """That of the last request."""
+        """The result of the last request."""
         self.error: Exception | None = None
-        """That of a `call` or `set_attr`, which the simulators have survived. The owner clears it."""
+        """The error of a `call` or `set_attr`, which the simulators have survived. The owner clears it."""
         self.is_lost = False
         """Whether a failure has cut off its episodes. The owner clears it once the process `is_ready`."""
         self.on_step: Callable[[], None] = lambda: None
