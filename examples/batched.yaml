@@ -15,7 +15,7 @@ spec:
   learners: 1                 # one for each GPU
   totalSteps: 1000000
   seed: 1
-  hyperparameters:            # large batches of short rollouts
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
     rolloutLength: 16

@@ -11,7 +11,7 @@ spec:
   learners: 3                 # rank 0 learns, ranks 1 and 2 act
   totalSteps: 100000          # environment steps that the learner trains on
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-2
     learningRateSchedule: linear
     rmsPropEpsilon: 0.1       # gradients vanish while the pole is balanced; this limits the update when it falls

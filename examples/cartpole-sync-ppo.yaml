@@ -11,7 +11,7 @@ spec:
   learners: 2                 # the run trains only while all of them do
   totalSteps: 100000          # environment steps, summed over both ranks
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     rolloutLength: 64
     epochs: 4                 # passes over each rollout, in 4 minibatches of 128 steps per rank

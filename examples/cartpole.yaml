@@ -1,24 +1,15 @@
-# The smallest complete run: three learners balance a pole, in half a minute to a minute.
+# The smallest complete run: two learners balance a pole, in about a minute. Change the id for your own task.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
   name: cartpole
 spec:
+  algorithm: GALA-PPO         # its default hyperparameters suit most tasks without images
   environment:
-    id: CartPole-v1
-    simulators: 8             # per learner
-  learners: 3
-  totalSteps: 200000          # environment steps, summed over all learners
+    id: CartPole-v1           # any Gymnasium id, or "module:Class"
+  learners: 2                 # processes; at most one for each core
+  totalSteps: 100000          # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
-    learningRate: 2.0e-2
-    learningRateSchedule: linear
-    rmsPropEpsilon: 0.1       # gradients vanish while the pole is balanced; this limits the update when it falls
-    rolloutLength: 8
-    discount: 0.98            # with gaeLambda: a horizon of about 50 steps, which stabilises late training
-    gaeLambda: 0.9
-    entropyCoefficient: 0     # two actions and a dense reward need no exploration bonus
   worker:
-    gpus: 0                   # per learner
-  checkpoint: {everySteps: 100000}
+    gpus: 0                   # a small network is faster on the CPU
   evaluation: {everySteps: 50000, episodes: 10}

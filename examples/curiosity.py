@@ -53,7 +53,7 @@ class Distillation:
 
     def training_rewards(self, learner, transitions, rewards):
         """Return the rewards to learn from. Scores and evaluations keep the environment's."""
-        seen = transitions.next_observations
+        seen = transitions.real_next_observations
         self.networks.to(seen.device)
         errors = (self.predictor(seen) - self.target(seen)).square().sum(1)
         self.optimizer.zero_grad()

@@ -12,7 +12,7 @@ spec:
   learners: 2                 # processes; at most one for each core
   totalSteps: 150000
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
     rolloutLength: 64         # steps of each simulator per update
     epochs: 4

@@ -12,7 +12,7 @@ spec:
   learners: 2                 # processes; at most one for each core
   totalSteps: 500000          # a limit: the callback ends the run much earlier
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3
     rolloutLength: 32         # steps of each simulator per update
     clipRange: 0.2

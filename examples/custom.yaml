@@ -12,12 +12,8 @@ spec:
       max_episode_steps: 50   # the time limit
     simulators: 8             # copies of the environment in each learner
   learners: 2                 # processes; at most one for each core
-  totalSteps: 20000           # environment steps, summed over all learners
+  totalSteps: 30000           # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
-    learningRate: 1.0e-3      # decays linearly to 0
-    rolloutLength: 32         # steps of each simulator per update
-    clipRange: 0.2
   worker:
     gpus: 0                   # per learner
   evaluation: {everySteps: 10000, episodes: 10}

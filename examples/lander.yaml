@@ -11,7 +11,7 @@ spec:
   learners: 2
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3      # decays linearly to 0
     rolloutLength: 256
     epochs: 4                 # passes over each rollout, in 16 minibatches of 256 steps

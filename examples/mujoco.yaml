@@ -13,7 +13,7 @@ spec:
   learners: 2                 # at most one for each core
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     recomputeAdvantages: true
   policy:
     initialLogStd: -0.5       # less action noise at the start

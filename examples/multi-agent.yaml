@@ -14,7 +14,7 @@ spec:
   learners: 2
   totalSteps: 150000          # a step is one action of one agent
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
     rolloutLength: 26

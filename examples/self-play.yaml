@@ -15,7 +15,7 @@ spec:
   learners: 1
   totalSteps: 30000           # moves of the learning side
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
     rolloutLength: 32

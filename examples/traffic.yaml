@@ -14,7 +14,7 @@ spec:
   learners: 1
   totalSteps: 20000           # of five simulated seconds each
   seed: 1
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3
     learningRateSchedule: linear
     rolloutLength: 32

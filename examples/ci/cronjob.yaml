@@ -50,17 +50,10 @@ data:
     metadata:
       generateName: nightly-cartpole-
     spec:
+      algorithm: GALA-PPO
       environment: {id: CartPole-v1, simulators: 8}
       learners: 3
-      totalSteps: 200000
-      hyperparameters:
-        learningRate: 2.0e-2
-        learningRateSchedule: linear
-        rmsPropEpsilon: 0.1
-        rolloutLength: 8
-        discount: 0.98
-        gaeLambda: 0.9
-        entropyCoefficient: 0
+      totalSteps: 100000
       worker:
         gpus: 0
         resources:

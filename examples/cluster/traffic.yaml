@@ -16,7 +16,7 @@ spec:
     requirements: [traci]
   learners: 2
   totalSteps: 20000
-  hyperparameters:
+  hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
     rolloutLength: 64
     discount: 0.9

@@ -60,6 +60,7 @@ def run_check(folder, monkeypatch, fault=""):
 @pytest.mark.timeout(900)
 def test_the_check_passes_on_the_stand_in(tmp_path, monkeypatch):
     done, results, _ = run_check(tmp_path, monkeypatch)
+    assert not [line for line in done.stdout.splitlines() if "FAILED" in line]
     assert results == dict.fromkeys(("device", "gossip", "learning", "agreement", "resume", "steps/s"), "ok")
     assert (done.returncode, done.stdout.splitlines()[-2:]) == (0, ["PASSED", "```"])
     assert "Fake GPU" in done.stdout
@@ -106,6 +107,7 @@ def test_each_check_of_the_records_can_fail():
         return checks.check_resume(make_run(), after, checks.check_learning(CASES["ppo-images"], after)).passed
 
     assert resumes()
+    assert resumes(globalSteps=90)
     assert not any([resumes(event="seeded"), resumes(device="cpu"), resumes(globalSteps=50), resumes(score=5)])
     assert checks.check_gossip(make_run()).passed
     for fault in ({"mixes": 0}, {"relativeDisagreement": 1.0}, {"edges": [{"refused": 1}]}):

@@ -18,12 +18,15 @@ from gala_worker.system import debugging, grpc_variables, open_files, stop_signa
 from gala_worker.system.user_program import LOG_FORMAT
 
 
-def run_worker(on_created: Callable[[Callable[[], None]], None], on_tick: Callable[[], object]) -> bool:
+def run_worker(
+    on_created: Callable[[Callable[[], None]], None], on_tick: Callable[[], object], *, for_ring: bool = False
+) -> bool:
     """Run the worker that the `GALA_*` variables describe on this thread, and return the result of `Worker.run`.
 
     Args:
         on_created: receives the function that stops the worker.
         on_tick: called between updates, about once a second.
+        for_ring: see `debugging.stands_for_ring`.
     Raises:
         Exception: whatever the user's code raises, even where a learner would report it as a `GalaError`.
     """
@@ -34,7 +37,7 @@ def run_worker(on_created: Callable[[Callable[[], None]], None], on_tick: Callab
     config = WorkerConfig.from_environment(os.environ)
     try:
         with (
-            debugging.activate(),
+            debugging.activate(for_ring=for_ring),
             stop_signals.reset_in_forks(),
             _log_to(config.learner_dir / names.LOG_FILE),
             _borrow_process(),

@@ -168,6 +168,7 @@ def _add_scores(
             card["evaluation"][mode] = result.document()
             notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
     notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
+    notices += agreement.check_modes(results.get("greedy"), results.get("sampled"))
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)

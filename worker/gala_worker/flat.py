@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
@@ -31,6 +31,8 @@ class ModelDescription:
     action_low: tuple[float, ...] | None = None
     action_high: tuple[float, ...] | None = None
     """The environment's bounds of Box actions, flattened and possibly infinite; None for other actions."""
+    observations: Sequence[Mapping[str, Any]] | None = None
+    """JSON: the actor's entries of the environment's observations; see `environments.spaces.layout`."""
 
 
 @dataclass(frozen=True)

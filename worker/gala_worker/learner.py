@@ -23,7 +23,7 @@ from torch import Tensor
 
 from gala.errors import CheckpointError
 from gala.formats import worker_status
-from gala.formats.notices import ENVIRONMENT_ON_GPU
+from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
 from gala.plan import RunPlan
 from gala.spec.checks.advice import describe_defaults_on_images
 from gala_worker.algorithms.base import Setup
@@ -292,6 +292,7 @@ class Learner:
             self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
         if isinstance(self._agent, Agent):
             self.monitor.notices.add(self._agent.describe_unused_loss())
+            self.monitor.notices.add(self._agent.describe_slow_path(), kind=MLP_IN_TORCH)
         is_undecided = self._is_in_cluster and self._plan.spec.evaluation.gpu is None
         if is_undecided and isinstance(self._agent, Agent) and self._agent.simulates_on_gpu:
             self.monitor.notices.add(

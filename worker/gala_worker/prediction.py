@@ -25,11 +25,15 @@ from gala.formats.conventions import UNWRAPPED
 from gala.pickled import code_file
 from gala.plan import RunPlan
 from gala.spec import RunSpec
+from gala.support import safe_json
 from gala_worker import players
 from gala_worker.checkpointing import model_file
 from gala_worker.environments.creation.normalisers import bypass_normalisers
+from gala_worker.environments.spaces.actions import list_choice_sizes
 from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.layout import describe_difference
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
+from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.flat import FlatState, ModelDescription
@@ -90,15 +94,15 @@ class Predictor:
             distribution = self.policy.actions
             chosen = distribution.mode(output.parameters) if deterministic else distribution.sample(output.parameters)
             actions = self._adapter.convert_actions(np.asarray(distribution.to_environment(chosen)))
-        return actions if is_batch else actions[0], None if output.state is None else output.state.numpy()
+        return actions if is_batch else select_action(
+            actions, 0
+        ), None if output.state is None else output.state.numpy()
 
     def _allow_all_actions(self) -> npt.NDArray[np.bool_]:
         if self._expects_masks:
             message = f"{self._id} has action masks; without predict(..., action_masks=...) an action may be illegal"
             warnings.warn(message, stacklevel=3)
-        space = self._adapter.action_space
-        size = space.n if isinstance(space, gymnasium.spaces.Discrete) else space.nvec.sum()  # type: ignore[attr-defined]
-        return np.ones(int(size), np.bool_)
+        return np.ones(sum(list_choice_sizes(self.action_space)), np.bool_)
 
     def _convert_state(self, state: Any, episode_start: Any, num: int) -> tuple[Tensor | None, Tensor | None]:
         initial = self.policy.initial_state(num)
@@ -240,12 +244,12 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
             predictor = _load_actor(spec, _find_spaces(spec, env, environment), model.tensors)
         except ValueError as error:
             raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
-        _check_bounds(found, model, predictor.policy.model_description)
+        _compare_spaces(found, model, predictor.policy.model_description, env)
         return predictor
     predictor, target = _build(spec, env, environment)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
-    _check_bounds(found, model, target.schema.description)
+    _compare_spaces(found, model, target.schema.description, env)
     target.load(model.tensors)
     return predictor
 
@@ -255,9 +259,9 @@ def _load_run(
 ) -> Predictor | TrainerPredictor:
     predictor, target = _build(plan.spec, env, environment)
     (players.load_best if best else players.load_newest)(target, run_dir, plan)
-    final = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
-    if final.is_file():
-        _check_bounds(final, model_file.load_model(final), target.schema.description)
+    files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
+    if (file := next(filter(Path.is_file, files), None)) is not None:
+        _compare_spaces(file, model_file.load_model(file), target.schema.description, env)
     if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
         return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy))
     return predictor
@@ -320,6 +324,22 @@ def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
         raise CheckpointError(f"{path} holds an invalid spec: {error.problems[0]}") from error
 
 
-def _check_bounds(path: Path, model: model_file.Model, here: ModelDescription) -> None:
-    if model.description is not None:
-        model_file.check_action_bounds(os.fspath(path), model.description, here)
+def _compare_spaces(path: Path, model: model_file.Model, here: ModelDescription, env: Any) -> None:
+    """Refuse other action bounds than the model's, and warn of other observations, which may still suit it."""
+    if (there := model.description) is None:
+        return
+    model_file.check_action_bounds(os.fspath(path), there, here)
+    if there.observations is None or here.observations is None:
+        return
+    # Under these conventions, the training had the unlimited bounds of a bypassed NormalizeObservation.
+    compares_bounds = env is not None and model.conventions < UNWRAPPED
+    if difference := describe_difference(there.observations, here.observations, compares_bounds=compares_bounds):
+        wrappers = ", ".join(
+            safe_json.text(each, "id") for each in safe_json.items(model.spec, "environment", "wrappers")
+        )
+        remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
+        warnings.warn(
+            f"gala.load: the environment's observations are not those of the training, so the actions may be wrong: "
+            f"{difference}; {remedy}",
+            stacklevel=2,
+        )

@@ -25,6 +25,7 @@ from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
 from gala_worker.environments.creation.readiness import allow_waiting
+from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner import Learner
 from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
@@ -191,5 +192,8 @@ class Worker:
 
 def _without_subprocesses(plan: RunPlan) -> RunPlan:
     """Return the plan with all simulators in the learner's process. The run's files keep the original."""
-    environment = plan.spec.environment.in_sync_mode().model_copy(update={"independent": False, "processes": None})
+    asked = plan.spec.environment
+    if asked.num_processes == asked.simulators > 1 and not is_native_atari(asked):
+        debugging.warn_of_shared_process(asked.simulators)
+    environment = asked.in_sync_mode().model_copy(update={"independent": False, "processes": None})
     return replace(plan, spec=plan.spec.model_copy(update={"environment": environment}))

@@ -18,6 +18,7 @@ from gala.api.user_code import UserCode
 from gala.errors import Problem, SpecError, UsageError
 from gala.pickled import code_file
 from gala.spec.parsing import loader
+from gala.spec.parsing.stable_baselines3 import suggest_setting
 from gala.spec.run import MAX_GENERATE_NAME
 from gala.support import safe_json
 
@@ -33,6 +34,8 @@ class Document:
     """The paths of the fields that were set explicitly, rather than by a file."""
     files: dict[str, bytes]
     """Files for the run's folder, by name."""
+    objects: Mapping[str, object]
+    """The caller's classes and functions that these files hold copies of, by their names there."""
 
 
 def build_document(
@@ -62,14 +65,14 @@ def build_document(
         code.replace_objects(data["spec"])
     if inherited and code.is_pickled:
         raise UsageError(f"{caller}: {file} names pickled classes; pass either all of them again or none")
-    data = loader.override(_to_json(data, ""), overrides)
+    data = loader.override(_to_json(data, "", spec=safe_json.mapping(data, "spec")), overrides)
     if isinstance(metadata := data.get("metadata", {}), dict):
         if name is not None:
             data["metadata"] = {**metadata, "name": name}
         elif file is None and not metadata.keys() & {"name", "generateName"}:
             data["metadata"] = {**metadata, "generateName": _build_name_prefix(data)}
     asked += tuple(override.partition("=")[0].strip() for override in overrides)
-    return Document(data=data, asked=asked, files=inherited or code.build_files())
+    return Document(data=data, asked=asked, files=inherited or code.build_files(), objects=code.objects)
 
 
 def _convert_source(source: object, caller: str) -> dict[str, Any]:
@@ -125,21 +128,26 @@ def _list_paths(document: Mapping[str, Any]) -> Iterator[str]:
     return (f"spec.{key}" for key in safe_json.mapping(document, "spec"))
 
 
-def _to_json(value: Any, path: str, depth: int = 0) -> Any:
-    """Return a copy with lists for tuples, strings for paths, and Python's numbers for NumPy's."""
+def _to_json(value: Any, path: str, depth: int = 0, *, spec: Mapping[str, Any]) -> Any:
+    """Return a copy with lists for tuples, strings for paths, and plain numbers. `spec` serves the errors."""
     if depth > loader.MAX_DEPTH:
         raise SpecError([Problem(path=path[:80], message=f"is nested deeper than {loader.MAX_DEPTH} levels")])
     if isinstance(value, Mapping):
-        return {key: _to_json(item, f"{path}.{key}".lstrip("."), depth + 1) for key, item in value.items()}
+        return {key: _to_json(item, f"{path}.{key}".lstrip("."), depth + 1, spec=spec) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_to_json(item, f"{path}[{index}]", depth + 1) for index, item in enumerate(value)]
+        return [_to_json(item, f"{path}[{index}]", depth + 1, spec=spec) for index, item in enumerate(value)]
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if getattr(value, "shape", None) == () and hasattr(value, "item"):
         return value.item()
     if value is None or isinstance(value, str | int | float):
         return value
-    remedy = "pass a name or a path instead, and create the object in the environment"
+    keys = path.split(".")
+    remedies = (
+        suggest_setting(tuple(keys[:end]), keys[end], safe_json.at(spec, *keys[1 : end + 1]), spec)
+        for end in range(1, len(keys))
+    )
+    remedy = next(filter(None, remedies), "pass a name or a path instead, and create the object in the environment")
     message = f"must be text, a number, a list or a dict, got {type(value).__name__}"
     raise SpecError([Problem(path=path, message=message, remedy=remedy)])
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import html
 import math
 import os
 from pathlib import Path
@@ -10,10 +11,13 @@ from typing import Any
 
 from gala import names, spec
 from gala.api.loading import Model, load
+from gala.display.chart import MAX_POINTS, render_curve
+from gala.display.remarks import format_notice
 from gala.errors import RunError, UsageError
-from gala.report import facts, read
+from gala.report import facts, metrics, read
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import read_live_snapshot, read_snapshot
+from gala.run_folder.summaries import format_evaluation
 
 
 class TrainingRun:
@@ -29,6 +33,22 @@ class TrainingRun:
 
     def __repr__(self) -> str:
         return f"TrainingRun({os.fspath(self.path)!r}, state={self.state!r}, steps={self.steps}, score={self.score})"
+
+    def _repr_html_(self) -> str:
+        """Return the run's state, curve, scores and notices, for a notebook."""
+        run = read.read_thinned_run(self.path)
+        points = metrics.combine_learners(run.learners, metrics.STEPS, metrics.RETURN, MAX_POINTS)
+        evaluations = facts.evaluation_records(run)["greedy"]
+        dots = [(read.get_number(each, metrics.STEPS), read.get_number(each, "meanReturn")) for each in evaluations]
+        lines = [
+            *(f"{mode} actions: {format_evaluation(each)}" for mode, each in facts.get_final_evaluation(run).items()),
+            *(format_notice(notice.message) for notice in facts.read_notices(run)),
+        ]
+        return (
+            f"<div><p><b>{html.escape(self.name)}</b>: {self.state}, {self.steps:,} steps</p>"
+            f"{render_curve([point[:2] for point in points], dots, run.total_steps)}"
+            f"<ul>{''.join(f'<li>{html.escape(line)}</li>' for line in lines)}</ul></div>"
+        )
 
     def __fspath__(self) -> str:
         return os.fspath(self.path)

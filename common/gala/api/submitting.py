@@ -27,6 +27,7 @@ from gala.remote.client import RemoteCluster
 from gala.remote.submit import get_namespace, prepare_document, submit_run
 from gala.remote.summary import RunSummary, summarise_run
 from gala.remote.view import RunView
+from gala.support.arguments import spell_for_python
 from gala.support.safe_json import count
 
 PathLike = str | os.PathLike[str]
@@ -38,6 +39,7 @@ class ClusterRun:
     The handle belongs to one run: it never acts on a later run of the same name. All methods raise GalaError.
     """
 
+    @spell_for_python()
     def __init__(
         self, name: str, *, namespace: str | None = None, context: str | None = None, kubeconfig: PathLike | None = None
     ) -> None:
@@ -119,6 +121,7 @@ class ClusterRun:
         logs.show_logs(self._cluster, self.name, rank=selected, tail=tail, write=lines.append, note=_note)
         return "".join(f"{line}\n" for line in lines)
 
+    @spell_for_python()
     def fetch(self, output: PathLike | None = None, *, force: bool = False) -> TrainingRun:
         """Download what the run has so far, as `gala fetch` does, and return the local run.
 
@@ -157,6 +160,7 @@ class ClusterRun:
             self._callback(self)
 
 
+@spell_for_python()
 def submit(
     source: PathLike | Mapping[str, Any] | spec.GalaRun | None = None,
     /,

@@ -17,9 +17,12 @@ from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
 from gala.errors import RunError, UsageError, require_training
+from gala.pickled import code_file
 from gala.run_folder.rundir import RunDirectory
+from gala.support.arguments import spell_for_python
 
 
+@spell_for_python()
 def train(
     source: str | os.PathLike[str] | Mapping[str, Any] | spec.GalaRun | None = None,
     /,
@@ -43,7 +46,7 @@ def train(
         name: the run's name. A stopped run of this name is resumed. Default: the document's, or else a new one.
         output: the parent folder of run folders.
         force: remove an earlier run of this name and start over.
-        overrides: assignments as for `gala run --set`, such as `spec.learners=8`. They are applied last.
+        overrides: assignments such as `spec.learners=8`. They are applied last.
         progress: show the progress and the scores, in a terminal or a notebook.
         callback: called with the run about once a second. It may end the run with `run.finish()`. If it raises, the
             run is stopped after a checkpoint and the exception propagates.
@@ -76,20 +79,21 @@ def train(
         )
     for warning in list_lost_settings(run.spec, document.files):
         warn(warning)
-    code = local.start(
-        run,
-        output=Path(output),
-        force=force,
-        asked=document.asked,
-        console=None if progress else Console(quiet=True),
-        generated_name=spec.with_generated_name(document.data) is not document.data,
-        environment=build_import_environment(),
-        files=document.files,
-        on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
-        next_steps=False,
-        debug=debug,
-        relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
-    )
+    with code_file.use_originals(document.objects if debug else {}):
+        code = local.start(
+            run,
+            output=Path(output),
+            force=force,
+            asked=document.asked,
+            console=None if progress else Console(quiet=True),
+            generated_name=spec.with_generated_name(document.data) is not document.data,
+            environment=build_import_environment(),
+            files=document.files,
+            on_progress=None if watch is None else lambda _: watch(TrainingRun(directory.path)),
+            next_steps=False,
+            debug=debug,
+            relative_to=Path(source) if isinstance(source, str | os.PathLike) else None,
+        )
     if code == 0:
         return TrainingRun(directory.path)
     received = signal.Signals(code - 128)

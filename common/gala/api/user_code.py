@@ -40,6 +40,11 @@ class UserCode:
         """Whether any object needs the code file."""
         return bool(self._groups)
 
+    @property
+    def objects(self) -> dict[str, object]:
+        """The objects that need the code file, by their names in it."""
+        return {name: target for group in self._groups.values() for name, target in group.items()}
+
     def replace_objects(self, spec: dict[str, Any]) -> None:
         """Replace the sections of `spec` that hold a class or function by copies with its id.
 

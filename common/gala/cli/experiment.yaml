@@ -1,17 +1,17 @@
-# A sweep: three learning rates with three seeds each, on CartPole. It ends by naming the best.
+# A sweep: three learning rates with three seeds each, on CartPole. It ends with their ranking.
 apiVersion: gala.dev/v1alpha1
 kind: GalaExperiment
 metadata:
   name: rates
 spec:
   base:                       # the fields of a GalaRun that all runs share
-    environment: {id: CartPole-v1, simulators: 8}
-    learners: 2
-    totalSteps: 50000
-    hyperparameters: {learningRateSchedule: linear, rmsPropEpsilon: 0.1, rolloutLength: 8, discount: 0.98}
+    algorithm: GALA-PPO
+    environment: {id: CartPole-v1}
+    learners: 1               # --jobs 2 trains two runs at a time
+    totalSteps: 30000
     worker.gpus: 0
   matrix:                     # one run for every combination; any field can be a factor
-    hyperparameters.learningRate: [2.0e-4, 2.0e-3, 2.0e-2]
+    hyperparameters.learningRate: [3.0e-5, 3.0e-4, 3.0e-3]   # the default is 3.0e-4
     seed: [1..3]
 
 # gala experiment experiment.yaml          trains; the same command resumes, also after you add levels or seeds

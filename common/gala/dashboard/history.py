@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import Final, NamedTuple
 
@@ -13,7 +14,7 @@ from gala.display.bottleneck import find_bottleneck
 from gala.formats.run_events import RunEvent
 from gala.report import comparison, metrics
 from gala.report.events import RunEvents
-from gala.report.facts import average_usage, read_notices
+from gala.report.facts import average_usage, evaluation_records, read_notices
 from gala.report.metrics import Point
 from gala.report.read import Run, get_number
 
@@ -22,6 +23,8 @@ MAX_EVENTS: Final = 200
 MAX_LABEL_FIELDS: Final = 3
 _EVALUATED: Final = {metrics.RETURN: "meanReturn", "successRate": "successRate"}
 """The key of an evaluation record that measures the same as a train record's."""
+_SCORES: Final = {"evaluation.greedy": "Greedy evaluation score", "evaluation.sampled": "Sampled evaluation score"}
+"""The titles of the metrics that come from evaluations, by a key that ends with their mode."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -36,6 +39,10 @@ class Setting:
     """The mean and the range over the runs."""
     score: float | None
     sampled_score: float | None
+    rank: int | None = None
+    """Its place among the scored settings of its environment, if there are several."""
+    standing: str = ""
+    """One of `comparison.STANDINGS`' texts."""
 
 
 class Compared(NamedTuple):
@@ -51,8 +58,6 @@ class Comparison:
 
     settings: Sequence[Setting]
     metrics: Mapping[str, str]
-    verdicts: Sequence[Sequence[str]]
-    """`comparison.name_best` for each environment that has a choice."""
 
 
 def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> History:
@@ -68,7 +73,7 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
         evaluations=sorted(mark for mark in scores if math.isfinite(sum(mark)))[:: 1 + len(scores) // MAX_POINTS],
         losses=[Mark(at, loss.rank) for at, loss in zip(places, losses, strict=False)],
         events=account.events[-MAX_EVENTS:][::-1],
-        metrics=metrics.list_metrics(run.learners),
+        metrics=_list_metrics([run]),
         time_shares=bottleneck.shares.to_json() if bottleneck else {},
         bottleneck=str(bottleneck or ""),
     )
@@ -76,8 +81,8 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
 
 def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Comparison:
     """Group the runs by setting, and average the curves and scores of each over its seeds."""
-    settings = []
-    scores: dict[str, list[comparison.Scores]] = {}
+    settings: list[Setting] = []
+    scores: dict[str, dict[int, comparison.Scores]] = {}
     for fields, members in comparison.group_seeds((run, run.detail.settings) for run in runs):
         rows = [run.detail.row for run in members]
         label = ", ".join(f"{path.rpartition('.')[2]} {value or 'unset'}" for path, value in fields.items())
@@ -85,31 +90,59 @@ def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Compariso
             label = rows[0].name + (f" and {len(rows) - 1} more" if rows[1:] else "")
         greedy = [row.score for row in rows if row.score is not None]
         sampled = [row.sampled_score for row in rows if row.sampled_score is not None]
-        scores.setdefault(rows[0].environment, []).append(comparison.Scores(label, greedy, sampled))
+        scores.setdefault(rows[0].environment, {})[len(settings)] = comparison.Scores(label, greedy, sampled)
+        curves = [_build_curve(run.records, metric, x) for run in members if run.records]
         settings.append(
             Setting(
                 label=label,
                 fields=fields,
                 runs=rows,
-                curve=_average([_build_curve(run.records, metric, x) for run in members if run.records]),
+                curve=(_average_scores if metric in _SCORES else _average)(list(filter(None, curves))),
                 score=fmean(greedy) if greedy else None,
                 sampled_score=fmean(sampled) if sampled else None,
             )
         )
-    return Comparison(
-        settings=settings,
-        metrics=metrics.list_metrics(learner for run in runs if run.records for learner in run.records.learners),
-        verdicts=list(filter(None, map(comparison.name_best, scores.values()))),
-    )
+    for by_index in scores.values():
+        for place, standing, ranked in comparison.rank_settings(by_index.values()):
+            index = next(index for index, each in by_index.items() if each is ranked)
+            settings[index] = replace(settings[index], rank=place, standing=comparison.STANDINGS[standing])
+    return Comparison(settings=settings, metrics=_list_metrics([run.records for run in runs if run.records]))
+
+
+def _list_metrics(runs: Sequence[Run]) -> dict[str, str]:
+    """Return the titles of the runs' metrics by key: the training return, the evaluations' scores, and the rest."""
+    modes = {f"evaluation.{mode}" for run in runs for mode, records in evaluation_records(run).items() if records}
+    trained = metrics.list_metrics(learner for run in runs for learner in run.learners)
+    return {metrics.RETURN: ""} | {key: title for key, title in _SCORES.items() if key in modes} | trained
 
 
 def _build_curve(run: Run, metric: str, x: str) -> list[Point]:
-    return [it for it in metrics.combine_learners(run.learners, x, metric, MAX_POINTS) if not math.isnan(it.mean)]
+    if metric not in _SCORES:
+        return [it for it in metrics.combine_learners(run.learners, x, metric, MAX_POINTS) if not math.isnan(it.mean)]
+    # The final model's evaluation has no time.
+    records = (
+        {metrics.SECONDS: run.wall_seconds, **each} for each in evaluation_records(run)[metric.partition(".")[2]]
+    )
+    scores = {get_number(record, x): get_number(record, "meanReturn") for record in records}
+    points = sorted(Point(at, score, score, score) for at, score in scores.items() if math.isfinite(at + score))
+    return points[:: -1 - len(points) // MAX_POINTS][::-1]
+
+
+def _average_scores(seeds: Sequence[Sequence[Point]]) -> list[Point]:
+    """Return the mean and range of evaluations, at those of the shortest curve. The others' are interpolated."""
+
+    def interpolate(curve: Sequence[Point], at: float) -> float:
+        after = min(bisect_left(curve, at, key=lambda point: point.x), len(curve) - 1)
+        left, right = curve[max(0, after - 1)], curve[after]
+        return left.mean + (right.mean - left.mean) * (min(1, (at - left.x) / (right.x - left.x)) if after else 0)
+
+    places = [point.x for point in min(seeds, key=lambda curve: curve[-1].x, default=())]
+    values = [[interpolate(curve, at) for curve in seeds] for at in places]
+    return [Point(at, fmean(each), min(each), max(each)) for at, each in zip(places, values, strict=True)]
 
 
 def _average(seeds: Sequence[Sequence[Point]]) -> list[Point]:
     """Return the mean and range of the curves as far as all of them reach. It would jump where one begins or ends."""
-    seeds = [curve for curve in seeds if curve]
     if not seeds:
         return []
     first = max(curve[0].x for curve in seeds)

@@ -15,6 +15,7 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.padding import Padding
 
+from gala.display.chart import render_curve
 from gala.display.table import RunSnapshot, build_live_view, format_progress_line
 
 LINES_AROUND_ROWS: Final = 8
@@ -78,13 +79,24 @@ class _NotebookView:
 
     def __init__(self) -> None:
         self._handle: Any = None
+        self._returns: dict[int, float] = {}
+        self._total_steps = 0
+
+    def add_point(self, snapshot: RunSnapshot) -> None:
+        """Extend the curve under the view. Points beyond a run that has gone back are dropped."""
+        self._total_steps = snapshot.total_steps
+        while self._returns and next(reversed(self._returns)) > snapshot.global_steps:
+            self._returns.popitem()
+        if snapshot.mean_return is not None:
+            self._returns[snapshot.global_steps] = snapshot.mean_return
 
     def update(self, view: RenderableType) -> None:
-        shown = Padding(view, 0)  # unlike a Group, it has an HTML representation
+        shown = Padding(view, 0)._repr_mimebundle_((), ())  # unlike a Group, it has an HTML representation
+        shown["text/html"] += render_curve(list(self._returns.items()), (), self._total_steps)
         if self._handle is None:
-            self._handle = importlib.import_module("IPython.display").display(shown, display_id=True)
+            self._handle = importlib.import_module("IPython.display").display(shown, raw=True, display_id=True)
         else:
-            self._handle.update(shown)
+            self._handle.update(shown, raw=True)
 
 
 class Display:
@@ -127,6 +139,8 @@ class Display:
 
     def show(self, snapshot: RunSnapshot, *, now: float) -> None:
         """Show a run's state. After the last step, plain lines are printed only for a long evaluation."""
+        if self._notebook is not None:
+            self._notebook.add_point(snapshot)
         is_over = snapshot.global_steps >= snapshot.total_steps and not snapshot.evaluation
         self.draw(
             partial(build_live_view, snapshot), None if is_over else partial(format_progress_line, snapshot), now=now

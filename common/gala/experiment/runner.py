@@ -18,6 +18,7 @@ from rich.console import Console
 
 from gala.display import remarks
 from gala.display.console import Display, print_line
+from gala.display.table import format_columns
 from gala.errors import (
     GalaError,
     LoginError,
@@ -33,9 +34,11 @@ from gala.experiment.matrix import Expansion, PlannedRun
 from gala.experiment.table import build_live_view, format_progress_line
 from gala.formats.experiment_index import RunEntry
 from gala.processes.signals import Interrupts
+from gala.report.comparison import tabulate
 from gala.report.experiment import read_experiment
 from gala.report.read import read_latest
 from gala.run_folder import summaries
+from gala.spec.checks.advice import list_training_advice
 from gala.support.safe_json import count, json_file, text
 
 MAX_NAMED: Final = 5
@@ -142,6 +145,9 @@ class _Runner:
         try:
             with self._interrupts, self._display:
                 self._announce_start()
+                for advice in sorted({line for each in self._queue for line in list_training_advice(each.run.spec)}):
+                    self._remarks.add(notice := remarks.format_notice(advice))
+                    self._display.log(notice)
                 self._loop()
         except BaseException:
             self._backend.kill()
@@ -316,7 +322,7 @@ class _Runner:
         page, reason = summaries.write_report(self._folder.path)
         report = f"  {'report':<15} {summaries.format_path(page) if page else reason}"
         if any(entry.state != "finished" for entry in entries):
-            self._print_best()
+            self._print_rankings()
             print_line(self._console, report)
         if failed:
             head = f"{len(failed)} of {len(entries)} runs have failed, {done} are done; the same command tries again"
@@ -328,16 +334,22 @@ class _Runner:
                 "the same command resumes"
             )
         print_line(self._console, f"{self._index.name}: all {len(entries)} runs are done.")
-        self._print_best()
+        self._print_rankings()
         print_line(self._console, report)
         print_line(self._console, f"  {'figures':<15} {', '.join(self._index.figures)}")
         return 0
 
-    def _print_best(self) -> None:
+    def _print_rankings(self) -> None:
         with contextlib.suppress(UsageError):  # the disk was too full for the index
-            for best, doubt in read_experiment(self._folder.path, read_latest).name_best():
-                print_line(self._console, f"  {'best':<15} {best}")
-                print_line(self._console, f"  {'':<15} {doubt}")
+            for environment, ranks in read_experiment(self._folder.path, read_latest).rank_settings().items():
+                table = (f"  {line}" for line in format_columns(tabulate(ranks)))
+                for line in (
+                    "",
+                    f"  {environment}: final scores, as mean ± standard deviation of the seeds",
+                    *table,
+                    "",
+                ):
+                    print_line(self._console, line)
 
     def _write_index(self) -> None:
         self._last_write = time.monotonic()

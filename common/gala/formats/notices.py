@@ -24,6 +24,8 @@ ENVIRONMENT_ON_GPU: Final = "EnvironmentOnGPU"
 """The kind of notice on which the operator gives the final evaluation a GPU."""
 WAITS_FOR_SIMULATORS: Final = "LearnerWaitsForSimulators"
 """The kind of notice that recommends independent simulators."""
+MLP_IN_TORCH: Final = "MlpRunsInTorch"
+SAMPLED_IS_BETTER: Final = "SampledScoreIsHigher"
 MAX_NOTICES: Final = 16
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64

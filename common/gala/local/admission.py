@@ -27,6 +27,7 @@ from gala.spec import GalaRun, RunSpec, add_name_suffix
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.format.claims import DEPLOYMENT_FIELDS
+from gala.support.arguments import Placeholder, spell_option, spell_override, spell_switch
 from gala.support.cgroups import find_memory_limit
 
 TOTAL_STEPS: Final = "spec.totalSteps"
@@ -70,7 +71,10 @@ def admit(
     directory.recover_interrupted_move()
     if force and not directory.is_empty():
         if not (directory.path / names.RUN_FILE).exists():
-            raise UsageError(f"{directory.path} is not a run directory, --force does not remove it; use another --name")
+            raise UsageError(
+                f"{directory.path} is not a run directory, {spell_switch('force')} does not remove it; use another "
+                f"{spell_option('name')}"
+            )
         with contextlib.suppress(RunError):  # an unreadable record lists no workers
             _kill_orphans(directory, directory.read_record(), grace_seconds)
         directory.set_aside()
@@ -84,24 +88,24 @@ def admit(
         _refuse_immutable_changes(directory, run)  # first, since more steps would not help
     if record.state == "finished" and directory.early_end(run.spec) is not None:
         limits = list_limits(directory.read_planned_spec().model_dump(mode="json", by_alias=True))
-        lifted = ", ".join(f"--set {path}=null" for path in limits)
+        lifted = ", ".join(spell_override(path, None) for path in limits)
         raise UsageError(
             f"run {name} is finished, since {' or '.join(limits)} has ended it early; its results are in "
-            f"{directory.path}; continue training with {lifted} or a higher value, start over with --force "
-            f"(deletes them) or keep both with --name {add_name_suffix(name, '2')}"
+            f"{directory.path}; continue training with {lifted} or a higher value, start over with "
+            f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
         )
     if record.state == "finished" and run.spec.total_steps <= (steps := _planned_steps(directory)):
         raise UsageError(
             f"run {name} is finished, its results are in {directory.path}; "
-            f"continue training with --set {TOTAL_STEPS}=N, N above {steps}, start over with --force (deletes them) or "
-            f"keep both with --name {add_name_suffix(name, '2')}"
+            f"continue training with {spell_override(TOTAL_STEPS, Placeholder('N'))}, N above {steps}, start over with "
+            f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
         )
     _kill_orphans(directory, record, grace_seconds)
     if not (directory.spec_file.exists() or directory.plan_file.exists()):
         if directory.has_results():
             raise UsageError(
                 f"{directory.spec_file} is missing, so the spec of the run's checkpoints is unknown; restore it, "
-                f"use --name {add_name_suffix(name, '2')} for a separate run, or --force to start over"
+                f"use {_spell_other_name(name)} for a separate run, or {spell_switch('force')} to start over"
             )
         directory.clear()  # the previous launcher was killed during startup
         return _admit_new_run(uid)
@@ -122,7 +126,7 @@ def admit(
         if directory.has_models() and not steps:
             raise UsageError(
                 f"run {name} has final models but no checkpoint to resume from; restore one, use "
-                f"--name {add_name_suffix(name, '2')} for a separate run, or --force to start over"
+                f"{_spell_other_name(name)} for a separate run, or {spell_switch('force')} to start over"
             )
         _refuse_fewer_steps(name, changes, asked)
         ends_at = directory.early_end(run.spec) or run.spec.total_steps
@@ -146,7 +150,8 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
     name = run.metadata.name
     if force:
         raise UsageError(
-            f"run {name} is running; stop it with Ctrl-C in its terminal before starting over with --force"
+            f"run {name} is running; stop it with Ctrl-C in its terminal before starting over with "
+            f"{spell_switch('force')}"
         )
     record = directory.read_record()
     if record is None and not directory.is_empty():  # an experiment's launcher has the same lock
@@ -161,14 +166,14 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
     if effective is written and not changes:
         raise UsageError(
             f"run {name} is already running in {directory.path}; change it with --learners N, "
-            f"or start a separate run with --name {add_name_suffix(name, '2')}"
+            f"or start a separate run with {_spell_other_name(name)}"
         )
     if non_live := non_live_changes(changes):
         is_immutable = any(is_within(path, IMMUTABLE) for path in non_live)
         resume = "" if is_immutable else "or stop it with Ctrl-C and resume it with the change, "
         raise UsageError(
             f"run {name} is running and cannot change this on the fly: {describe_changes(non_live)}; repeat the "
-            f"original options, {resume}or use --name {add_name_suffix(name, '2')}"
+            f"original options, {resume}or use {_spell_other_name(name)}"
             + (f"; {suggest_pretrained()}" if is_immutable else "")
         )
     _refuse_fewer_steps(name, changes, asked)
@@ -193,7 +198,14 @@ def with_defaults_of_plan(directory: RunDirectory, run: GalaRun) -> GalaRun:
 
 def foreign_directory_error(directory: RunDirectory) -> UsageError:
     """Return the error for a folder that exists but is not a run directory."""
-    return UsageError(f"{directory.path} exists and is not a run directory; use another --name or --output")
+    return UsageError(
+        f"{directory.path} exists and is not a run directory; use another {spell_option('name')} or "
+        f"{spell_option('output')}"
+    )
+
+
+def _spell_other_name(name: str) -> str:
+    return spell_option("name", add_name_suffix(name, "2"))
 
 
 def _check_processes_fit(spec: RunSpec) -> None:
@@ -208,7 +220,7 @@ def _check_accepts_changes(name: str, record: RunRecord | None) -> None:
     if record.is_ending:
         raise UsageError(
             f"run {name} has finished training and is being evaluated; wait for it, or start a separate run with "
-            f"--name {add_name_suffix(name, '2')}"
+            f"{_spell_other_name(name)}"
         )
     if record.is_stopping:
         raise UsageError(f"run {name} is being stopped; the same command resumes it in a moment")
@@ -235,7 +247,7 @@ def _refuse_immutable_changes(directory: RunDirectory, run: GalaRun) -> None:
         name, model = run.metadata.name, directory.card_file.with_name(names.MODEL_FILE)
         raise UsageError(
             f"run {name} cannot be resumed with changed immutable fields: {describe_changes(frozen)}; "
-            f"undo that, use --name {add_name_suffix(name, '2')} for a separate run, or --force to start over; "
+            f"undo that, use {_spell_other_name(name)} for a separate run, or {spell_switch('force')} to start over; "
             f"{suggest_pretrained(model if model.exists() else '')}"
         )
 
@@ -245,8 +257,8 @@ def _refuse_fewer_steps(name: str, changes: Changes, asked: tuple[str, ...]) -> 
     if after < before and not is_within(TOTAL_STEPS, asked):
         raise UsageError(
             f"run {name} is set to {before:,} steps and the document asks for fewer, which may end it irreversibly: "
-            f"{TOTAL_STEPS} {before} -> {after}; give --set {TOTAL_STEPS}={before} again, or --set "
-            f"{TOTAL_STEPS}={after} if that is what you want"
+            f"{TOTAL_STEPS} {before} -> {after}; give {spell_override(TOTAL_STEPS, before)} again, or "
+            f"{spell_override(TOTAL_STEPS, after)} if that is what you want"
         )
 
 

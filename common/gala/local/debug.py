@@ -41,7 +41,9 @@ def shrink(run: GalaRun) -> GalaRun:
 class InProcessWorker(GuardedProcess):
     """A worker that counts as running from its creation, and works during the call of `run`."""
 
-    def __init__(self, environment: Mapping[str, str], log: Path) -> None:
+    def __init__(self, environment: Mapping[str, str], log: Path, *, for_ring: bool = False) -> None:
+        """`for_ring`: the document asks for several learners, whose kind of update this one makes."""
+        self._for_ring = for_ring
         self._environment, self._directory = environment, choose_directory(environment, log.parent)
         self._code: int | None = None
         self._is_terminated = False
@@ -60,7 +62,8 @@ class InProcessWorker(GuardedProcess):
         code = 1
         try:
             with _enter(self._environment, self._directory), self._stop_on_signals(interrupts):
-                code = EXIT_COMPLETE if run_worker(self._on_created, on_tick) else 128 + signal.SIGTERM
+                is_done = run_worker(self._on_created, on_tick, for_ring=self._for_ring)
+                code = EXIT_COMPLETE if is_done else 128 + signal.SIGTERM
         except bdb.BdbQuit:
             interrupts.received.append(signal.SIGINT)
             code = 128 + signal.SIGINT

@@ -31,6 +31,8 @@ from gala.processes import trackers
 from gala.processes.supervisor import SupervisorTimeouts
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
+from gala.spec.checks.advice import list_training_advice
+from gala.support.arguments import spell_option, spell_override, spell_switch
 
 
 def start(
@@ -86,16 +88,19 @@ def start(
             raise foreign_directory_error(directory)
     if not directory.acquire():
         if debug:
-            raise UsageError(f"--debug: run {run.metadata.name} is running; stop it, or use another --name")
+            raise UsageError(
+                f"{spell_switch('debug')}: run {run.metadata.name} is running; stop it, or use another "
+                f"{spell_option('name')}"
+            )
         print_line(console, amend(directory, with_defaults_of_plan(directory, run), force=force, asked=asked))
         return 0
-    stored = None
+    stored, advice, is_ring = None, list_training_advice(run.spec), run.spec.learners > 1
     try:
         with _remove_if_unused(directory):
             if run.spec.run_policy.suspend:
                 raise UsageError(
                     "spec.runPolicy.suspend: is true, so there is nothing to start; "
-                    "add --set spec.runPolicy.suspend=false"
+                    f"add {spell_override('spec.runPolicy.suspend', False)}"
                 )
             packed = code.prepare_local(run, relative_to, files=files, echo=partial(print_line, console))
             run = packed.run
@@ -124,6 +129,8 @@ def start(
             files={**(files or {}), **packed.files},
             stored=stored,
             debug=debug,
+            debugs_ring=debug and is_ring,
+            advice=() if admission.resumed else advice,
         )
         return launcher.run_to_end()
     except CallbackError as error:
@@ -168,7 +175,7 @@ class Launcher(LaunchOptions):
                 return session.interrupts.exit_code
             try:
                 preparation.announce_start(session)
-                session.monitor.show_remarks(map(remarks.format_notice, warnings))
+                session.monitor.show_remarks(map(remarks.format_notice, [*self.advice, *warnings]))
                 return completion.conclude(session, WatchLoop(session).run())
             except OSError as error:
                 completion.shut_down(session)

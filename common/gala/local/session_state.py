@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import queue
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -86,6 +86,9 @@ class LaunchOptions:
     files: Mapping[str, bytes] = field(default_factory=dict)
     stored: StoredRun | None = None
     debug: bool = False
+    debugs_ring: bool = False
+    advice: Sequence[str] = ()
+    """Notices about the document, for a new run."""
 
 
 class Session:
@@ -210,7 +213,7 @@ class Session:
         environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.options.environment))
         log = self.directory.learner(learner.rank) / names.LOG_FILE
         if self.options.debug and learner.rank == find_rank(self.run.spec):
-            return InProcessWorker(environment, log)
+            return InProcessWorker(environment, log, for_ring=self.options.debugs_ring)
         return WorkerProcess(self.options.commands.worker, environment, log, fork_server=self.fork_server)
 
     def build_environment(self, rank: int) -> dict[str, str]:

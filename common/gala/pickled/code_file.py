@@ -6,12 +6,15 @@ line, `gala-code/1 Python 3.11`, followed by a pickled list of (names, pickled d
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import hashlib
+import io
 import json
 import os
 import pickle
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -28,6 +31,7 @@ ENV_CODE_FILE: Final = "GALA_CODE_FILE"
 ENV_CODE_DIRECTORY: Final = "GALA_CODE_DIR"
 """The folder of the run's bundle (`gala.code`), which brings the file to a pod."""
 _PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+_originals: dict[str, object] = {}
 
 
 def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType] = ()) -> bytes:
@@ -86,11 +90,24 @@ def select(run_dir: Path, spec: Mapping[str, Any]) -> None:
         os.environ[ENV_CODE_FILE] = os.fspath(file)
 
 
+@contextlib.contextmanager
+def use_originals(objects: Mapping[str, object]) -> Iterator[None]:
+    """Make `find_object` return the caller's own `objects` inside the context. Only they have source for a debugger."""
+    _originals.update(objects)
+    try:
+        yield
+    finally:
+        for name in objects:
+            del _originals[name]
+
+
 def find_object(name: str) -> object | None:
     """Return an object of the current run's file, or None if there is no such file or object.
 
     Raises: SimulatorError if the file cannot be unpickled.
     """
+    if name in _originals and names.ENV_OUTPUT_DIR in os.environ:
+        return _originals[name]
     candidates = [Path(folder, FILE) for folder in [os.environ.get(names.ENV_OUTPUT_DIR)] if folder]
     candidates += [Path(file) for file in [os.environ.get(ENV_CODE_FILE)] if file]
     candidates += [Path(folder, FILE) for folder in [os.environ.get(ENV_CODE_DIRECTORY)] if folder]
@@ -104,17 +121,36 @@ def find_object(name: str) -> object | None:
     if python != _PYTHON:  # bytecode of another version can crash the interpreter
         raise SimulatorError(f"{file} holds code for {python[:20]}, and this is {_PYTHON}; use that version")
     try:
-        return next((_unpickle(group)[name] for held, group in pickle.loads(content) if name in held), None)
+        digest = hashlib.sha256(content).hexdigest()
+        return next((_unpickle(group, digest)[name] for held, group in pickle.loads(content) if name in held), None)
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
 @functools.lru_cache(maxsize=4)
-def _unpickle(group: bytes) -> dict[str, object]:
+def _unpickle(group: bytes, digest: str) -> dict[str, object]:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    objects: dict[str, object] = pickle.loads(group)
+    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest).load()
     return objects
+
+
+class _Unpickler(pickle.Unpickler):
+    """Creates the classes of one file apart from those that it was made from.
+
+    cloudpickle gives a class an id. In the process that pickled it, it finds the original by that id, and replaces its
+    methods with copies whose globals are frozen. The ids therefore get the file's digest, which its groups share.
+    """
+
+    def __init__(self, file: io.BytesIO, digest: str) -> None:
+        super().__init__(file)
+        self._digest = digest
+
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        if not (module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum")):
+            return found
+        return lambda *parts: found(*parts[:-2], parts[-2] and f"{parts[-2]}-{self._digest}", parts[-1])
 
 
 def _read(file: Path) -> bytes:

@@ -17,6 +17,7 @@ from gala.errors import (
     UnreachableError,
     UsageError,
 )
+from gala.support.arguments import spell_option
 from gala.support.safe_json import items, json_object, mapping
 
 NOT_INSTALLED: Final = (
@@ -40,7 +41,9 @@ def translate_error(code: int, reason: str, body: str | None) -> GalaError:
         case 0:
             return UnreachableError(f"the cluster is unreachable: {_one_line(reason)}")
         case 401:
-            return LoginError("the cluster rejected the credentials (401); log in again, or choose another --context")
+            return LoginError(
+                f"the cluster rejected the credentials (401); log in again, or choose another {spell_option('context')}"
+            )
         case 403:
             return ForbiddenError(f"permission denied by the cluster: {message}")
         case 404 if details.get("name"):

@@ -36,6 +36,7 @@ from gala.errors import (
 )
 from gala.remote.api_errors import translate_error
 from gala.remote.login import PluginLogin
+from gala.support.arguments import spell_option
 from gala.support.safe_json import items, mapping, text
 
 UNREACHABLE_SECONDS: Final = 300.0
@@ -125,7 +126,7 @@ class RemoteCluster:
             )
         if not found:
             subject = f"{files} is a folder" if any(path.is_dir() for path in paths) else f"there is no {files}"
-            raise UsageError(f"no cluster is configured: {subject}; name a file with --kubeconfig")
+            raise UsageError(f"no cluster is configured: {subject}; name a file with {spell_option('kubeconfig')}")
         try:
             # `load_kube_config` would require a valid current context even when another one is requested.
             merged = KubeConfigMerger(files)
@@ -421,7 +422,7 @@ def _match_kubectl(loader: Any, configuration: Any) -> None:
         # With an extra package the client could send API requests, but not forward ports, so fetching would fail.
         raise UsageError(
             f"the proxy for {configuration.host} is a SOCKS proxy, which gala does not support; "
-            "run `kubectl proxy`, and choose a --context whose cluster has the server http://127.0.0.1:8001"
+            f"run `kubectl proxy`, and choose a {spell_option('context')} whose cluster has the server http://127.0.0.1:8001"
         )
 
 

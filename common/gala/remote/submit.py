@@ -20,9 +20,11 @@ from gala.remote import code
 from gala.remote.availability import check_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.view import RunView
+from gala.spec.checks.advice import describe_default_algorithm
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.code import identify
 from gala.spec.parsing import loader
+from gala.support.arguments import spell_option, spell_switch
 from gala.support.safe_json import at, count
 
 T = TypeVar("T")
@@ -127,6 +129,8 @@ def submit_run(
         echo(f"warning: if {replaced.storage_uri} holds checkpoints, the new run continues from them")
     where = f"in namespace {cluster.namespace}"
     if before is None:
+        if warning := describe_default_algorithm(spec.parse(body).spec):  # the API server has filled it in
+            echo(f"warning: {warning}")
         return after, f"{name} submitted {where}"
     if before.refusal or _resumes_before_suspended(before, after):
         _check_verdict(cluster, after)
@@ -198,8 +202,8 @@ def _check_replacement(cluster: RemoteCluster, old: RunView, body: Mapping[str, 
     """Raise SpecError or UsageError if the run that is to replace `old` would be refused, resume, or lack code."""
     if _has_stored_progress(old) and _shares_storage(old, body):
         raise UsageError(
-            f"--force cannot start {old.name} over: it never deletes what is stored in {old.storage_uri}; "
-            + _advise_on_stored_run(cluster, old)
+            f"{spell_switch('force')} cannot start {old.name} over: it never deletes what is stored in "
+            f"{old.storage_uri}; " + _advise_on_stored_run(cluster, old)
         )
     kept = code.find_section(old)
     names_kept = (
@@ -207,8 +211,8 @@ def _check_replacement(cluster: RemoteCluster, old: RunView, body: Mapping[str, 
     )
     if names_kept or (kept is not None and code.list_missing_modules(body)):
         raise UsageError(
-            f"--force would delete the code of run {old.name} and ship none; submit from the folder with the code, "
-            "and without spec.code.bundle"
+            f"{spell_switch('force')} would delete the code of run {old.name} and ship none; submit from the folder "
+            "with the code, and without spec.code.bundle"
         )
     # Under its own name the document would be checked as an update, which may not change the immutable fields.
     other = {**body["metadata"], "name": spec.add_name_suffix(old.name, secrets.token_hex(3))}
@@ -308,13 +312,18 @@ def _reject_if_ended(cluster: RemoteCluster, run: RunView) -> None:
         return
     availability = check_availability(cluster, run)
     model = availability.describe(run, datetime.now(UTC), cluster.cli_flags)
-    other_name = f"--name {spec.add_name_suffix(run.name, '2')}"
+    other_name = spell_option("name", spec.add_name_suffix(run.name, "2"))
     if _has_stored_progress(run):
         advice = f"{model}; {_advise_on_stored_run(cluster, run)}"
     elif availability.is_fetchable:
-        advice = f"its results are kept: {model}; start over with --force (removes them) or keep both with {other_name}"
+        advice = (
+            f"its results are kept: {model}; start over with {spell_switch('force')} (removes them) or keep both "
+            f"with {other_name}"
+        )
     else:
-        advice = f"{model}; start over with --force (deletes the run) or submit another with {other_name}"
+        advice = (
+            f"{model}; start over with {spell_switch('force')} (deletes the run) or submit another with {other_name}"
+        )
     raise UsageError(f"run {run.name} has ended ({run.state}), {advice}")
 
 
@@ -331,8 +340,9 @@ def _shares_storage(run: RunView, body: Mapping[str, Any]) -> bool:
 
 def _advise_on_stored_run(cluster: RemoteCluster, run: RunView) -> str:
     return (
-        f"start over with --name {spec.add_name_suffix(run.name, '2')}; or, to continue from the storage, run `kubectl "
-        f"delete galarun {run.name}{cluster.cli_flags}` and submit again (if it is finished, with more totalSteps)"
+        f"start over with {spell_option('name', spec.add_name_suffix(run.name, '2'))}; or, to continue from the "
+        f"storage, run `kubectl delete galarun {run.name}{cluster.cli_flags}` and submit again (if it is finished, "
+        "with more totalSteps)"
     )
 
 
@@ -350,7 +360,10 @@ def _check_update(cluster: RemoteCluster, run: RunView, body: Mapping[str, Any])
     if new is None:
         return
     other_name = spec.add_name_suffix(run.name, "2")
-    remedy = f"change it back, start over with --force, or submit another run with --name {other_name}"
+    remedy = (
+        f"change it back, start over with {spell_switch('force')}, or submit another run with "
+        f"{spell_option('name', other_name)}"
+    )
     remedy += f"; {suggest_pretrained()}"
     problems = [
         Problem(path=path, message=f"is immutable, and differs from that of run {run.name}", remedy=remedy)

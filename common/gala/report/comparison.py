@@ -1,4 +1,4 @@
-"""Compares runs by their settings: groups the seeds of each, and names the best. Pure, and without numpy."""
+"""Compares runs by their settings: groups the seeds of each, and ranks them. Pure, and without numpy."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 import math
 import statistics
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from gala.scores import format_score
 
@@ -16,7 +16,15 @@ _IGNORED: Final = ("seed", "runPolicy.", "storage.", "tracking.")
 """Runs that differ only in these fields repeat one setting."""
 _STUDENT_T: Final = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23)
 """The 97.5th percentile of Student's t, for 1 to 10 degrees of freedom."""
-MAX_NAMED: Final = 3
+
+Standing = Literal["best", "level", "sampled", "lower"]
+STANDINGS: Final[Mapping[Standing, str]] = {
+    "best": "best",
+    "level": "too close to tell",
+    "sampled": "lower only when sampled",
+    "lower": "lower",
+}
+"""How a setting compares with the best by the variation of their seeds, in words."""
 
 
 class Scores(NamedTuple):
@@ -26,11 +34,14 @@ class Scores(NamedTuple):
     greedy: Sequence[float]
     sampled: Sequence[float]
 
-    def describe(self) -> str:
-        """Return `greedy 1.00, sampled 0.68 over 2 seeds`."""
-        means = {"greedy": self.greedy, "sampled": self.sampled} if self.sampled else {"score": self.greedy}
-        shown = ", ".join(f"{mode} {format_score(statistics.fmean(values))}" for mode, values in means.items())
-        return f"{shown} over {len(self.greedy)} seeds" if len(self.greedy) > 1 else f"{shown} with 1 seed"
+
+class Rank(NamedTuple):
+    """A setting's place among those of its environment."""
+
+    place: int
+    """From 1."""
+    standing: Standing
+    scores: Scores
 
 
 def flatten(spec: Mapping[str, Any]) -> dict[str, str]:
@@ -59,28 +70,39 @@ def group_seeds(runs: Iterable[tuple[_Run, Mapping[str, str]]]) -> list[tuple[di
     return list(zip(shown, groups.values(), strict=True))
 
 
-def name_best(settings: Iterable[Scores]) -> list[str]:
-    """Return a clause that names the best setting of one environment, and one on the doubts; nothing without a choice.
+def rank_settings(settings: Iterable[Scores]) -> list[Rank]:
+    """Rank the scored settings of one environment by their mean greedy score, and then the sampled one.
 
-    The best has the highest mean greedy score, and among equals the highest sampled one.
+    The result is empty if there are fewer than two.
     """
     ranked = sorted(
         (each for each in settings if each.greedy),
         key=lambda each: (-statistics.fmean(each.greedy), -statistics.fmean(each.sampled or [-math.inf])),
     )
-    if len(ranked) < 2:
-        return []
-    best, *others = ranked
-    tied = [each for each in others if not _is_higher(best.greedy, each.greedy)]
-    rivals = [each.label for each in tied if not _is_higher(best.sampled, each.sampled)]
-    if rivals:
-        more = [f"{len(rivals) - MAX_NAMED} more"] if len(rivals) > MAX_NAMED else []
-        doubt = f"the seeds cannot tell it from {' or '.join([*rivals[:MAX_NAMED], *more])}; add seeds"
-    elif tied:
-        doubt = f"only its sampled score tells it from {'the next' if len(tied) == 1 else f'the next {len(tied)}'}"
-    else:
-        doubt = "its lead is more than the seeds' variation"
-    return [f"{best.label}: {best.describe()}", doubt]
+
+    def compare(other: Scores) -> Standing:
+        if other is ranked[0]:
+            return "best"
+        if _is_higher(ranked[0].greedy, other.greedy):
+            return "lower"
+        return "sampled" if _is_higher(ranked[0].sampled, other.sampled) else "level"
+
+    return [Rank(place, compare(each), each) for place, each in enumerate(ranked, 1)] if ranked[1:] else []
+
+
+def tabulate(ranks: Sequence[Rank]) -> list[tuple[str, ...]]:
+    """Return the headings, and a row for each setting with the mean and standard deviation over its seeds."""
+
+    def summarise(values: Sequence[float]) -> str:
+        return (
+            format_score(statistics.fmean(values), statistics.stdev(values) if values[1:] else None) if values else ""
+        )
+
+    rows = [
+        (str(place), label, summarise(greedy), summarise(sampled), str(len(greedy)), STANDINGS[standing])
+        for place, standing, (label, greedy, sampled) in ranks
+    ]
+    return [("rank", "setting", "greedy", "sampled", "seeds", "against the best"), *rows]
 
 
 def _is_higher(first: Sequence[float], second: Sequence[float]) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 from gala.errors import UsageError
 from gala.formats.experiment_index import INDEX_FILE
 from gala.report.clock import load_run
-from gala.report.comparison import Scores, flatten, group_seeds, name_best
+from gala.report.comparison import Rank, Scores, flatten, group_seeds, rank_settings
 from gala.report.facts import get_final_evaluation
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.support.safe_json import items, json_file, mapping, text
@@ -96,9 +96,9 @@ class Experiment:
         """Return the runs of one environment."""
         return tuple(entry for entry in self.entries if entry.environment == environment)
 
-    def name_best(self) -> list[list[str]]:
-        """Return `comparison.name_best` of the finished runs, for each environment that has several settings."""
-        verdicts = []
+    def rank_settings(self) -> dict[str, list[Rank]]:
+        """Rank the settings of the finished runs, for each environment that has several."""
+        rankings = {}
         for environment in self.environments:
             finished = [(it, it.run) for it in self.get_entries(environment) if it.run and it.state == "finished"]
             settings = []
@@ -110,10 +110,12 @@ class Experiment:
                     [get_number(final, mode, "meanReturn") for final in finals if mode in final]
                     for mode in ("greedy", "sampled")
                 )
-                label = ", ".join(f"{factor} {level}" for factor, level in shared if factor != "seed")
+                label = ", ".join(
+                    f"{factor} {level}" for factor, level in shared if factor not in ("seed", "environment")
+                )
                 settings.append(Scores(label or members[0][0].name, greedy, sampled))
-            verdicts.append(name_best(settings))
-        return list(filter(None, verdicts))
+            rankings[environment] = rank_settings(settings)
+        return {environment: ranks for environment, ranks in rankings.items() if ranks}
 
 
 def read_experiment(directory: Path, read: Callable[[Path], Run] = load_run) -> Experiment:

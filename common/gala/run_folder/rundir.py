@@ -24,6 +24,7 @@ from gala.errors import MAX_SHOWN_VALUE, RunError, SpecError, UsageError
 from gala.plan import RunPlan
 from gala.spec.parsing import loader
 from gala.support import atomic, locks, safe_json
+from gala.support.arguments import spell_option, spell_switch
 
 State = Literal["running", "suspended", "stopped", "finished", "failed"]
 
@@ -137,7 +138,7 @@ class RunDirectory:
             lock = (self.path / names.LOCK_FILE).open("ab")
         except OSError as error:
             raise UsageError(
-                f"cannot write to {self.path}: {error.strerror}; choose another folder with --output"
+                f"cannot write to {self.path}: {error.strerror}; choose another folder with {spell_option('output')}"
             ) from error
         try:
             if not locks.try_lock(lock):
@@ -147,7 +148,7 @@ class RunDirectory:
             lock.close()
             raise UsageError(
                 f"cannot lock {self.path / names.LOCK_FILE}: {error.strerror}; choose a folder of another file system "
-                "with --output"
+                f"with {spell_option('output')}"
             ) from error
         self._lock = lock
         with contextlib.suppress(OSError):
@@ -300,7 +301,7 @@ class RunDirectory:
         except OSError as error:
             raise RunError(f"{path} cannot be read: {error.strerror or error}") from error
         except (ValueError, KeyError, TypeError, RecursionError) as error:
-            raise RunError(f"{path} is damaged ({error}); start over with --force") from error
+            raise RunError(f"{path} is damaged ({error}); start over with {spell_switch('force')}") from error
 
     def write_record(self, record: RunRecord) -> None:
         atomic.replace(self.path / names.RUN_FILE, record.to_json().encode())

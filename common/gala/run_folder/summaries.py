@@ -17,6 +17,7 @@ from gala.formats import worker_status
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, add_name_suffix
 from gala.storage import run_uri
+from gala.support.arguments import is_python
 from gala.support.cores import available_cores
 from gala.support.safe_json import count, items, json_file, mapping, number, text
 
@@ -108,6 +109,8 @@ def build_run_command(directory: RunDirectory, *options: str, source: Path | Non
 
 def build_resume_command(directory: RunDirectory, run: GalaRun, is_same: bool) -> str:
     """Return the command that resumes the run. `is_same`: the original command neither undoes a change nor restarts."""
+    if is_python():
+        return f"gala.train with name={directory.path.name!r} and without force"
     if is_same:
         return "the same command"
     return build_run_command(
@@ -122,7 +125,7 @@ def format_results(directory: RunDirectory, report: tuple[Path | None, str]) -> 
     card = json_file(directory.card_file)
     results = {mode: result for mode, result in mapping(card, "evaluation").items() if isinstance(result, dict)}
     lines = [
-        f"  {'final score' if _is_trainer_score(result) else mode + ' policy':<15} {_format_score(result)}"
+        f"  {'final score' if _is_trainer_score(result) else mode + ' policy':<15} {format_evaluation(result)}"
         for mode, result in results.items()
     ]
     if unscored := describe_missing_score(card):
@@ -161,7 +164,7 @@ def _format_best(directory: RunDirectory) -> list[str]:
     model = directory.path / names.BEST_DIRECTORY / names.MODEL_FILE
     evaluation = mapping(best, "evaluation")
     at = f"at {count(best, 'globalSteps') or 0:,} steps"
-    return [f"  {'best model':<15} {_format_score(evaluation)}, {at}: {format_path(model)}"]
+    return [f"  {'best model':<15} {format_evaluation(evaluation)}, {at}: {format_path(model)}"]
 
 
 def _format_skipped(directory: RunDirectory, learners: int) -> list[str]:
@@ -232,7 +235,8 @@ def _is_trainer_score(result: Mapping[str, Any]) -> bool:
     return result.get("meanEpisodeSteps", 0) is None
 
 
-def _format_score(result: Mapping[str, Any]) -> str:
+def format_evaluation(result: Mapping[str, Any]) -> str:
+    """Return an evaluation record in one line, such as `mean return 18.0 ± 2.4 over 5 episodes`."""
     mean = number(result, "meanReturn")
     if mean is None and _is_trainer_score(result):
         return "unknown: the trainer's evaluate() returned no finite number"

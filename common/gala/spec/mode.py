@@ -25,6 +25,8 @@ class Traits:
     """Whether the simulators are emulator threads, which cannot move to processes."""
     is_debugged: bool = False
     """Whether a debugger keeps all simulators in the learner's process."""
+    stands_for_ring: bool = False
+    """Whether this learner is debugged alone in place of a ring, whose update it then makes."""
     takes_index: bool = False
     """Whether the environment is told its simulator's index, from which it may choose its task."""
 
@@ -63,7 +65,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
     window = wants.window or bool(asks_window or environment.independent)
     independent = bool(environment.independent) or (window and wants.independent)
     marks = Marks(window and not obstacles, independent and not obstacles)
-    applies = is_ring or bool(environment.independent)
+    applies = is_ring or traits.stands_for_ring or bool(environment.independent)
     no_processes = _find_process_obstacle(traits)
     rolls, steps_alone = marks.window and applies, marks.independent and applies and not no_processes
 

@@ -6,6 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
+from gala.report.comparison import tabulate
 from gala.report.experiment import Experiment, RunEntry
 from gala.report.page import render_document
 from gala.report.render import markup
@@ -32,6 +33,10 @@ def render_body(experiment: Experiment, sections: Sequence[FigureSection]) -> st
         for section in sections
         if section.table is not None
     )
+    for environment, ranks in reversed(experiment.rank_settings().items()):
+        head, *rows = tabulate(ranks)
+        ranking = markup.render_table(map(str.capitalize, head), rows)
+        tables = f"<section><h3>Ranking, {escape(environment)}</h3>{ranking}</section>{tables}"
     return f'{_render_header(experiment)}<section class="plots">{drawn}</section>{tables}{_render_runs(experiment)}'
 
 
@@ -56,7 +61,6 @@ def _render_header(experiment: Experiment) -> str:
     scale = {"full": "", "small": "small-scale version", "toy": "toy size: a smoke test, not a result"}
     what += [text] if (text := scale.get(experiment.scale, f"scale {experiment.scale}")) else []
     description = f'<p class="when">{escape(experiment.description)}</p>' if experiment.description else ""
-    description += "".join(f'<p class="when">Best: {escape("; ".join(it))}.</p>' for it in experiment.name_best())
     done = sum(entry.has_ended for entry in experiment.entries)
     share = done / len(experiment.entries) if experiment.entries else 0.0
     label = f"{done} of {format_plural(len(experiment.entries), 'run')} have ended"

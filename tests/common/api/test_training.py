@@ -76,7 +76,10 @@ def test_a_notebook_trains_its_own_class_is_interrupted_and_resumes(execute, tmp
     assert "echo resumes" in "".join(message["content"].get("text", "") for message in messages)
     kinds = [message["msg_type"] for message in messages]
     assert kinds.count("display_data") == 1  # one table, updated in place
-    assert "update_display_data" in kinds
+    *_, last = (each["content"]["data"] for each in messages if each["msg_type"] == "update_display_data")
+    assert last["text/html"].index("per second") < last["text/html"].index("<polyline")
+    [result] = (each["content"]["data"] for each in execute("run")[1] if each["msg_type"] == "execute_result")
+    assert all(part in result["text/html"] for part in ("<polyline", "<circle", "sampled actions", "2.00 ± 0.00"))
     run = gala.TrainingRun(tmp_path / "runs/echo")
     assert (run.state, run.score, run.evaluations[-1]["meanReturn"]) == ("finished", 2.0, 2.0)
     assert run.metrics[-1]["globalSteps"] == run.steps >= total

@@ -95,15 +95,14 @@ def test_a_local_run_loses_a_learner_goes_on_and_ends_with_a_report_and_a_video(
         page.wait_for_function("() => document.querySelector('#video img')?.naturalWidth > 0")
 
 
-def test_a_sweep_of_six_runs_names_its_best_setting_and_is_compared(tmp_path: Path) -> None:
+def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
     folder, entries = tmp_path / "runs/rates", []
     for rate, seed in itertools.product([0.001, 0.01, 0.1], [1, 2]):
         run = SyntheticRun(folder, f"rate-{rate}-{seed}", learners=2, seconds=50, seed=seed, environment="CartPole-v1")
         run.write("galarun.yaml", yaml.safe_dump({"spec": {**run.spec, "hyperparameters": {"learningRate": rate}}}))
         entries.append({"name": run.directory.name, "state": "finished", "factors": {"rate": rate, "seed": seed}})
     (folder / "experiment.json").write_text(json.dumps({"runs": entries}))
-    [(best, _)] = read_experiment(folder).name_best()
-    scores = re.fullmatch(r"rate (\S+: greedy .*, sampled .* 2 seeds)", best)[1]
+    [ranks] = read_experiment(folder).rank_settings().values()
     SyntheticRun(tmp_path / "runs", "other", learners=1, seconds=20)
     with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page:
         expect(page.locator("td.name")).to_have_count(7)
@@ -119,10 +118,12 @@ def test_a_sweep_of_six_runs_names_its_best_setting_and_is_compared(tmp_path: Pa
         page.get_by_label("Select experiment rates").check()
         page.get_by_role("button", name="Compare 6 runs").click()
 
-        expect(page.locator("#differences th").nth(1)).to_have_text("hyperparameters.learningRate")
-        cells = [row.split("\t")[1:3] for row in page.locator("#differences tbody tr").all_inner_texts()]
-        assert sorted(cells) == [["0.001", "2"], ["0.01", "2"], ["0.1", "2"]]
-        expect(page.locator(".banner")).to_contain_text(scores)
+        expect(page.locator("#differences th").nth(2)).to_have_text("hyperparameters.learningRate")
+        rows = [row.split("\t") for row in page.locator("#differences tbody tr").all_inner_texts()]
+        assert [(row[0], f"rate {row[2]}", row[3]) for row in rows] == [(str(n), it.label, "2") for n, _, it in ranks]
+        assert rows[0][6] == "Best"
+        page.get_by_label("Metric").select_option("evaluation.greedy")
+        expect(page.get_by_role("img", name="Greedy evaluation score")).to_be_visible()
         page.get_by_label("Metric").select_option("entropy")
         expect(page.get_by_role("img", name="Entropy")).to_be_visible()
         expect(page.locator("#plot .u-series:visible")).to_have_count(4)
@@ -200,3 +201,11 @@ def test_with_only_the_cluster_extra_every_view_works_by_keyboard_and_text_stays
             page.get_by_role("link", name="Runs").press("Enter")
             expect(page.get_by_role("region", name="Cluster")).to_contain_text("Cluster unreachable")
             expect(page.get_by_role("region", name="This machine")).to_contain_text("Succeeded")
+
+
+def test_the_dashboard_has_the_reports_colours() -> None:
+    package = Path(__file__).parents[3] / "common/gala"
+    report, dashboard = ((package / name).read_text() for name in ("report/page.css", "dashboard/static/style.css"))
+    colours = re.findall(r"--series-\d: (#\w+)", report)
+    pairs = re.findall(r"--series-\d: light-dark\((#\w+), (#\w+)\)", dashboard)
+    assert pairs == list(zip(colours[:8], colours[8:16], strict=True))

@@ -1,28 +1,32 @@
-"""The best setting of a sweep, and whether its seeds can show that."""
+"""The ranking of a sweep's settings, and whether their seeds can show a difference."""
 
 import pytest
 
-from gala.report.comparison import Scores, name_best
+from gala.report.comparison import Scores, rank_settings, tabulate
 
 
 @pytest.mark.parametrize(
-    ("best", "other", "doubt"),
+    ("best", "other", "standing"),
     [
-        (([10, 11], [9, 9]), ([1, 2], [9, 9]), "its lead"),
-        (([10, 14], [9, 12]), ([8, 11], [7, 10]), "cannot tell it from other"),
-        (([10], [9]), ([1], [0]), "cannot tell it from other"),
-        (([1, 1], [0.66, 0.70]), ([1, 1], [-1.4, -1.46]), "only its sampled score"),
-        (([5, 5], []), ([4, 4], []), "its lead"),
+        (([10, 11], [9, 9]), ([1, 2], [9, 9]), "lower"),
+        (([10, 14], [9, 12]), ([8, 11], [7, 10]), "level"),
+        (([10], [9]), ([1], [0]), "level"),
+        (([1, 1], [0.66, 0.70]), ([1, 1], [-1.4, -1.46]), "sampled"),
+        (([5, 5], []), ([4, 4], []), "lower"),
         # Welch's t is 2.9 and 2.7 with four degrees of freedom, for which the critical value is 2.78.
-        (([2.37, 3.37, 4.37], []), ([0, 1, 2], []), "its lead"),
-        (([2.2, 3.2, 4.2], []), ([0, 1, 2], []), "cannot tell"),
+        (([2.37, 3.37, 4.37], []), ([0, 1, 2], []), "lower"),
+        (([2.2, 3.2, 4.2], []), ([0, 1, 2], []), "level"),
     ],
 )
-def test_the_best_is_named_with_the_doubts_about_it(best, other, doubt):
-    named, doubts = name_best([Scores("other", *other), Scores("unscored", [], []), Scores("best", *best)])
-    assert named.startswith("best: ")
-    assert ("sampled" in named, doubt in doubts) == (bool(best[1]), True)
+def test_a_setting_is_lower_only_if_the_seeds_show_it(best, other, standing):
+    ranks = rank_settings([Scores("other", *other), Scores("unscored", [], []), Scores("best", *best)])
+    assert [(*each[:2], each.scores.label) for each in ranks] == [(1, "best", "best"), (2, standing, "other")]
+
+
+def test_the_table_has_each_settings_mean_and_deviation():
+    _, first, second = tabulate(rank_settings([Scores("low", [10], []), Scores("high", [20, 40], [30, 30])]))
+    assert (first[:5], second[:5]) == (("1", "high", "30.0 ± 14.1", "30.0 ± 0.0", "2"), ("2", "low", "10.0", "", "1"))
 
 
 def test_one_setting_is_no_choice():
-    assert name_best([Scores("only", [1, 2], [1, 2]), Scores("unscored", [], [])]) == []
+    assert rank_settings([Scores("only", [1, 2], [1, 2]), Scores("unscored", [], [])]) == []

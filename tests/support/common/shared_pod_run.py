@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-EXAMPLE = Path(__file__).parents[3] / "examples/cluster/cartpole.yaml"
+EXAMPLE = Path(__file__).parents[3] / "examples/cartpole-a2c.yaml"
 ENDLESS = 10**12
 """The total steps under which `paced.Paced` slows the simulators down."""
 UNPACED = ENDLESS - 1
@@ -20,7 +20,10 @@ def build_run(learners: int, per_pod: int, **worker: Any) -> dict[str, Any]:
     """Return an endless, paced run with the example's hyperparameters and one GPU a pod."""
     run = yaml.safe_load(EXAMPLE.read_text())
     run["metadata"]["name"] = "pole"
+    del run["spec"]["gossip"]
     run["spec"] |= {
+        "algorithm": "GALA-A2C",
+        "checkpoint": {"everySteps": 100_000, "volume": {"size": "1Gi"}},
         "environment": {"id": "CartPole-v1", "simulators": 4, "wrappers": [{"id": "paced:Paced"}]},
         "learners": learners,
         "totalSteps": ENDLESS,

@@ -38,9 +38,10 @@ def document(name: str, environment: dict[str, Any] | None, **spec: Any) -> dict
 @pytest.mark.fresh_interpreters
 @pytest.mark.smoke
 def test_three_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRun]) -> None:
-    run = live_run(
-        yaml.safe_load((EXAMPLES / "cartpole.yaml").read_text()), "--set", "spec.evaluation.stopAtReturn=475"
-    )
+    example = yaml.safe_load((EXAMPLES / "cartpole-a2c.yaml").read_text())
+    example["spec"] |= {"algorithm": "GALA-A2C", "learners": 3, "totalSteps": 200_000}
+    example["spec"]["evaluation"] |= {"everySteps": 50_000, "stopAtReturn": 475}
+    run = live_run(example)
     assert run.process.wait() == 0, run.log.read_text()
     card = run.card()
     assert sorted(card["averaged"]) == [0, 1, 2]

@@ -16,7 +16,7 @@ from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.config import WorkerConfig
 from gala_worker.evaluation import agreement
-from gala_worker.evaluation.agreement import KIND, LastEpisodes, disagrees
+from gala_worker.evaluation.agreement import KIND, LastEpisodes, check_modes, disagrees
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.finalize import finalize
 from gala_worker.worker import Worker
@@ -130,3 +130,22 @@ def test_a_run_reports_that_its_simulators_have_drifted_from_the_evaluations(tmp
 )
 def test_a_run_that_agrees_or_has_another_task_on_purpose_has_no_notice(tmp_path, kwargs, fields) -> None:
     assert KIND not in train_and_finalize(tmp_path, kwargs, **fields)
+
+
+@pytest.mark.parametrize(
+    ("greedy", "sampled", "is_told"),
+    [
+        ([1] + [0] * 9, [0.85] * 10, True),
+        ([20, 18, -2, 17, 2], [18, 17, 19, 20, 16], True),
+        ([500] * 10, [300] * 10, False),
+        ([90] * 10, [100] * 10, False),
+        ([0, 0, 0, 1, 1], [0, 0, 1, 1, 1], False),
+        ([0], [1], False),
+    ],
+)
+def test_a_much_better_sampled_score_is_told_with_the_way_to_play_it(greedy, sampled, is_told):
+    results = (
+        EvaluationResult(environment_id="e", mode=mode, returns=tuple(returns), episode_steps=(1,) * len(returns))
+        for mode, returns in (("greedy", greedy), ("sampled", sampled))
+    )
+    assert ["deterministic=False" in notice.message for notice in check_modes(*results)] == [True] * is_told

@@ -10,6 +10,7 @@ import torch
 from gymnasium import spaces
 
 from gala.spec import Policy
+from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
@@ -30,6 +31,19 @@ def test_only_the_feed_forward_built_in_mlp_in_float32_is_supported() -> None:
     frozen = make()
     frozen.policy_head.requires_grad_(False)
     assert not is_supported(frozen, torch.float32)
+
+
+@pytest.mark.parametrize("masked", [False, True])
+def test_a_dict_with_small_images_runs_in_numpy(masked: bool) -> None:
+    images = {"grid": spaces.Box(0, 255, (7, 7, 3), np.uint8), "depth": spaces.Box(0, 9, (10, 10, 1), np.float32)}
+    space = spaces.Dict(direction=spaces.Discrete(4), **images, seed=1)
+    adapter = SpaceAdapter(space, spaces.Discrete(3), masked=masked)
+    policy = make(adapter.observation_space, network="mlp")
+    rows = torch.from_numpy(adapter.convert_input([space.sample() for _ in range(5)], [1, 0, 1] if masked else None)[0])
+    policy.observe(rows)
+    (cache := ActivationCache(policy, 1, 5)).begin()
+    assert cache.numpy_mlp is not None
+    torch.testing.assert_close(cache.act(rows, torch.ones(5, dtype=torch.bool)).parameters, policy(rows).parameters)
 
 
 def test_acting_follows_parameters_and_statistics_that_are_moved_or_changed() -> None:

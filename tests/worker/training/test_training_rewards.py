@@ -9,7 +9,12 @@ import torch
 
 from gala.errors import SimulatorError
 from gala.spec import RunSpec
+from gala_worker.callbacks import Transitions
 from gala_worker.training.callbacks import Callbacks
+
+
+def make_transitions():
+    return Transitions(*[torch.ones(2, dtype=torch.bool)] * 4)
 
 
 @pytest.fixture
@@ -39,14 +44,14 @@ def test_each_callback_gets_the_rewards_of_the_one_before(start):
     callbacks = start(
         lambda rewards: rewards + torch.ones(1, requires_grad=True), lambda rewards: 3 * np.array(rewards.tolist())
     )
-    rewards = callbacks.compute_rewards(None, torch.tensor([0.0, 1.0]))
+    rewards = callbacks.compute_rewards(make_transitions(), torch.tensor([0.0, 1.0]))
     assert (rewards.tolist(), rewards.dtype, start.notices) == ([3, 6], torch.float32, [])
 
 
 @pytest.mark.parametrize(("function", "found"), [(lambda rewards: rewards[:, None], "[2, 1]"), (print, "NoneType")])
 def test_rewards_of_another_shape_are_refused(start, function, found):
     with pytest.raises(SimulatorError) as refusal:
-        start(function).compute_rewards(None, torch.zeros(2))
+        start(function).compute_rewards(make_transitions(), torch.zeros(2))
     assert all(part in str(refusal.value) for part in ("spec.callbacks[0]", "training_rewards", "[2]", found))
 
 

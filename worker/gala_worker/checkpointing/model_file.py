@@ -8,6 +8,7 @@ would see different inputs without them.
 
 The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
 `network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
+gala-model/3 adds `observations`: null, or their layout (`environments.spaces.layout`).
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ from gala_worker.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
 
-FORMAT: Final = "gala-model/2"
+FORMAT: Final = "gala-model/3"
+SECOND_FORMAT: Final = "gala-model/2"
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
 MAX_SHOWN_BOUNDS: Final = 6
@@ -126,6 +128,7 @@ def save_model(
         "conventions": json.dumps(spec.environment.conventions),
         "network": json.dumps(dict(description.network)),
         "actionBounds": json.dumps(_serialise_bounds(description)),
+        "observations": json.dumps(description.observations),
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     atomic.replace(path, safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata))
@@ -209,8 +212,8 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name != FORMAT:
-        raise CheckpointError(f"{path} is of format {name}, this GALA reads {ORIGINAL_FORMAT} and {FORMAT}; upgrade it")
+    if name not in (SECOND_FORMAT, FORMAT):
+        raise CheckpointError(f"{path} is of format {name}, this GALA reads {ORIGINAL_FORMAT} to {FORMAT}; upgrade it")
     version = int(metadata["conventions"])
     if not conventions.ORIGINAL <= version <= conventions.LATEST:
         known = f"{conventions.ORIGINAL} to {conventions.LATEST}"
@@ -222,10 +225,12 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
     if metadata["format"] == ORIGINAL_FORMAT:
         return None
     network = safe_json.json_object(metadata["network"]) or {}
+    observations = safe_json.items(json.loads(metadata.get("observations", "null"))) or None
     if (bounds := json.loads(metadata["actionBounds"])) is None:
-        return ModelDescription(network=network)
+        return ModelDescription(network=network, observations=observations)
     return ModelDescription(
         network=network,
+        observations=observations,
         action_low=tuple(-math.inf if bound is None else float(bound) for bound in bounds["low"]),
         action_high=tuple(math.inf if bound is None else float(bound) for bound in bounds["high"]),
     )

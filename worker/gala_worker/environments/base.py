@@ -57,6 +57,9 @@ class Transition:
     lost: Flags | None = None
     """bool `[B]`: the simulator has failed, so the step was not made and its episode is cut off; None if none has.
     These rows are `terminated`, `starts` and not `valid`. The learner bootstraps from the observation before."""
+    last_observations: Mapping[int, Observations] | None = None
+    """With `keeps_last`, the usable last observations of the episodes that ended, by row, as the environment gave them.
+    `observations` may have a new episode's there, or a stand-in for a terminal one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +86,8 @@ class Simulators(Protocol):
     """The space of one simulator's observations as `step` returns them: an image `[C, H, W]`, a float32 vector `[N]`,
     several of these as bytes (`packing.PackedSpace`), or any of these with an action mask (`packing.MaskedSpace`)."""
     action_space: gymnasium.Space[Any]
-    """The space of one simulator's actions as `step` takes them: Discrete or MultiDiscrete from 0, MultiBinary, or a
-    one-dimensional float32 Box."""
+    """The space of one simulator's actions as `step` takes them: Discrete or MultiDiscrete from 0, MultiBinary, a
+    one-dimensional float32 Box, or an `actions.MixedSpace` of these."""
     environment_action_space: gymnasium.Space[Any]
     """The environment's original action space, for using a policy without these simulators. It may not start at 0."""
     max_episode_steps: int | None

@@ -171,7 +171,8 @@ def sample_actions(simulators: Simulators, rng: np.random.Generator) -> Any:
     space.seed(int(rng.integers(2**31)))
     actions = space.sample()
     if np.issubdtype(actions.dtype, np.floating):  # bounds such as 1e6 stand for "no limit", and a policy starts near 0
-        actions = np.where(np.abs(actions) > 100, rng.normal(size=actions.shape), actions).astype(actions.dtype)
+        near_zero = rng.normal(size=actions.shape).clip(space.low, space.high)  # type: ignore[attr-defined]
+        actions = np.where(np.abs(actions) > 100, near_zero, actions).astype(actions.dtype)
     return actions
 
 

@@ -26,6 +26,7 @@ def make_simulators(
     raw: bool = False,
     batch_size: int | None = None,
     resets_at_once: bool = False,
+    keeps_last: bool = False,
 ) -> Simulators:
     """Create `num` simulators of the environment. Call `reset` before the first step.
 
@@ -42,6 +43,7 @@ def make_simulators(
         batch_size: replaces `num` if the environment turns out to hold all its simulators in one instance.
         resets_at_once: restart episodes within their last step. Batched NEXT_STEP environments and games do so only
             when all their episodes end together, and Atari games never.
+        keeps_last: fill `Transition.last_observations`. Atari games do not, since their rows are never replaced.
 
     Raises:
         SimulatorError: the id or ROM is unknown, the environment rejects a keyword argument, or no policy supports its
@@ -61,4 +63,5 @@ def make_simulators(
         raw=raw,
         batch_size=batch_size,
         resets_at_once=resets_at_once,
+        keeps_last=keeps_last,
     )

@@ -24,7 +24,7 @@ from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.attributes import call_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
-from gala_worker.environments.creation.batched import FINAL_KEY, SafeVectorEnv
+from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
 from gala_worker.environments.creation.native import NativeEnv
 from gala_worker.environments.creation.normalisers import read_normalisers
@@ -37,10 +37,11 @@ from gala_worker.environments.creation.registry import (
 )
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
-from gala_worker.environments.spaces.adapters import Adapter, SpaceAdapter
+from gala_worker.environments.spaces.actions import Adapter
+from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
-from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, to_host, upload
+from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system import stop_signals
 from gala_worker.system.user_modules import disable_jax_preallocation
 
@@ -72,12 +73,13 @@ class VectorSimulators:
         raw: bool = False,
         batch_size: int | None = None,
         resets_at_once: bool = False,
+        keeps_last: bool = False,
     ) -> None:
         """Create the environments. If their actions can be masked, also reset them to see whether they give masks.
 
         Args:
             seed: for the global RNGs and that reset. A first `reset` with the same seed takes its episodes over.
-            first_index, raw, batch_size, resets_at_once: see `factory.make_simulators`.
+            first_index, raw, batch_size, resets_at_once, keeps_last: see `factory.make_simulators`.
         """
         self._id, self._raw = environment.id, raw
         self._env: VectorEnv[Any, Any, Any] | None = None
@@ -108,6 +110,9 @@ class VectorSimulators:
         """Whether one instance holds all simulators."""
         if isinstance(env, SerialVectorEnv):
             env.resets_at_once = resets_at_once
+        if isinstance(env, SafeVectorEnv | SerialVectorEnv):
+            env.keeps_last = keeps_last
+        self._last_adapter = self.adapter.copy() if keeps_last else None
         self._resets_at_once = isinstance(env, SafeVectorEnv | SerialVectorEnv) and env.resets_at_once
         self._skips_dummy_steps = resets_at_once and not self._resets_at_once
         self._device_adapter: DeviceAdapter | None = None
@@ -159,14 +164,18 @@ class VectorSimulators:
         terminated, truncated, rows = step.terminated.copy(), step.truncated.copy(), step.observations
         final = rows[upload(np.flatnonzero(truncated), device) if (device := find_device(rows)) else truncated]
         first = self._step_once(actions).observations
-        return Transition(first, step.rewards, terminated, truncated, step.valid, self._all, True, final)
+        flags = terminated, truncated, step.valid, self._all
+        return Transition(first, step.rewards, *flags, True, final, last_observations=step.last_observations)
 
     def _step_once(self, actions: Any) -> Transition:
         results = self._require_env().step(actions)
         stop_signals.protect(SIGNAL_SECONDS)
-        if self._resets_at_once:
-            return self._finish_same_step(*results)
-        return (self._finish_games_step if GAMES_KEY in results[-1] else self._finish_step)(*results)
+        finish = self._finish_games_step if GAMES_KEY in results[-1] else self._finish_step
+        step = (self._finish_same_step if self._resets_at_once else finish)(*results)
+        if self._last_adapter is not None and len(rows := np.flatnonzero(step.terminated | step.truncated)):
+            last = results[-1].get(LAST_KEY) if self._resets_at_once else _select_rows(results[0], rows)
+            step.last_observations = {} if last is None else self._last_adapter.convert_last(to_host(last), rows)
+        return step
 
     def list_layers(self) -> list[Any]:
         """Return the vector environment, its instances, and all their wrappers."""
@@ -202,7 +211,7 @@ class VectorSimulators:
         env = self._require_env()
         if not isinstance(env, SafeVectorEnv) or not self.returns_gpu_tensors:
             return False
-        if DeviceAdapter.supports(self.adapter.observation_space):
+        if DeviceAdapter.supports(self.adapter.observation_space, env.single_action_space):
             adapter = DeviceAdapter(self._id, self.adapter.observation_space, env.single_action_space)
             with suppress(SimulatorError):  # some entries are no tensors
                 rows = adapter.convert_observations(env.first_observations, self.num_simulators)
@@ -211,7 +220,7 @@ class VectorSimulators:
                     return True
         log.warning(
             "%s: observations and actions are copied to the host and back at every step; they stay on the GPU only "
-            "if all observations are tensors that need no one-hot encoding, and there are no action masks",
+            "if all observations are tensors that need no one-hot encoding, and actions are one tensor without masks",
             self._id,
         )
         return False
@@ -361,3 +370,7 @@ class VectorSimulators:
         if self._env is None:
             raise RuntimeError("these simulators are closed")
         return self._env
+
+
+def _select_rows(batch: Any, rows: npt.NDArray[np.intp]) -> Any:
+    return map_leaves(lambda part: part[rows.tolist()] if hasattr(part, "shape") else None, batch)

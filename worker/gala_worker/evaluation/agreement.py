@@ -15,9 +15,10 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from gala import names
-from gala.formats.notices import Notice
+from gala.formats.notices import SAMPLED_IS_BETTER, Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
+from gala.scores import format_score
 from gala.spec import RunSpec
 from gala.support.safe_json import at, number
 from gala_worker.evaluation.episodes import EvaluationResult
@@ -41,6 +42,10 @@ MAX_UPDATES_PER_EPISODE: Final = 10
 """Longer episodes average over many policies, whose scores can swing widely from one update to the next. The final
 model may then be better than all of them, and as bad as any but the worst `OUTLIER_SHARE`."""
 OUTLIER_SHARE: Final = 0.02
+MIN_COMPARED_EPISODES: Final = 5
+MIN_MODE_GAP: Final = 0.25
+MIN_MODE_ERRORS: Final = 1.5
+"""The lead of the sampled score that gets a notice, as a fraction of the larger score and in standard errors."""
 
 
 class LastEpisodes(NamedTuple):
@@ -103,6 +108,22 @@ def check_final_score(
         f"{training.mean():.4g} ± {training.std():.2g}; likely causes: {'; '.join(causes)}"
     )
     return [Notice(KIND, message)]
+
+
+def check_modes(greedy: EvaluationResult | None, sampled: EvaluationResult | None) -> list[Notice]:
+    """Return a notice if sampled actions score far above greedy ones, which all defaults play."""
+    if greedy is None or sampled is None or min(len(greedy.returns), len(sampled.returns)) < MIN_COMPARED_EPISODES:
+        return []
+    gap, size = sampled.mean_return - greedy.mean_return, max(abs(sampled.mean_return), abs(greedy.mean_return))
+    error = math.sqrt(sum(each.std_return**2 / len(each.returns) for each in (greedy, sampled)))
+    if not gap > max(MIN_MODE_GAP * size, MIN_MODE_ERRORS * error):
+        return []
+    message = (
+        f"the final model scores {format_score(sampled.mean_return)} with sampled actions, but only "
+        f"{format_score(greedy.mean_return)} with greedy ones, which the run's score and the defaults use; play it "
+        "with predict(observation, deterministic=False) or gala evaluate --sampled"
+    )
+    return [Notice(SAMPLED_IS_BETTER, message)]
 
 
 def check_periodic_score(spec: RunSpec, last: LastEpisodes | None, result: EvaluationResult) -> list[Notice]:

@@ -22,6 +22,7 @@ from gala_worker.system.device import choose_compute_type
 
 MIN_EXPLAINED_VARIANCE: Final = 0.2
 MAX_DISAGREEMENT: Final = 0.5
+MIN_RESTORED_SHARE: Final = 0.75
 MAX_DIFFERENCE: Final = {torch.float32: 0.1, torch.bfloat16: 0.3}
 """By compute type. On a GPU, float32 is TF32, with 11 significant bits; bfloat16 has 8."""
 DEADLINE_SECONDS: Final = 900
@@ -45,7 +46,7 @@ def check_case(case: Case, folder: Path, device: torch.device) -> Iterator[Findi
     if not all(finding.passed for finding in (*findings, agreement)):
         return
     # Too few further steps to learn the task again, so the model passes only if the resume has restored it.
-    resumed = _train(case, folder, case.steps + case.steps // 8, gpus=1)
+    resumed = _train(case, folder, trained.card["globalSteps"] + case.steps // 8, gpus=1)
     yield check_resume(trained, resumed, check_learning(case, resumed))
     on_cpu = _train(case, folder, case.steps // 2, gpus=0)
     speeds = _measure_speed(trained), _measure_speed(on_cpu)
@@ -129,7 +130,9 @@ def check_resume(before: Run, after: Run, learning: Finding) -> Finding:
         if event["event"] in ("resumed", "joined") and event["device"].startswith("cuda")
     ]
     steps = min(restored, default=0)
-    passed = len(restored) == len(before.learners) and steps >= before.spec["totalSteps"] and learning.passed
+    # A learner ends with a neighbour that has finished, so its parameters may lack the last updates.
+    is_whole = steps >= MIN_RESTORED_SHARE * before.spec["totalSteps"]
+    passed = len(restored) == len(before.learners) and is_whole and learning.passed
     return Finding("resume", passed, f"{len(restored)} learners from step {steps:,}, then {learning.details}")
 
 

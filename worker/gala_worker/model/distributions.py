@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import gymnasium
@@ -18,6 +18,7 @@ from torch import Generator, Tensor
 from torch.nn import functional
 
 from gala.errors import SimulatorError
+from gala_worker.environments.spaces.actions import MixedSpace
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.scaling import compute_action_scaling
 
@@ -33,8 +34,10 @@ def mask_logits(logits: Tensor, mask: Tensor) -> Tensor:
     """Return float32 logits [..., A] that give no probability and no gradient to actions where bool `mask` is false.
 
     A choice without any legal action has a constant log-probability, and its first action is taken, as in Gymnasium's
-    `sample(mask)`.
+    `sample(mask)`. Parameters beyond the mask's length, those of the other parts of a mixed action, are kept.
     """
+    if (size := mask.shape[-1]) < logits.shape[-1]:
+        return torch.cat((mask_logits(logits[..., :size], mask), logits[..., size:]), -1)
     # The clamp keeps legal actions ahead even if the network has diverged.
     return torch.where(mask, logits.clamp(min=MASKED_LOGIT / 2), MASKED_LOGIT)
 
@@ -320,6 +323,60 @@ class Bernoulli(ActionDistribution):
         return bool(((actions == 0.0) | (actions == 1.0)).all())
 
 
+class Product(ActionDistribution):
+    """Independent distributions side by side. An action is a float32 row with those of all `parts`.
+
+    The parameters are the head's outputs for all parts, and then the log standard deviations of the Gaussian ones.
+    """
+
+    action_dtype = torch.float32
+
+    def __init__(self, parts: Sequence[ActionDistribution]) -> None:
+        self.parts = tuple(parts)
+        self._widths = [math.prod(part.event_shape) for part in parts]
+        self.num_outputs = sum(part.num_outputs for part in parts)
+        self.num_parameters = sum(part.num_parameters for part in parts)
+        self.event_shape = (sum(self._widths),)
+
+    def split(self, parameters: Tensor) -> Iterator[tuple[ActionDistribution, Tensor]]:
+        """Yield each part with its own parameters."""
+        first, first_std = 0, self.num_outputs
+        for part in self.parts:
+            own = parameters[..., first : (first := first + part.num_outputs)]
+            if size := part.num_parameters - part.num_outputs:
+                own = torch.cat((own, parameters[..., first_std : (first_std := first_std + size)]), -1)
+            yield part, own
+
+    def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
+        return self._join([part.sample(own, generator) for part, own in self.split(parameters)], parameters)
+
+    def mode(self, parameters: Tensor) -> Tensor:
+        return self._join([part.mode(own) for part, own in self.split(parameters)], parameters)
+
+    def log_prob(self, parameters: Tensor, actions: Tensor) -> Tensor:
+        pairs = zip(self.split(parameters), self._split_actions(actions), strict=True)
+        return torch.stack([part.log_prob(own, chosen) for (part, own), chosen in pairs]).sum(0)
+
+    def entropy(self, parameters: Tensor) -> Tensor:
+        return torch.stack([part.entropy(own) for part, own in self.split(parameters)]).sum(0)
+
+    def to_space(self, actions: Tensor) -> Tensor:
+        pairs = zip(self.parts, self._split_actions(actions), strict=True)
+        return self._join([part.to_space(own) for part, own in pairs], actions)
+
+    def contains(self, actions: np.ndarray) -> bool:
+        pairs = zip(self.parts, np.split(actions, np.cumsum(self._widths)[:-1], -1), strict=True)
+        return all(part.contains(own) for part, own in pairs)
+
+    def _split_actions(self, actions: Tensor) -> Iterator[Tensor]:
+        for part, own in zip(self.parts, torch.split(actions, self._widths, -1), strict=True):
+            yield own.reshape(*own.shape[:-1], *part.event_shape).to(part.action_dtype)
+
+    @staticmethod
+    def _join(actions: Sequence[Tensor], like: Tensor) -> Tensor:
+        return torch.cat([each.reshape(*like.shape[:-1], -1).to(torch.float32) for each in actions], -1)
+
+
 def make_distribution(space: gymnasium.Space[Any], conventions: int = 2) -> ActionDistribution:
     """Return the distribution for an action space. `conventions` selects the scaling of Box actions.
 
@@ -328,6 +385,8 @@ def make_distribution(space: gymnasium.Space[Any], conventions: int = 2) -> Acti
     """
     if isinstance(space, gymnasium.spaces.Discrete):
         return Categorical(space)
+    if isinstance(space, MixedSpace):
+        return Product([make_distribution(group, conventions) for group in space.groups])
     if isinstance(space, gymnasium.spaces.Box):
         return DiagonalGaussian(space, conventions)
     if isinstance(space, gymnasium.spaces.MultiBinary):

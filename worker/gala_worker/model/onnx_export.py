@@ -6,7 +6,8 @@ Inputs: `observation` as the run's simulators return it, or one named input per 
 key, each entry as the environment gives it; for a masked environment `action_mask`, bool [B, A]; for a recurrent policy
 also `state` [B, H] and `episode_start`. The metadata `inputs` describe them all, as JSON.
 Outputs: `action` in the environment's action space, the tensors of `ActionDistribution.describe_parameters`, `value` in
-the learner's reward units and, for a recurrent policy, `next_state`.
+the learner's reward units and, for a recurrent policy, `next_state`. Dict and Tuple actions have the first ones for
+each part, such as `action/gear` and `logits/gear`.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import SimulatorError, UsageError, describe_exception, describe_installation
+from gala_worker.environments.spaces.actions import list_parts
 from gala_worker.environments.spaces.observations import (
     OneHotEncoder,
     abbreviate_space,
@@ -32,7 +34,7 @@ from gala_worker.environments.spaces.observations import (
     split_image_shape,
 )
 from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
-from gala_worker.model.distributions import make_distribution
+from gala_worker.model.distributions import Product, make_distribution
 from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.policy import ActorCritic
 
@@ -79,11 +81,11 @@ class ExportedPolicy(nn.Module):
         super().__init__()
         self._entries, self._with_value = entries, with_value
         self.policy = policy
-        self._actions = make_distribution(action_space, policy.conventions)
-        described = self._actions.describe_parameters(torch.zeros(1, self._actions.num_parameters))
+        parts = list_parts(action_space)
+        self._suffixes = [f"/{part.name}" if part.keys else "" for part in parts]
+        self._actions = Product([make_distribution(part.space, policy.conventions) for part in parts])
         self.outputs = [
-            "action",
-            *described,
+            *self._describe_actions(torch.zeros(1, self._actions.num_parameters)),
             *(["value"] if with_value else []),
             *(["next_state"] if policy.memory is not None else []),
         ]
@@ -109,10 +111,17 @@ class ExportedPolicy(nn.Module):
             if action_mask is not None:
                 row = torch.cat((row.flatten(1), action_mask.to(row.dtype)), 1)
             output = policy(row, state, episode_start)
-        action = self._actions.to_space(self._actions.mode(output.parameters))
         optional = output.value if self._with_value else None, output.state
-        described = self._actions.describe_parameters(output.parameters).values()
-        return action, *described, *(each for each in optional if each is not None)
+        return *self._describe_actions(output.parameters).values(), *(each for each in optional if each is not None)
+
+    def _describe_actions(self, parameters: Tensor) -> dict[str, Tensor]:
+        """Return the greedy action's parts, and then their distributions' parameters, by the names of the outputs."""
+        actions: dict[str, Tensor] = {}
+        described: dict[str, Tensor] = {}
+        for suffix, (part, own) in zip(self._suffixes, self._actions.split(parameters), strict=True):
+            actions[f"action{suffix}"] = part.to_space(part.mode(own))
+            described |= {name + suffix: tensor for name, tensor in part.describe_parameters(own).items()}
+        return actions | described
 
 
 def _convert_entry(entry: Entry, batch: Tensor) -> Tensor:

@@ -11,13 +11,13 @@ from torch import Tensor, nn
 
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import UNWRAPPED
+from gala_worker.environments.spaces.actions import list_choice_sizes
+from gala_worker.environments.spaces.layout import describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
 from gala_worker.model.distributions import (
     ActionDistribution,
-    Categorical,
     DiagonalGaussian,
-    MultiCategorical,
     StateDependentGaussian,
     make_distribution,
     mask_logits,
@@ -111,11 +111,12 @@ class ActorCritic(nn.Module):
         self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
         critic_size = size if critic_trunk is None else critic_trunk.num_features
         self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
-        if not isinstance(actions, DiagonalGaussian):
+        if not (num_gaussian := actions.num_parameters - actions.num_outputs):
             self.log_std = None
         elif noise_steps is None:
-            self.log_std = nn.Parameter(torch.full((actions.num_outputs,), initial_log_std))
+            self.log_std = nn.Parameter(torch.full((num_gaussian,), initial_log_std))
         else:
+            assert isinstance(actions, DiagonalGaussian)
             self.log_std = nn.Parameter(torch.full((size, actions.num_outputs), initial_log_std))
             self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
         custom = [(prefix, module) for prefix, module in self.named_children() if isinstance(module, CustomTrunk)]
@@ -170,6 +171,10 @@ class ActorCritic(nn.Module):
         return convert_inputs(
             inputs, self.reader, self.trunk.raw_space if isinstance(self.trunk, CustomTrunk) else None
         )
+
+    def extract_privileged(self, observations: Tensor) -> dict[str, Tensor]:
+        """Return a copy [B, ...] of each entry of observations [B, N] that the actor does not see, by its name."""
+        return self.feeds[0].extract_hidden(observations)
 
     def input_vector(self, inputs: Tensor) -> Tensor:
         """Return the vector [..., D] within trunk inputs from `prepare`. Not for image-only observations."""
@@ -245,7 +250,7 @@ class ActorCritic(nn.Module):
                 return self.actions.make_parameters(parameters, features.to(torch.float32))
         if self.log_std is None:
             return parameters
-        return torch.cat((parameters, self.log_std.expand_as(parameters)), -1)
+        return torch.cat((parameters, self.log_std.expand(*parameters.shape[:-1], -1)), -1)
 
     def compute_values(self, features: Tensor) -> Tensor:
         """Return the float32 values [...] for the critic's features [..., H]."""
@@ -341,9 +346,7 @@ def make_policy(
         )
     masked_space = observation_space if isinstance(observation_space, MaskedSpace) else None
     space = observation_space if masked_space is None else masked_space.inner
-    if masked_space is not None and (
-        not isinstance(actions, Categorical | MultiCategorical) or masked_space.mask_size != actions.num_outputs
-    ):
+    if masked_space is not None and masked_space.mask_size != sum(list_choice_sizes(action_space)):
         raise SimulatorError(
             f"an action mask of {masked_space.mask_size} entries does not fit the actions {action_space}; return one "
             "entry for each value of a Discrete or MultiDiscrete action space"
@@ -395,7 +398,9 @@ def make_policy(
     if isinstance(action_space, gymnasium.spaces.Box):
         low, high = (tuple(map(float, bound.flat)) for bound in (action_space.low, action_space.high))
     described = {"name": network, "parameters": model.summary.parameters, "description": model.summary.text}
-    model.model_description = ModelDescription(network=described, action_low=low, action_high=high)
+    model.model_description = ModelDescription(
+        network=described, action_low=low, action_high=high, observations=describe_layout(actor.space)
+    )
     return model
 
 

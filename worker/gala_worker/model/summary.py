@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
+from gala_worker.environments.spaces.actions import MixedSpace
 from gala_worker.environments.spaces.observations import describe_encoding
 from gala_worker.environments.spaces.packing import EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
 from gala_worker.model.scaling import describe_bounds, find_scaled_actions
@@ -45,6 +46,8 @@ def summarise_network(
         notes.append(f"{subject} are flattened, without convolutions")
     if isinstance(observations, MaskedSpace):
         notes.append("action masks are applied")
+    if isinstance(actions, MixedSpace):
+        actions = actions.groups[-1]
     if isinstance(actions, gymnasium.spaces.Box):
         low, high = actions.low, actions.high
         if (is_wide := np.isfinite(low) & np.isfinite(high) & ~find_scaled_actions(low, high, conventions)).any():

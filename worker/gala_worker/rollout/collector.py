@@ -27,7 +27,7 @@ from gala_worker.environments.pool.simulators import PooledSimulators, Rows
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
-from gala_worker.model.transitions import Transitions, select_transitions
+from gala_worker.model.transitions import Outcomes, Transitions, select_transitions
 from gala_worker.rewards import RewardNormalisation
 from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
 from gala_worker.rollout.records import Recording, Rollout, Segment
@@ -74,6 +74,7 @@ class Collector:
         observe: bool = True,
         normalise_rewards: RewardNormalisation | None = None,
         max_reward: float = math.inf,
+        copies_last: bool = False,
         between_steps: Callable[[], None] = lambda: None,
     ) -> None:
         """Reset the simulators. Equal seeds and parameters give equal rollouts.
@@ -85,6 +86,7 @@ class Collector:
                 step, since the scale is still unknown. A later rollout is added at the start of the next one, so that
                 recomputed forward passes use the same statistics as acting did.
             max_reward: `find_bad_data` reports larger rewards, for actors whose rollouts would be rejected.
+            copies_last: record the rows that end an episode as `Outcomes`, for simulators without `keeps_last`.
             between_steps: called before every step. An exception ends the rollout and propagates from `collect`.
         """
         shape = self._shape = (rollout_length, simulators.num_simulators)
@@ -92,7 +94,7 @@ class Collector:
         self.max_episode_steps = simulators.max_episode_steps
         self._clip_rewards, self._normalise_rewards = clip_rewards, normalise_rewards
         self._discount, self._max_reward, self._records = discount, max_reward, record
-        self._between_steps = between_steps
+        self._between_steps, self._copies_last = between_steps, copies_last
         self.after_rollout: Callable[[], None] = lambda: None
         """Called at the end of every rollout, for the run's callbacks."""
         self.while_waiting: Callable[[], None] = lambda: None
@@ -206,6 +208,7 @@ class Collector:
         """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
         self._rewards, self._flags = np.zeros(self._shape, np.float32), np.zeros((3, *self._shape), np.bool_)
         self._shared_ends = 0
+        self._last_observations: dict[int, npt.NDArray[Any]] = {}
         self._idle: Transition | None = None
         self._update_statistics()
         self._actor.begin(is_fixed=is_whole)
@@ -244,6 +247,13 @@ class Collector:
         flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
         if step.lost is not None:
             self._lost.append((t * self._shape[1] + self._columns[rows])[step.lost])
+        last = step.last_observations
+        if self._copies_last:
+            ended = np.flatnonzero(step.terminated | step.truncated).tolist()
+            last = {row: step.observations[row].copy() for row in ended}
+        if last:
+            positions = t * self._shape[1] + self._columns[rows]
+            self._last_observations |= {int(positions[row]): each for row, each in last.items()}
         if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
             final = None if step.final_observations is None else self._upload(step.final_observations)
             state = None if self._actor.state is None else self._actor.state[self._upload(cut)]
@@ -319,7 +329,10 @@ class Collector:
             self._pending_vectors = self._select_vectors(rows, (present & (flags[0] <= starts[1:])).ravel())
         if self._records:
             parameters = self._upload(stored["parameters"][:-1])
-            recording = Recording(torch.as_tensor(observations), self._upload(starts), parameters, first_state)
+            outcomes = Outcomes(self._rewards[:longest].copy(), self._last_observations)
+            recording = Recording(
+                torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes
+            )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
@@ -338,7 +351,8 @@ class Collector:
         rewards, valid = self._rewards[: len(ended)], self._flags[2, : len(ended)]
         if self.training_rewards is not None and recording is not None and len(valid_at := np.flatnonzero(valid)):
             steps = recording.observations, actions, self._upload(ended), self._upload(valid_at)
-            transitions = select_transitions(self._policy, *steps, normalised=False)
+            assert recording.outcomes is not None
+            transitions = select_transitions(self._policy, *steps, recording.outcomes, normalised=False)
             rewards.flat[valid_at] = self.training_rewards(transitions, self._upload(rewards.flat[valid_at])).numpy()
         if self._clip_rewards:
             rewards = np.clip(rewards, -1.0, 1.0)

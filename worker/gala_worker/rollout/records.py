@@ -11,6 +11,7 @@ from torch import Tensor
 
 from gala_worker.environments.base import Flags
 from gala_worker.model.cache.rollout import ActivationCache
+from gala_worker.model.transitions import Outcomes
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,7 @@ class Recording:
     starts: Tensor
     parameters: Tensor
     state: Tensor | None
+    outcomes: Outcomes | None = None
 
 
 @dataclass(frozen=True, slots=True)

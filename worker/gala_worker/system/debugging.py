@@ -15,10 +15,11 @@ from gala.errors import DEBUG_REMEDY
 log = logging.getLogger(__name__)
 
 BREAKPOINT_SKIPPED: Final = "BreakpointSkipped"
-"""The kind of the notice."""
+SHARED_PROCESS: Final = "SimulatorsShareProcess"
+"""The kinds of the notices."""
 MAX_LOCATION_BYTES: Final = 400
 
-_is_active = False
+_is_active = _stands_for_ring = False
 _last_location: mmap.mmap | None = None
 """Shared with the simulators' subprocesses, whose own warnings do not become notices."""
 _reported: set[str] = set()
@@ -29,15 +30,30 @@ def is_active() -> bool:
     return _is_active
 
 
+def stands_for_ring() -> bool:
+    """Return whether that learner's document asks for several, so that it must make their kind of update."""
+    return _stands_for_ring
+
+
 @contextlib.contextmanager
-def activate() -> Iterator[None]:
+def activate(*, for_ring: bool = False) -> Iterator[None]:
     """Make `is_active` true inside the context."""
-    global _is_active
-    _is_active = True
+    global _is_active, _stands_for_ring
+    _is_active, _stands_for_ring = True, for_ring
     try:
         yield
     finally:
-        _is_active = False
+        _is_active = _stands_for_ring = False
+
+
+def warn_of_shared_process(num_simulators: int) -> None:
+    """Tell the user that simulators which would have a process each are in the debugged one."""
+    log.warning(
+        "spec.environment: asks for a process for each simulator, but under the debugger all %d share one; if the"
+        " environment has global state, this run's results are wrong, so set spec.environment.simulators to 1",
+        num_simulators,
+        extra={"notice_kind": SHARED_PROCESS},
+    )
 
 
 def skip_breakpoints() -> None:

@@ -34,6 +34,8 @@ from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.flat import FlatState
+from gala_worker.model import ActorCritic
+from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.observability.notices import Notices
 from gala_worker.rewards import configure_rewards
@@ -52,9 +54,17 @@ log = logging.getLogger(__name__)
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
+MAX_PIXELS_FOR_ONE_THREAD: Final = 256
+"""Up to this size, a second thread gains `SmallCnn` nothing; see benchmarks/results/speed.md."""
 MAX_SMALL_STEP: Final = 2_000_000
 """Parameters times simulators, up to which a step of an MLP is taken to be too small for a GPU. It is an estimate: a
 core needs about as long for that many products as a step's kernel launches and copies take."""
+
+
+def _shows_transitions(spec: RunSpec) -> bool:
+    """Return whether a user's code may get `Transitions`, which have the last observations of episodes."""
+    has_hooks = bool(spec.callbacks) or spec.hyperparameters.auxiliary_coefficient is not None
+    return has_hooks and ALGORITHMS[spec.algorithm].update == "PPO"
 
 
 def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None) -> Simulators:
@@ -62,11 +72,15 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
     environment, num = spec.environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), bool(spec.policy.raw_observations)
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
-    options["resets_at_once"] = ALGORITHMS[spec.algorithm].update == "PPO"
+    options |= {"resets_at_once": ALGORITHMS[spec.algorithm].update == "PPO", "keeps_last": _shows_transitions(spec)}
     if environment.num_processes and not is_native_atari(environment):
         options |= {"on_wait": watch.on_wait, "on_restart": watch.on_restart} if watch else {}
         return PooledSimulators(environment, choose_limits(spec), **options)
     return make_simulators(environment, num, threads=threads, **options)
+
+
+def _is_tiny_cnn(policy: ActorCritic) -> bool:
+    return isinstance(policy.trunk, SmallCnn) and policy.trunk.num_pixels <= MAX_PIXELS_FOR_ONE_THREAD
 
 
 class Agent:
@@ -131,9 +145,10 @@ class Agent:
             sees_images=self.sees_images,
             is_native_atari=is_native_atari(environment),
             is_debugged=debugging.is_active(),
+            stands_for_ring=debugging.stands_for_ring(),
             takes_index=not is_atari(environment.id) and bool(list_indices(environment)),
         )
-        self.threads = choose_threads(threads, images=self.sees_images, device=device)
+        self.threads = choose_threads(threads, images=self.sees_images and not _is_tiny_cnn(policy), device=device)
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
         self.precision = str(compute_type).removeprefix("torch.")
@@ -225,6 +240,7 @@ class Agent:
             record=algorithm.records,
             observe=algorithm.observes,
             max_reward=algorithm.max_reward,
+            copies_last=self.traits.is_native_atari and _shows_transitions(self._spec),
             between_steps=between_steps,
         )
         is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
@@ -248,6 +264,14 @@ class Agent:
         if is_used or not auxiliary.has_auxiliary_loss(self._acting.policy):
             return ""
         return f"{auxiliary.FIELD}: is not set, so {auxiliary.METHOD} is not called; set it, with GALA-PPO or PPO"
+
+    def describe_slow_path(self) -> str:
+        """Return a notice if the built-in MLP runs in torch on a CPU; else ""."""
+        policy = self._acting.policy
+        if type(policy.trunk) is not Mlp or self._device.type != "cpu":
+            return ""
+        obstacle = numpy_mlp.find_obstacle(policy, self._acting.compute_type)
+        return obstacle and f"the mlp runs in torch, two to four times slower than in NumPy, because of {obstacle}"
 
     def make_waiting_check(self, algorithm: Algorithm, notices: Notices, steps: int) -> WaitingCheck | None:
         """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""

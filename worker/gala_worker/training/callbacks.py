@@ -20,13 +20,14 @@ from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.environments import Episode
-from gala_worker.model.transitions import Transitions
+from gala_worker.model.transitions import Transitions, pop_read_fields
 from gala_worker.system.user_modules import import_object
 
 log = logging.getLogger(__name__)
 
 HOOKS: Final = ("on_start", "on_rollout", "on_update", "on_end")
 REWARDS_METHOD: Final = "training_rewards"
+_NEXT_FIELDS: Final = frozenset({"next_observations", "real_next_observations", "ended"})
 STATE_METHODS: Final = ("state_dict", "load_state_dict")
 
 
@@ -90,7 +91,12 @@ class Callbacks:
                     f"{callback.label}: {REWARDS_METHOD} must return a tensor of shape [{len(rewards)}], got {found}; "
                     "return one reward for each transition, such as rewards + bonus"
                 )
-            rewards = torch.as_tensor(result).detach().to(rewards)
+            rewards, read = torch.as_tensor(result).detach().to(rewards), pop_read_fields(transitions)
+            if read & _NEXT_FIELDS == {"next_observations"} and transitions[-1].any():
+                self._notify(
+                    f"{callback.label}: {REWARDS_METHOD} reads next_observations, which repeat the observations where "
+                    "an episode ends, so it never sees a goal or a failure; read real_next_observations instead"
+                )
         return rewards.cpu()
 
     def end(self) -> None:

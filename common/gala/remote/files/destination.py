@@ -18,6 +18,7 @@ from gala.errors import RunError, UsageError, translate_read_errors
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.storage.format import layout
+from gala.support.arguments import spell_option, spell_switch
 from gala.support.safe_json import json_file, mapping
 
 CHECKSUMS_FILE: Final = ".fetched.json"
@@ -36,11 +37,13 @@ def check_destination(directory: RunDirectory, uid: str, *, force: bool) -> None
         if not directory.path.exists() or directory.is_empty():
             return
         if not (directory.path / names.RUN_FILE).exists():
-            remedy = ", --force does not remove it" if force else ""
-            raise UsageError(f"{directory.path} exists and is not a run directory{remedy}; use another --output")
+            remedy = f", {spell_switch('force')} does not remove it" if force else ""
+            raise UsageError(
+                f"{directory.path} exists and is not a run directory{remedy}; use another {spell_option('output')}"
+            )
     if force:
         return
-    remedy = "--force replaces it, --output FOLDER keeps both"
+    remedy = f"{spell_switch('force')} replaces it, {spell_option('output', 'FOLDER')} keeps both"
     record = directory.read_record()
     if record is None or record.uid != uid:
         raise UsageError(f"{directory.path} holds another run; {remedy}")
@@ -149,7 +152,7 @@ def open_destination(path: Path, uid: str, *, force: bool) -> Iterator[Destinati
     directory = RunDirectory(path)
     is_new = not os.path.lexists(directory.path)
     if not directory.acquire():
-        raise UsageError(f"{directory.path} belongs to an active local run; use another --output")
+        raise UsageError(f"{directory.path} belongs to an active local run; use another {spell_option('output')}")
     try:
         directory.recover_interrupted_move()
         check_destination(directory, uid, force=force)

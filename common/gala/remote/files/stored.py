@@ -13,6 +13,7 @@ from gala.errors import GalaError, RunError, UsageError
 from gala.remote.view import RunView
 from gala.run_folder.rundir import RunRecord
 from gala.storage.backend.uri import parse_uri
+from gala.support.arguments import spell_option
 from gala.support.safe_json import json_file, json_object, text
 
 _MODEL_SUFFIX: Final = re.compile(rf"/({names.FINAL_DIRECTORY}|{names.BEST_DIRECTORY})/{re.escape(names.MODEL_FILE)}$")
@@ -34,7 +35,7 @@ def split_run_uri(uri: str) -> tuple[str, str]:
 def check_not_source(uri: str, folder: Path) -> None:
     """Refuse to fetch a file:// run into its own storage. Raises: UsageError."""
     if uri.startswith("file://") and Path("/", parse_uri(uri).path).resolve() == folder.resolve():
-        raise UsageError(f"{folder} is the run's storage itself; choose another --output")
+        raise UsageError(f"{folder} is the run's storage itself; choose another {spell_option('output')}")
 
 
 def read_record(uri: str) -> RunRecord:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from gala import names
-from gala.algorithms import ALGORITHMS
-from gala.spec.defaults import choose_defaults
+from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.spec.defaults import choose_defaults, names_atari_game
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
 from gala.spec.supervision import Supervision
+from gala.support.arguments import spell_fields
+
+MIN_PPO_UPDATES: Final = 10
+MIN_UPDATES: Final = 100
+"""The updates of a learner below which a run gets a warning. Only PPO's have many optimiser steps each."""
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -18,7 +25,7 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
         in_cluster: also warn about work that a cluster can lose. A local run keeps everything in its run folder.
             The caller puts the operator's default storage into `run` first.
     """
-    warnings = []
+    warnings = list_training_advice(run.spec)
     worker = run.spec.worker
     if worker.gpus > (per_pod := min(worker.learners_per_pod or 1, run.spec.learners)):
         warnings.append(
@@ -43,6 +50,40 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             " spec.environment.processes"
         )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
+
+
+def list_training_advice(spec: RunSpec) -> list[str]:
+    """Return the warnings about settings with which a run is unlikely to learn."""
+    warnings = describe_default_algorithm(spec), _describe_few_updates(spec)
+    return list(filter(None, warnings))
+
+
+def describe_default_algorithm(spec: RunSpec) -> str:
+    """Return a warning if the document names no algorithm outside Atari; else "". A stored spec always names one."""
+    if "algorithm" in spec.model_fields_set or names_atari_game(spec.environment.id):
+        return ""
+    better = spell_fields({"algorithm": GALA_PPO})
+    return (
+        f"spec.algorithm: is not set, so the run uses {spec.algorithm}, whose defaults are for Atari; for other tasks"
+        f" use {better} with its own hyperparameters, or name {spec.algorithm} to keep it"
+    )
+
+
+def _describe_few_updates(spec: RunSpec) -> str:
+    traits, hyper = ALGORITHMS[spec.algorithm], spec.hyperparameters
+    if spec.trainer is not None:
+        return ""
+    simulators = max(spec.environment.simulators, hyper.batch_rollouts if traits.update == "V-trace" else 0)
+    size = hyper.rollout_length * simulators * (1 if traits.server_role else spec.learners)
+    least = MIN_PPO_UPDATES if traits.update == "PPO" else MIN_UPDATES
+    if (updates := -(-spec.total_steps // size)) >= least:
+        return ""
+    fewer = "spec.learners, " if spec.learners > 1 and not traits.server_role else ""
+    return (
+        f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
+        f" for most tasks; raise it to {least * size:,} or more, or lower {fewer}spec.environment.simulators or"
+        " spec.hyperparameters.rolloutLength"
+    )
 
 
 def describe_defaults_on_images(spec: RunSpec) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 from gala.algorithms import ALGORITHMS
 from gala.spec import code
 from gala.spec.run import GalaRun, RunSpec, immutable_fields
+from gala.support.arguments import spell_override
 
 PLACEMENT_FIELDS: Final = ("worker.learnersPerPod", "storage.uri")
 """Fields that say where a run's learners and files are. They cannot be added, removed or changed while the run is in a
@@ -40,7 +41,7 @@ def changed_immutable_fields(old: GalaRun, new: GalaRun) -> list[str]:
 
 def suggest_pretrained(model: object = "") -> str:
     """Return the remedy for a refused change that keeps what the run has learnt. `model` is its path, if known."""
-    how = f"--set spec.policy.pretrained={model}" if model else "spec.policy.pretrained"
+    how = spell_override("spec.policy.pretrained", str(model)) if model else "spec.policy.pretrained"
     return f"a new run with the same spaces and network can start from this one's model with {how}"
 
 

@@ -20,6 +20,8 @@ from pydantic_core import ErrorDetails
 from gala.errors import MISSING, Problem
 from gala.spec.base import PATTERN_MESSAGES, Rule, Section, is_nullable
 from gala.spec.parsing.schema import Schema, at, plain
+from gala.spec.parsing.stable_baselines3 import suggest_setting
+from gala.support.safe_json import mapping
 
 FORBIDDEN_POD_FIELDS: Final = {
     **dict.fromkeys(
@@ -95,7 +97,8 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
     if kind == "missing":
         message, remedy, value = "is required", f"add it: {schema.get('description', '')}".rstrip(": ."), MISSING
     elif kind == "extra_forbidden":
-        message, remedy = f"is not a field of {model.__name__}", _suggest_field(model, loc)
+        message = f"is not a field of {model.__name__}"
+        remedy = suggest_setting(loc[:-1], str(loc[-1]), value, mapping(data, "spec")) or _suggest_field(model, loc)
     elif kind == "literal_error":
         options = [str(option) for option in schema.get("enum", [])]
         message = f"must be {options[0]}" if len(options) == 1 else f"must be one of {', '.join(options)}"
@@ -106,6 +109,10 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
     elif kind in _TYPE_MESSAGES:
         message = _TYPE_MESSAGES[kind]
         remedy = _suggest_quoting(value, kind) or remedy
+        if str(value).startswith("lin_") and loc:
+            remedy = suggest_setting(loc[:-1], str(loc[-1]), value, {}) or remedy
+        elif path == "spec.policy" and str(value).endswith("Policy"):
+            remedy = "remove it: the network is chosen by the observations"
     elif kind in _BOUND_MESSAGES:
         text, key = _BOUND_MESSAGES[kind]
         message = text.format(_format_value(context[key]))

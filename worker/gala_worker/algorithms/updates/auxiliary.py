@@ -40,12 +40,14 @@ class AuxiliaryLoss:
             SimulatorError: the result is no differentiable scalar, or the first call fails.
         """
         assert rollout.recording is not None
+        outcomes = rollout.recording.outcomes
+        assert outcomes is not None
         positions = positions[rollout.valid.flatten()[positions]]
         if not len(positions):
             return rollout.rewards.new_zeros(())
         steps = rollout.recording.observations, rollout.actions, rollout.terminated | rollout.truncated
         try:
-            loss = self._method(select_transitions(self._policy, *steps, positions, normalised=True))
+            loss = self._method(select_transitions(self._policy, *steps, positions, outcomes, normalised=True))
         except Exception as error:  # user code
             if self._has_worked:
                 raise

@@ -8,7 +8,7 @@ decides when a view is learned from, but neither what it holds nor how often it 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -19,6 +19,7 @@ from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.credit import Counts, CreditGuard
 from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
+from gala_worker.model.transitions import Outcomes
 from gala_worker.rollout import Recording, Rollout, Segment
 
 MIN_SEGMENTS: Final = 4
@@ -72,10 +73,13 @@ class Window:
         trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
         self._guard, self._shares = CreditGuard(self._length, num_simulators, trace), Shares(num_simulators)
         self._buffers: list[Tensor] = []
-        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next three."""
+        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next five."""
         self._weights, self._acted_at = np.zeros((2, self._capacity * num_simulators))
         """A step's weight, and the mean steps of a simulator when its action was chosen."""
         self._ended = np.zeros(self._capacity * num_simulators, np.bool_)
+        self._raw_rewards = np.zeros(self._capacity * num_simulators, np.float32)
+        self._last_observations: dict[int, npt.NDArray[Any]] = {}
+        self._keeps_outcomes = hyper.auxiliary_coefficient is not None
         self._columns = np.arange(num_simulators)
         self._first, self._ready, self._moved, self._end = np.zeros((4, num_simulators), np.intp)
         """For each simulator, counts of steps: the forgotten, `ready` and `end` of its last view, and all."""
@@ -127,6 +131,12 @@ class Window:
         self._weights[at] = self._shares.weigh(lengths, segment.ended)[t, columns]
         self._acted_at[self._locate(steps + 1, columns)] = self._end.mean()
         self._end = self._end + lengths
+        if self._keeps_outcomes and (outcomes := new.recording.outcomes) is not None:
+            self._raw_rewards[at], last = outcomes.rewards[t, columns], self._last_observations
+            for place in last.keys() & at.tolist():
+                del last[place]
+            places = dict(zip((t * len(lengths) + columns).tolist(), at.tolist(), strict=True))
+            last |= {places[position]: each for position, each in outcomes.last_observations.items()}
 
     def _move(self, end: Counts) -> Counts:
         """Move each simulator's window on to `end`, and return the new `_Views` as one array."""
@@ -160,13 +170,20 @@ class Window:
             terminated=terminated,
             truncated=truncated,
             valid=valid if is_held.all() else valid & self._upload(is_held),
-            recording=Recording(observations, starts, parameters, None),
+            recording=Recording(observations, starts, parameters, None, self._gather_outcomes(at)),
             recent=None if is_recent.all() else self._upload(is_recent),
         )
         # In lockstep a view lasts until the next, and a step is in the views of one rollout.
         uses = self._weights[at] * (fractions * self._to_move[views.end % self._length] * self._epochs / self._length)
         samples = np.flatnonzero(is_held & (steps < views.ready))
         return Contents(rollout, self._upload(samples), uses.ravel()[samples])
+
+    def _gather_outcomes(self, at: Counts) -> Outcomes | None:
+        if not self._keeps_outcomes:
+            return None
+        last, ends = self._last_observations, np.flatnonzero(self._ended[at])
+        places = zip(ends.tolist(), at.ravel()[ends].tolist(), strict=True)
+        return Outcomes(self._raw_rewards[at], {position: last[place] for position, place in places if place in last})
 
     def _locate(self, steps: Counts, columns: Counts) -> Counts:
         return steps % self._capacity * len(self._columns) + columns

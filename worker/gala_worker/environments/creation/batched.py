@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final
 
@@ -29,6 +30,8 @@ from gala_worker.system.seeding import seed_global_rngs
 
 FINAL_KEY: Final = "final_observations"
 """In the infos of a same-step reset: the last observations [K, ...] of the K simulators that met a time limit."""
+LAST_KEY: Final = "last_observations"
+"""Likewise with `keeps_last`, for all episodes that ended."""
 
 
 class SafeVectorEnv(VectorEnv[Any, Any, Any]):
@@ -42,6 +45,7 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         self.num_envs, self.render_mode = env.num_envs, env.render_mode
         self.metadata = {**env.metadata, "autoreset_mode": mode}
         self.resets_at_once = mode is AutoresetMode.SAME_STEP
+        self.keeps_last = False
         self._row_checker = ObservationChecker(self._id, env.single_observation_space)
         report_text_entries(self._id, self._row_checker)
         self.single_observation_space, self.single_action_space = self._row_checker.space, env.single_action_space
@@ -81,7 +85,13 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         if rows := np.flatnonzero(ended).tolist():
             reduced[NUMBERS_KEY] = dict(zip(rows, self._tally.finish(infos, rows, restarted=restarted), strict=True))
             if self.resets_at_once and (cut := truncated & ~terminated).any():
-                reduced[FINAL_KEY] = self._read_final_observations(infos, cut, ended, on_device)
+                final = reduced[FINAL_KEY] = self._read_final_observations(infos, cut, ended, on_device)
+                if final is None and not self._has_warned:
+                    self._has_warned = True
+                    warn_of_missing_final_observation(self._id)
+            if self.resets_at_once and self.keeps_last:
+                with suppress(SimulatorError):  # a terminal observation may be anything
+                    reduced[LAST_KEY] = self._read_final_observations(infos, ended, ended, on_device)
         return observations, rewards, terminated, truncated, reduced
 
     def render(self) -> Any:
@@ -148,9 +158,6 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
             rows = [to_host(select_row(space, final, index)) for index in indices.tolist()]
         if rows and not any(row is None for row in rows):
             return stack_rows(self.single_observation_space, [self._row_checker.conform(row) for row in rows])
-        if not self._has_warned:
-            self._has_warned = True
-            warn_of_missing_final_observation(self._id)
         return None
 
 

@@ -33,7 +33,7 @@ from gala_worker.environments.creation.lookup import FIELD, accepts_keyword
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally, Numbers
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.observations import abbreviate_space
-from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
+from gala_worker.environments.spaces.tensors import list_leaves, map_leaves, select_action
 
 log = logging.getLogger(__name__)
 
@@ -133,7 +133,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
 
     def step(self, action: Any) -> tuple[Any, float, bool, bool, dict[str, Any]]:
         acted = self._acting
-        result = self.env.step({name: action[self._rows[name]] for name in self.env.agents})
+        result = self.env.step({name: select_action(action, self._rows[name]) for name in self.env.agents})
         observations, by_name, terminations, truncations, infos = self._unpack(
             "step", result, "observations", "rewards", "terminations", "truncations", "infos"
         )
@@ -297,7 +297,7 @@ class AgentRows(VectorEnv[Any, Any, Any]):
         return shown["observations"], _pass_masks(shown["masks"], has_mask, idle)
 
     def step(self, actions: Any) -> tuple[Any, Any, Any, Any, dict[str, Any]]:
-        by_game = actions.reshape(-1, self.num_agents, *actions.shape[1:])
+        by_game = map_leaves(lambda part: part.reshape(-1, self.num_agents, *part.shape[1:]), actions)
         by_game, rewards, is_over, is_cut, infos = self.vector.step(by_game)
         shown = self._to_rows(by_game)
         _, terminated, truncated, valid, starts, has_mask = shown["steps"].T != 0

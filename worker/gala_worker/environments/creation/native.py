@@ -28,7 +28,7 @@ from gala_worker.environments.creation.lookup import FIELD, accepts_keyword, loa
 from gala_worker.environments.creation.playground import PlaygroundEnv, is_playground
 from gala_worker.environments.creation.single import apply_wrappers, check_spaces, suppress_close_errors
 from gala_worker.environments.spaces.masks import MASK_KEY
-from gala_worker.environments.spaces.tensors import find_device, is_tensor, to_host, upload
+from gala_worker.environments.spaces.tensors import find_device, is_tensor, map_leaves, to_host, upload
 
 if TYPE_CHECKING:
     import torch
@@ -170,7 +170,10 @@ class NativeEnv(_Forwarding):
                 result = self.vector.step(actions)
             else:
                 with _leave_inference_mode():
-                    result = self.vector.step(actions.to(device) if is_tensor(actions) else upload(actions, device))
+                    moved = map_leaves(
+                        lambda part: part.to(device) if is_tensor(part) else upload(part, device), actions
+                    )
+                    result = self.vector.step(moved)
         except SystemExit as error:
             raise RuntimeError(f"{self._id} called sys.exit({error.code!r})") from error
         if len(result) != 5:
@@ -302,5 +305,9 @@ class UnbatchedEnv(gymnasium.Env[Any, Any]):
     def _unbatch(self, observations: Any, infos: Any) -> tuple[Any, dict[str, Any]]:
         info = _select_info(to_host(infos), 0)
         if self._get_masks is not None:
-            info[MASK_KEY] = to_host(self._get_masks())[0]
+            info[MASK_KEY] = _select_mask(to_host(self._get_masks()))
         return select_row(self.observation_space, to_host(observations), 0), info
+
+
+def _select_mask(masks: Any) -> Any:
+    return map_leaves(lambda part: part if part is None else part[0], masks) if isinstance(masks, Mapping) else masks[0]

@@ -11,9 +11,10 @@ import numpy as np
 from gymnasium.vector import SyncVectorEnv
 from gymnasium.vector.utils import concatenate, create_empty_array
 
-from gala_worker.environments.creation.batched import FINAL_KEY
+from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY
 from gala_worker.environments.creation.native import stack_rows
 from gala_worker.environments.spaces.masks import MASK_KEY
+from gala_worker.environments.spaces.tensors import select_action
 
 
 class SerialVectorEnv(SyncVectorEnv):
@@ -30,6 +31,7 @@ class SerialVectorEnv(SyncVectorEnv):
         self._has_ended = [False] * self.num_envs
         self.resets_at_once = False
         """Whether episodes restart within their last step, with the infos of a SAME_STEP `SafeVectorEnv`."""
+        self.keeps_last = False
 
     def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> Any:
         """Reset all environments."""
@@ -37,10 +39,12 @@ class SerialVectorEnv(SyncVectorEnv):
         return super().reset(seed=seed, options=options)
 
     def step(self, actions: Any) -> Any:
-        """Execute `actions`, an array [B, ...], or reset the environments that ended in the previous step instead."""
+        """Execute a batch of `actions` [B, ...], or reset the environments that ended in the previous step instead."""
+        if isinstance(actions, dict | tuple):
+            actions = [select_action(actions, index) for index in range(self.num_envs)]
         if len(actions) != self.num_envs:
             raise ValueError(f"expected actions for {self.num_envs} simulators, got {len(actions)}")
-        results, has_ended, final = [], self._has_ended, []
+        results, has_ended, final, every_last = [], self._has_ended, [], []
         infos: dict[str, Any] = {}
         for index, env in enumerate(self.envs):
             if has_ended[index]:
@@ -53,6 +57,8 @@ class SerialVectorEnv(SyncVectorEnv):
                 last, reward, terminated, truncated, numbers = result
                 if not terminated:
                     final.append(copy.deepcopy(last))  # the environment may reuse its array
+                if self.keeps_last:
+                    every_last.append(copy.deepcopy(last))
                 numbers.pop(MASK_KEY, None)
                 observation, info = env.reset()
                 result, has_ended[index] = (observation, reward, terminated, truncated, numbers | info), False
@@ -61,6 +67,8 @@ class SerialVectorEnv(SyncVectorEnv):
                 infos = self._add_info(infos, result[4], index)
         if final:
             infos[FINAL_KEY] = stack_rows(self.single_observation_space, final)
+        if every_last:
+            infos[LAST_KEY] = stack_rows(self.single_observation_space, every_last)
         observations, rewards, terminated, truncated, _ = zip(*results, strict=True)
         if self._is_box:
             self._batch[...] = observations

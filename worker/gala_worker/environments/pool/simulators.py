@@ -63,13 +63,14 @@ class PooledSimulators:
         first_index: int,
         raw: bool = False,
         resets_at_once: bool = False,
+        keeps_last: bool = False,
         on_wait: OnWait = lambda awaited: None,
         on_restart: Callable[[Restart], None] = lambda restart: None,
     ) -> None:
         """Start the environment's `num_processes`, and spread its `simulators` evenly over them.
 
         Args:
-            seed, first_index, raw, resets_at_once: see `factory.make_simulators`.
+            seed, first_index, raw, resets_at_once, keeps_last: see `factory.make_simulators`.
         """
         self._id, num, count = environment.id, environment.simulators, environment.num_processes
         environment = environment.in_sync_mode()
@@ -85,7 +86,7 @@ class PooledSimulators:
         self.uneven_seconds = 0.0
         """The time for which, within `step`, the average process has waited for the slowest."""
         try:
-            make = partial(VectorSimulators, environment, raw=raw, resets_at_once=resets_at_once)
+            make = partial(VectorSimulators, environment, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last)
             for first, end in itertools.pairwise(num * index // count for index in range(count + 1)):
                 own = partial(make, end - first, seed=seed + first, first_index=first_index + first)
                 self._supervisor.add(range(first, end), own).start()
@@ -213,6 +214,11 @@ class PooledSimulators:
             step.resets_at_once = True
             if any(each.final_observations is not None for each in details):
                 step.final_observations = np.concatenate([self._find_final_observations(each) for each in ready])
+        if given := [(each, each.details[-1]) for each in ready if each.details is not None and each.details[-1]]:
+            order = np.arange(self.num_simulators)[rows]
+            step.last_observations = {
+                int(order.searchsorted(each.rows.start + row)): last for each, own in given for row, last in own.items()
+            }
         return rows, step
 
     def _find_final_observations(self, member: _Member) -> Observations:

@@ -14,6 +14,7 @@ import mmap
 import os
 import pickle
 import sys
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from multiprocessing import reduction
@@ -80,6 +81,7 @@ class StepDetails(NamedTuple):
     episodes: list[Episode]
     resets_at_once: bool
     final_observations: Observations | None
+    last_observations: Mapping[int, Observations] | None
 
 
 class LogLine(NamedTuple):
@@ -248,4 +250,5 @@ class _Server:
         self._rewards[:], self._observations[:] = step.rewards, step.observations
         self._flags[:] = step.terminated, step.truncated, step.valid, step.starts
         episodes = simulators.pop_episodes()
-        return StepDetails(episodes, step.resets_at_once, step.final_observations) if episodes else None
+        details = StepDetails(episodes, step.resets_at_once, step.final_observations, step.last_observations)
+        return details if episodes or step.last_observations else None

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import gymnasium
@@ -13,17 +13,16 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala_worker.environments.base import Flags, Observations
+from gala_worker.environments.spaces.actions import adapt_actions
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, Masks
 from gala_worker.environments.spaces.observations import (
     abbreviate_space,
     adapt_observations,
     is_text,
-    make_float_box,
     walk_space,
 )
 from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
-
-Adapter = Callable[[npt.NDArray[Any]], npt.NDArray[Any]]
+from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
 
 
 class SpaceAdapter:
@@ -50,6 +49,12 @@ class SpaceAdapter:
         Raises:
             SimulatorError: a space is not supported.
         """
+        self._options: dict[str, Any] = {
+            "conventions": conventions,
+            "masked": masked,
+            "raw": raw,
+            "environment_id": environment_id,
+        }
         self.environment_observation_space = observation_space
         self.environment_action_space = action_space
         self._checker = MaskChecker(environment_id, action_space)
@@ -67,7 +72,21 @@ class SpaceAdapter:
         self.masked = self.has_mask_entry or (masked and self.can_mask)
         self.observation_space: spaces.Box = MaskedSpace(inner, self._checker.size) if self.masked else inner
         """The policy's observation space; see `Simulators.observation_space`."""
-        self.action_space, self._act = _adapt_actions(environment_id, action_space)
+        self.action_space, self._act = adapt_actions(environment_id, action_space)
+
+    def copy(self) -> SpaceAdapter:
+        """Return an equal adapter that does not share the memory of the last batch."""
+        return SpaceAdapter(self.environment_observation_space, self.environment_action_space, **self._options)
+
+    def convert_last(self, observations: Any, rows: npt.NDArray[np.intp]) -> dict[int, Observations]:
+        """Convert a batch of last observations, and return copies of the valid, finite ones by their `rows`."""
+        converted, masks = {}, np.ones((1, self._checker.size), np.bool_)
+        for index, row in enumerate(rows.tolist()):
+            one = map_leaves(lambda part, at=index: part[at : at + 1] if np.ndim(part) else None, observations)  # type: ignore[misc]
+            if all(np.isfinite(part).all() for part in list_leaves(one) if part is not None):
+                with suppress(SimulatorError):
+                    converted[row] = np.array(self.convert_observations(one, masks)[0])
+        return converted
 
     def convert_observations(
         self, observations: Any, masks: Masks | None = None, terminated: Flags | None = None
@@ -97,9 +116,7 @@ class SpaceAdapter:
         """
         masks = given
         if self.has_mask_entry:
-            entry = observations[MASK_KEY]
-            parts = [part.reshape(len(part), -1) for part in (entry if isinstance(entry, tuple) else [entry])]
-            flags = np.concatenate(parts, axis=1)
+            flags = self._checker.join_batch(observations[MASK_KEY])
             if ended is not None:
                 flags[ended] = 1
             masks = self._checker.convert(flags, len(flags))
@@ -117,8 +134,8 @@ class SpaceAdapter:
         """Raise ValueError if the masks `[B, M]` forbid one of the policy's actions `[B, ...]`."""
         self._checker.check_actions(actions, masks)
 
-    def convert_actions(self, actions: npt.NDArray[Any]) -> npt.NDArray[Any]:
-        """Convert a batch from `action_space` to the shape, dtype and bounds of the environment's actions."""
+    def convert_actions(self, actions: npt.NDArray[Any]) -> Any:
+        """Convert a batch from `action_space` to the environment's actions, as a Gymnasium vector environment takes."""
         return self._act(actions)
 
     def convert_input(self, observation: Any, action_mask: Any = None) -> tuple[Observations, bool]:
@@ -203,34 +220,3 @@ def _holds_text(value: Any) -> bool:
     if isinstance(value, list | tuple | np.ndarray) and np.iterable(value):
         return len(value) > 0 and all(isinstance(each, str) for each in value)
     return isinstance(value, str)
-
-
-def _adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gymnasium.Space[Any], Adapter]:
-    """Return the policy's action space, and a function that converts a batch of its actions to `space`."""
-    if isinstance(space, spaces.Discrete):
-        start = space.start
-        return spaces.Discrete(space.n), (lambda batch: batch + start) if start else (lambda batch: batch)
-    if isinstance(space, spaces.MultiDiscrete):
-        first, kind, choices = space.start, space.dtype, spaces.MultiDiscrete(space.nvec.reshape(-1))
-        return choices, lambda batch: (batch.reshape(-1, *first.shape) + first).astype(kind)
-    if isinstance(space, spaces.MultiBinary):
-        switches = space.shape
-        return spaces.MultiBinary(math.prod(switches)), lambda batch: batch.reshape(-1, *switches).astype(np.int8)
-    if isinstance(space, spaces.Box):
-        low, high, dtype, shape = space.low, space.high, space.dtype, space.shape
-        flat = make_float_box(low.reshape(-1), high.reshape(-1))
-        if np.issubdtype(dtype, np.floating):
-            return flat, lambda batch: np.clip(batch.reshape(-1, *shape), low, high).astype(dtype, copy=False)
-        # A float cannot hold the largest 64-bit integers, and would round them up to values that overflow.
-        ceiling = np.where(high > 2**53, np.nextafter(high.astype(np.float64), 0), high)
-
-        def round_actions(batch: npt.NDArray[Any]) -> npt.NDArray[Any]:
-            whole: npt.NDArray[Any] = np.rint(np.nan_to_num(batch.reshape(-1, *shape)))
-            return np.asarray(np.clip(whole, low, ceiling), dtype)
-
-        return flat, round_actions
-    raise SimulatorError(
-        f"spec.environment.id: {environment_id} has the action space {abbreviate_space(space)}, which is not "
-        "supported; write a gymnasium.ActionWrapper that takes Discrete, MultiDiscrete, MultiBinary or Box actions, "
-        "and list it in spec.environment.wrappers"
-    )

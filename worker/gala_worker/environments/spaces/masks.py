@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from typing import Any, Final
 
 import gymnasium
@@ -11,21 +12,14 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
+from gala_worker.environments.spaces.actions import MixedSpace, list_choice_sizes, list_parts
+from gala_worker.environments.spaces.tensors import list_leaves
 
 MASK_KEY: Final = "action_mask"
 """The key of the mask in an info dictionary or a Dict observation."""
 
 Masks = npt.NDArray[np.bool_]
-"""[..., M], true for legal actions. M is n for Discrete(n), and the sum of `nvec` for MultiDiscrete."""
-
-
-def get_choice_sizes(action_space: gymnasium.Space[Any]) -> list[int]:
-    """Return the number of options of each choice in an action; empty if the space cannot be masked."""
-    if isinstance(action_space, spaces.Discrete):
-        return [int(action_space.n)]
-    if isinstance(action_space, spaces.MultiDiscrete):
-        return [int(size) for size in action_space.nvec.flat]
-    return []
+"""[..., M], true for legal actions. M is the number of options of all choices, such as n for Discrete(n)."""
 
 
 class MaskChecker:
@@ -33,20 +27,25 @@ class MaskChecker:
 
     def __init__(self, environment_id: str, action_space: gymnasium.Space[Any]) -> None:
         self._id, self._space = environment_id, action_space
-        self.sizes = get_choice_sizes(action_space)
+        self.sizes = list_choice_sizes(action_space)
         self.size = sum(self.sizes)
         self._offsets = np.cumsum([0, *self.sizes[:-1]])
 
     def check_space(self, space: gymnasium.Space[Any]) -> None:
-        """Raise SimulatorError unless `space` can hold a mask: flat, or as a Tuple with one part per choice."""
+        """Raise SimulatorError unless `space` can hold a mask: flat, with one part per choice, or by action's key."""
+        if isinstance(space, spaces.Dict):
+            self.convert_one(space.sample())
+            return
         parts = space.spaces if isinstance(space, spaces.Tuple) else [space]
         lengths = [math.prod(part.shape or ()) for part in parts]
         if lengths not in ([self.size], self.sizes) or not all(part.shape for part in parts):
             raise self._shape_error(f"the observation {MASK_KEY!r} of {space!s:.120}")
 
     def convert_one(self, mask: Any) -> Masks:
-        """Return one simulator's mask as a new array [M]. It may be flat, or have one part per choice."""
-        if self._has_parts(mask):
+        """Return one simulator's mask as a new array [M]. It may be flat, or have one part per choice or by key."""
+        if self._is_nested(mask):
+            mask = self._join_nested(mask, ())
+        elif self._has_parts(mask):
             if (lengths := [np.size(part) for part in mask]) != self.sizes:
                 raise self._shape_error(f"parts of lengths {lengths}")
             mask = np.concatenate([np.ravel(part) for part in mask])
@@ -54,19 +53,58 @@ class MaskChecker:
 
     def convert(self, masks: Any, num: int) -> Masks:
         """Return the masks of `num` simulators as a new array [B, M]."""
+        if isinstance(masks, Mapping):
+            masks = self._join_nested(masks, (num,))
         if not isinstance(masks, list | tuple) and getattr(masks, "dtype", None) != np.object_:
             return self._convert(masks, (num,))
         if len(masks) != num:
             raise self._shape_error(f"{len(masks)} masks for {num} simulators")
         return np.stack([self.convert_one(mask) for mask in masks])
 
+    def join_batch(self, entry: Any) -> npt.NDArray[Any]:
+        """Return a batch of the observations' mask entry, which has passed `check_space`, as a new array [B, M]."""
+        parts = list_leaves(entry)
+        if isinstance(entry, Mapping):
+            return self._join_nested(entry, (len(parts[0]),))
+        return np.concatenate([part.reshape(len(part), -1) for part in parts], axis=1)
+
     def convert_any(self, masks: Any, num: int) -> Masks:
         """Return [B, M] for `num` masks, or for one that is common to all."""
+        if self._is_nested(masks):
+            try:
+                masks = self._join_nested(masks, ())
+            except SimulatorError:
+                masks = self._join_nested(masks, (num,))
         if isinstance(masks, list | tuple) and len(masks) == 1 < self.size:
             (masks,) = masks
         if _count_flags(masks) == self.size or num == 1:
             return np.tile(self.convert_one(masks), (num, 1))
         return self.convert(masks, num)
+
+    def _is_nested(self, mask: Any) -> bool:
+        """Return whether a mask has the keys or positions of the action space, as Gymnasium's `sample` takes it."""
+        is_by_position = isinstance(self._space, spaces.Tuple) and isinstance(mask, tuple)
+        is_whole = is_by_position and len(mask) == len(self._space) and not all(map(np.isscalar, mask))  # type: ignore[arg-type]
+        return is_whole or isinstance(mask, Mapping)
+
+    def _join_nested(self, mask: Any, batch: tuple[int, ...]) -> npt.NDArray[Any]:
+        """Return the flags [..., M] of a nested mask. A part that is missing or None allows everything."""
+        known, joined = _list_keys(self._space), []
+        if unknown := [keys for keys in _list_keys(mask) if keys not in known]:
+            raise self._shape_error(f"the key {'/'.join(map(str, unknown[0]))!r}, which the actions lack")
+        for part in list_parts(self._space):
+            if not (size := sum(list_choice_sizes(part.space))):
+                break
+            flags = mask
+            try:
+                for key in part.keys:
+                    flags = None if flags is None else flags.get(key) if isinstance(flags, Mapping) else flags[key]
+                choices = list_leaves(np.ones((*batch, size), np.bool_) if flags is None else flags)
+                joined.append(np.concatenate([np.reshape(each, (*batch, -1)) for each in choices], -1))
+                joined[-1].reshape(*batch, size)
+            except (LookupError, TypeError, ValueError):
+                raise self._shape_error(f"{flags!r:.80} for the {size} options of {part.name!r}") from None
+        return np.concatenate(joined, -1)
 
     def _has_parts(self, mask: Any) -> bool:
         is_sequence = isinstance(mask, list | tuple) and len(mask) == len(self.sizes)
@@ -74,7 +112,8 @@ class MaskChecker:
 
     def check_actions(self, actions: npt.NDArray[Any], masks: Masks) -> None:
         """Raise ValueError if the masks [B, M] forbid one of the actions [B, ...], which are counted from 0."""
-        is_legal = masks[np.arange(len(masks))[:, None], actions.reshape(len(masks), -1) + self._offsets]
+        choices = actions.reshape(len(masks), -1)[:, : len(self.sizes)].astype(np.intp, copy=False)
+        is_legal = masks[np.arange(len(masks))[:, None], choices + self._offsets]
         if not is_legal.all():
             index = np.argwhere(~is_legal)[0, 0]
             raise ValueError(f"the action mask of simulator {index} forbids the action {actions[index].tolist()}")
@@ -109,8 +148,13 @@ class MaskChecker:
     def _shape_error(self, found: str) -> SimulatorError:
         return SimulatorError(
             f"the action mask of {self._id} must have shape [{self.size}] for the action space {self._space}, "
-            f"got {found}; give one flag per action, and for MultiDiscrete the flags of all choices in a row"
+            f"got {found}; give one flag per action, and for several choices the flags of all in a row"
         )
+
+
+def _list_keys(tree: Any) -> list[tuple[Any, ...]]:
+    """Return the paths to all keys of nested dictionaries or Dicts."""
+    return [(key, *rest) for key in tree for rest in ((), *_list_keys(tree[key]))] if isinstance(tree, Mapping) else []
 
 
 def _count_flags(masks: Any) -> int:
@@ -120,6 +164,10 @@ def _count_flags(masks: Any) -> int:
 def sample_legal_actions(masks: Masks, action_space: gymnasium.Space[Any], rng: np.random.Generator) -> Any:
     """Draw actions [B, ...], counted from 0, uniformly from those that the masks [B, M] allow."""
     scores = np.where(masks, rng.random(masks.shape), -1.0)
-    choices = np.split(scores, np.cumsum(get_choice_sizes(action_space))[:-1], axis=1)
+    choices = np.split(scores, np.cumsum(list_choice_sizes(action_space))[:-1], axis=1)
     actions = np.stack([choice.argmax(1) for choice in choices], axis=1)
+    if isinstance(action_space, MixedSpace):  # a policy starts near 0, whatever the bounds
+        rows = rng.normal(size=(len(masks), *action_space.shape)).clip(action_space.low, action_space.high)
+        rows[:, : len(choices)] = actions
+        return rows.astype(np.float32)
     return actions[:, 0] if isinstance(action_space, spaces.Discrete) else actions

@@ -43,6 +43,11 @@ def list_leaves(tree: Any) -> list[Any]:
     return leaves
 
 
+def select_action(actions: Any, index: int) -> Any:
+    """Return one row of a batch of actions: an array, or nested dictionaries and tuples of arrays."""
+    return actions[index] if isinstance(actions, np.ndarray) else map_leaves(lambda part: part[index], actions)
+
+
 def find_device(tree: Any) -> torch.device | None:
     """Return the device of the first tensor in nested dictionaries and tuples; None if they hold no tensor."""
     return next((leaf.device for leaf in list_leaves(tree) if is_tensor(leaf)), None)
@@ -83,8 +88,10 @@ class DeviceAdapter:
         """The last raw rows, which stand in for terminal ones."""
 
     @staticmethod
-    def supports(rows: spaces.Box) -> bool:
-        """Return whether the conversion needs no check of the values, which would make the host wait."""
+    def supports(rows: spaces.Box, actions: gymnasium.Space[Any]) -> bool:
+        """Return whether actions are one tensor, and observations need no check, which would make the host wait."""
+        if isinstance(actions, spaces.Dict | spaces.Tuple):
+            return False
         if isinstance(rows, RawSpace | MaskedSpace):
             return isinstance(rows, RawSpace)
         return all(isinstance(entry.original, spaces.Box | spaces.MultiBinary) for entry in list_entries(rows).values())

@@ -28,6 +28,8 @@ class Feed:
     """The space of the part; None if it is the whole observation."""
     columns: Sequence[slice] = ()
     """The part's entries within a row."""
+    hidden: Sequence[tuple[str, slice, spaces.Box]] = ()
+    """The name, the columns and the space of each other entry."""
 
     def select(self, observations: Tensor) -> Tensor:
         """Return the part [B, ...] of observations [B, ...]."""
@@ -35,6 +37,13 @@ class Feed:
             return observations
         part = torch.cat([observations[:, columns] for columns in self.columns], 1)
         return _reinterpret(part, self.space)
+
+    def extract_hidden(self, observations: Tensor) -> dict[str, Tensor]:
+        """Return a copy [B, ...] of each entry of observations [B, N] that the trunk does not see."""
+        return {
+            name: _reinterpret(observations[:, columns].clone(memory_format=torch.contiguous_format), space)
+            for name, columns, space in self.hidden
+        }
 
     def extract_vector(self, part: Tensor) -> Tensor | None:
         """Return the unnormalised float32 vector [B, D] of the result of `select`, or None if it has none."""

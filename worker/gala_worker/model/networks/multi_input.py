@@ -10,6 +10,7 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from gymnasium import spaces
 from torch import Tensor, nn
@@ -29,7 +30,8 @@ class PackedReader:
 
     def __init__(self, space: PackedSpace, smallest: float) -> None:
         """Treat images with a side shorter than `smallest` pixels as part of the vector."""
-        self.parts = space.parts
+        self.parts, self._slices = space.parts, space.slices
+        self.num_bytes = space.shape[0]
         images = [part for part in space.parts.values() if len(part.shape) == 3]
         self._small = [image for image in images if min(image.shape[1:]) < smallest]
         self.image_spaces = images[len(self._small) :]
@@ -48,6 +50,11 @@ class PackedReader:
         small = observations[:, 4 * self._num_floats : observations.shape[1] - self._num_pixel_bytes]
         pixels = (image.flatten(1).to(torch.float32) for image in _read_images(small, self._small))
         return torch.cat((_read_floats(observations, self._num_floats), *pixels), 1)
+
+    def extract_array(self, rows: npt.NDArray[np.uint8]) -> npt.NDArray[np.float32]:
+        """Do what `extract_vector` does in NumPy, for a reader without `images`. The result is a new array."""
+        parts = [rows[:, self._slices[name]].view(part.dtype) for name, part in self.parts.items()]
+        return np.concatenate(parts, axis=1, dtype=np.float32)
 
     def build_inputs(self, numbers: Tensor, observations: Tensor) -> Tensor:
         """Pack the normalised vector `numbers` [B, D] and the images of observations [B, N] into trunk inputs [B, M].

@@ -238,6 +238,7 @@ class SmallCnn(nn.Module):
         """
         super().__init__()
         self._shapes, self._scales = list(shapes), list(scales)
+        self.num_pixels = sum(math.prod(shape[1:]) for shape in shapes)
         self._sizes = [num_inputs - sum(map(math.prod, shapes)), *map(math.prod, shapes)]
         self.encoders = nn.ModuleList(
             nn.Sequential(

@@ -53,7 +53,9 @@ class TrunkPlan:
         self.feed = Feed(reader, is_vector)
         if space is not whole:
             assert isinstance(whole, EntrySpace)
-            self.feed = Feed(reader, is_vector, space, [whole.slices[name] for name in list_entries(space)])
+            seen = list_entries(space)
+            hidden = [(name, whole.slices[name], it.space) for name, it in whole.entries.items() if name not in seen]
+            self.feed = Feed(reader, is_vector, space, [whole.slices[name] for name in seen], hidden)
 
     def has_inputs_of(self, other: TrunkPlan) -> bool:
         """Return whether both trunks take the same tensor."""

@@ -2,8 +2,8 @@
 
 A small network's time goes into torch's dispatch and autograd's bookkeeping, not into arithmetic. This module computes
 what `ActorCritic` does, to rounding, on views of the same parameters. `rollout` acts with it, and
-`algorithms.numpy_gradient` learns with it. Every other network, activations other than tanh and ReLU,
-state-dependent exploration, and every network on a GPU use torch.
+`algorithms.numpy_gradient` learns with it. Every other network, an MLP with an obstacle (`find_obstacle`), and every
+network on a GPU use torch.
 
 Shapes: samples are columns, as in inputs [D, N] and parameters [A', N], because NumPy reduces a short last axis slowly.
 All numbers are float32. Non-finite values propagate as in torch; callers silence NumPy's warnings about them.
@@ -19,7 +19,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor, nn
 
-from gala_worker.model.distributions import MASKED_LOGIT, StateDependentGaussian
+from gala_worker.model.distributions import MASKED_LOGIT, Product, StateDependentGaussian
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.normalisation.vectors import CLIP, EPSILON, MISSING
 from gala_worker.model.numpy.numpy_distributions import Array, make_numpy_distribution
@@ -36,19 +36,22 @@ with torch's fused operations and with samples as rows, in which its matrix prod
 
 def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
     """Return whether `NumpyMlp` can stand in for `policy`: the feed-forward built-in MLP, in float32 on a CPU."""
-    return (
-        type(policy) is ActorCritic
-        and type(policy.trunk) is Mlp
-        and type(policy.critic_trunk) is Mlp
-        and policy.trunk.activation in (torch.tanh, torch.relu)
-        and not isinstance(policy.actions, StateDependentGaussian)
-        and policy.memory is None
-        and policy.reader is None
-        and len(policy.feeds) == 1  # both trunks have the same inputs
-        and compute_type == policy.value_head.weight.dtype == torch.float32
-        and policy.device.type == "cpu"
-        and all(parameter.requires_grad for parameter in policy.parameters())
-    )
+    is_mlp = type(policy) is ActorCritic and type(policy.trunk) is Mlp
+    return is_mlp and policy.device.type == "cpu" and not find_obstacle(policy, compute_type)
+
+
+def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
+    """Return the setting that keeps a policy whose actor is the built-in MLP in torch, or ""."""
+    obstacles = {
+        "policy.recurrent": policy.memory is not None,
+        "policy.critic": type(policy.critic_trunk) is not Mlp or len(policy.feeds) > 1,  # other inputs
+        "policy.activation": policy.trunk.activation not in (torch.tanh, torch.relu),
+        "policy.stateDependentExploration": isinstance(policy.actions, StateDependentGaussian),
+        "actions of several kinds": isinstance(policy.actions, Product),
+        "its precision": not compute_type == policy.value_head.weight.dtype == torch.float32,
+        "frozen parameters": not all(parameter.requires_grad for parameter in policy.parameters()),
+    }
+    return next((name for name, applies in obstacles.items() if applies), "")
 
 
 def multiply(left: Array, right: Array, out: Array | None = None) -> Array:
@@ -174,9 +177,10 @@ class NumpyMlp:
     def prepare(self, observations: npt.NDArray[Any]) -> tuple[Array, npt.NDArray[np.bool_] | None]:
         """Split observations [N, ...] into new rows of trunk inputs [N, D] and of legal actions [N, A], if masked."""
         rows, masks = observations.reshape(len(observations), -1), None
-        if rows.shape[1] > self.num_inputs:
-            rows, masks = rows[:, : self.num_inputs], rows[:, self.num_inputs :] != 0
-        inputs = rows.astype(np.float32)
+        reader = self.policy.reader
+        if rows.shape[1] > (size := self.num_inputs if reader is None else reader.num_bytes):
+            rows, masks = rows[:, :size], rows[:, size:] != 0
+        inputs = rows.astype(np.float32) if reader is None else reader.extract_array(rows)
         if self._statistics is not None:
             inputs -= self._statistics[0]
             inputs *= self._scale

@@ -1,0 +1,120 @@
+"""Remedies for the names of Stable-Baselines3 and of its zoo, with their values converted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.spec.defaults import DEFAULT_SIMULATORS
+from gala.support.arguments import Placeholder, is_python, spell_fields
+from gala.support.safe_json import count, mapping
+
+_FIELDS: Final = {
+    "nsteps": "hyperparameters.rolloutLength",
+    "nepochs": "hyperparameters.epochs",
+    "gamma": "hyperparameters.discount",
+    "gaelambda": "hyperparameters.gaeLambda",
+    "entcoef": "hyperparameters.entropyCoefficient",
+    "vfcoef": "hyperparameters.valueCoefficient",
+    "maxgradnorm": "hyperparameters.maxGradientNorm",
+    "lr": "hyperparameters.learningRate",
+    "learningrate": "hyperparameters.learningRate",
+    "cliprange": "hyperparameters.clipRange",
+    "cliprangevf": "hyperparameters.valueClipRange",
+    "targetkl": "hyperparameters.targetKl",
+    "normalizeadvantage": "hyperparameters.normalizeAdvantages",
+    "rmspropeps": "hyperparameters.rmsPropEpsilon",
+    "nenvs": "environment.simulators",
+    "env": "environment.id",
+    "envid": "environment.id",
+    "envkwargs": "environment.kwargs",
+    "ntimesteps": "totalSteps",
+    "totaltimesteps": "totalSteps",
+    "nevalepisodes": "evaluation.episodes",
+    "evalfreq": "evaluation.everySteps",
+    "logstdinit": "policy.initialLogStd",
+    "featuresextractorclass": "policy.network",
+    "featuresextractorkwargs": "policy.kwargs",
+    "sdesamplefreq": "policy.stateDependentExploration.sampleEverySteps",
+}
+"""The fields that take the same value, by the name in lower case without underscores."""
+_UNNEEDED: Final = {
+    "verbose": "a run shows its progress",
+    "progressbar": "a run shows its progress",
+    "tensorboardlog": "every run writes TensorBoard's files into its folder",
+    "device": "a run uses a GPU if there is one, unless spec.worker.gpus is 0",
+}
+_NOTES: Final = {
+    "environment.simulators": ", which counts for each learner",
+    "hyperparameters.minibatches": ", which is the rollout's length times the simulators, divided by the batch size",
+}
+_OWN_PLACES: Final = (("spec",), ("spec", "hyperparameters"), ("spec", "policy"), ("spec", "environment"))
+
+
+def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: Mapping[str, Any]) -> str:
+    """Return the remedy for the unknown field `name` below `place` of a run with this raw `spec`; "" if it is none."""
+    if place not in _OWN_PLACES:
+        return ""
+    if reason := _UNNEEDED.get(_fold(name)):
+        return f"remove it: {reason}"
+    settings = dict(_convert(_fold(name), value, spec))
+    if not settings:
+        return ""
+    return f"write {spell_fields(settings)}" + "".join(_NOTES.get(path, "") for path in settings)
+
+
+def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the fields and values that replace one setting."""
+    if name in ("lr", "learningrate", "cliprange") and (callable(value) or str(value).startswith("lin_")):
+        yield _FIELDS[name], Placeholder("START") if callable(value) else Placeholder(value.removeprefix("lin_")[:20])
+        yield f"{_FIELDS[name]}Schedule", "linear"
+    elif name in ("ntimesteps", "totaltimesteps") and isinstance(value, float) and value.is_integer():
+        yield "totalSteps", int(value)
+    elif name in _FIELDS:
+        yield _FIELDS[name], _show(value)
+    elif name == "batchsize":
+        length = _find(spec, "nsteps", "rolloutlength") or ALGORITHMS[GALA_PPO].defaults["rollout_length"]
+        steps = length * (_find(spec, "nenvs", "simulators") or DEFAULT_SIMULATORS)
+        size = count(value) or 0
+        yield "hyperparameters.minibatches", max(1, round(steps / size)) if size > 0 else Placeholder("N")
+    elif name == "policykwargs":
+        for key, inner in value.items() if isinstance(value, Mapping) else [("net_arch", [64, 64])]:
+            yield from _convert(_fold(key), inner, spec)
+    elif name == "netarch":
+        actor, critic = (value.get(key) for key in ("pi", "vf")) if isinstance(value, Mapping) else (value, value)
+        yield "policy.hiddenSizes", _show(actor)
+        yield from [("policy.critic.hiddenSizes", _show(critic))] * (critic != actor)
+    elif name == "activationfn":
+        activation = str(getattr(value, "__name__", value)).rpartition(".")[2].lower()[:20]
+        yield "policy.activation", activation.replace("leakyrelu", "leaky_relu")
+    elif name == "orthoinit":
+        yield "policy.initialization", "orthogonal" if value else "torch"
+    elif name == "usesde":
+        yield "policy.stateDependentExploration", {} if value else None
+    elif name == "normalize":
+        yield "policy.normalizeObservations", bool(value)
+        yield "hyperparameters.normalizeRewards", bool(value)
+    elif name == "framestack":
+        kwargs = {"stack_size": _show(value), "padding_type": "zero"}
+        yield "environment.wrappers", [{"id": "FrameStackObservation", "kwargs": kwargs}]
+
+
+def _show(value: Any) -> Any:
+    """Return a short value of JSON as it is, and a placeholder for anything else."""
+    if isinstance(value, type) or (is_python() and hasattr(value, "observation_space")):
+        return Placeholder(getattr(value, "__name__", type(getattr(value, "unwrapped", value)).__name__))
+    parts = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else [value]
+    is_plain = all(isinstance(part, str | int | float | None) for part in parts)
+    return value if is_plain and len(repr(value)) <= 80 else Placeholder("...")
+
+
+def _find(spec: Mapping[str, Any], *names: str) -> int | None:
+    """Return the first count that one of the sections gives under one of these names."""
+    sections = (mapping(spec, *place[1:]) for place in _OWN_PLACES)
+    given = {_fold(key): count(value) for section in sections for key, value in section.items()}
+    return next(filter(None, map(given.get, names)), None)
+
+
+def _fold(name: object) -> str:
+    return str(name).replace("_", "").lower()

@@ -1,0 +1,86 @@
+"""Remedies for Stable-Baselines3's names, and advice against settings that do not learn."""
+
+import ast
+
+import pytest
+from torch import nn
+
+import gala
+from gala import spec
+from gala.errors import SpecError
+from gala.spec.checks.advice import list_training_advice
+from gala.spec.parsing import loader
+from run_documents import lasting
+
+
+def parse(**fields):
+    return spec.parse({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "t"}, "spec": fields})
+
+
+def test_the_remedies_of_a_file_give_the_same_settings():
+    given = {"n_steps": 64, "batch_size": 32, "gamma": 0.9, "vf_coef": 0.3, "lr": 1e-3, "clip_range": "lin_0.3"}
+    document = lasting("t", algorithm="GALA-PPO", environment={"id": "CartPole-v1"}, hyperparameters=given)
+    document["spec"] |= {"n_envs": 4, "policy_kwargs": {"net_arch": {"pi": [8], "vf": [16]}}, "normalize": False}
+    with pytest.raises(SpecError) as refusal:
+        spec.parse(document)
+    remedies = [each.remedy.removeprefix("write ").partition(", which")[0] for each in refusal.value.problems]
+    overrides = [each.replace(": ", "=", 1) for remedy in remedies for each in remedy.split(" and ")]
+    run = spec.parse(loader.override(lasting("t", algorithm="GALA-PPO", environment={"id": "CartPole-v1"}), overrides))
+    hyper, policy = run.spec.hyperparameters, run.spec.policy
+    assert (hyper.rollout_length, hyper.minibatches, run.spec.environment.simulators) == (64, 8, 4)
+    assert (hyper.discount, hyper.value_coefficient, hyper.learning_rate) == (0.9, 0.3, 1e-3)
+    assert (hyper.clip_range, hyper.clip_range_schedule, hyper.normalize_rewards) == (0.3, "linear", False)
+    assert (policy.hidden_sizes, policy.critic.hidden_sizes, policy.normalize_observations) == ((8,), (16,), False)
+
+
+@pytest.mark.parametrize(
+    ("given", "remedy"),
+    [
+        ({"hyperparameters": {"n_steps": 64}}, "hyperparameters={'rollout_length': 64}"),
+        ({"batch_size": 256}, "hyperparameters={'minibatches': 8}"),
+        ({"total_timesteps": 1e5}, "total_steps=100000"),
+        ({"env": "Pendulum-v1"}, "environment={'id': 'Pendulum-v1'}"),
+        (
+            {"policy_kwargs": {"net_arch": [8], "activation_fn": nn.ReLU}},
+            "policy={'hidden_sizes': [8], 'activation': 'relu'}",
+        ),
+    ],
+)
+def test_the_remedy_in_python_is_a_keyword_argument(given, remedy, tmp_path):
+    with pytest.raises(SpecError) as refusal:
+        gala.train(environment="CartPole-v1", output=tmp_path, **given)
+    assert [remedy in problem.remedy for problem in refusal.value.problems] == [True]
+    assert ast.parse(f"train({remedy})")
+
+
+def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):
+    (tmp_path / "taken").mkdir()
+    (tmp_path / "taken/notes.txt").touch()
+    with pytest.raises(gala.GalaError) as refusal:
+        gala.train(environment="CartPole-v1", name="taken", output=tmp_path)
+    assert ("name=" in str(refusal.value), "output=" in str(refusal.value), " --" in str(refusal.value)) == (1, 1, 0)
+
+
+@pytest.mark.parametrize(
+    ("fields", "paths"),
+    [
+        ({"environment": {"id": "Pendulum-v1"}}, ["spec.algorithm"]),
+        ({"environment": {"id": "ALE/Pong-v5"}}, []),
+        ({"algorithm": "GALA-A2C"}, []),
+        ({"algorithm": "GALA-A2C", "totalSteps": 20_000}, ["spec.totalSteps"]),
+        ({"algorithm": "A3C", "totalSteps": 20_000}, []),
+        ({"algorithm": "GALA-PPO", "totalSteps": 20_000}, ["spec.totalSteps"]),
+        ({"algorithm": "GALA-PPO", "totalSteps": 20_000, "learners": 1}, []),
+    ],
+)
+def test_a_missing_algorithm_and_too_few_updates_get_a_warning(fields, paths):
+    run = parse(**{"environment": {"id": "CartPole-v1"}, **fields})
+    assert [warning.partition(":")[0] for warning in spec.list_warnings(run)] == paths
+    assert not any(each.startswith("spec.algorithm") for each in list_training_advice(spec.parse(run.document()).spec))
+
+
+def test_the_steps_that_the_warning_names_remove_it():
+    fields = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}}
+    [warning] = list_training_advice(parse(totalSteps=20_000, **fields).spec)
+    assert all(part in warning for part in ("3 updates", "81,920", "spec.learners", "simulators", "rolloutLength"))
+    assert not list_training_advice(parse(totalSteps=81_920, **fields).spec)

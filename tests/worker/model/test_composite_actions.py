@@ -1,0 +1,131 @@
+"""Dict and Tuple actions: their conversion, their distribution, their masks, and their export."""
+
+from contextlib import closing
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import spaces
+from torch import distributions
+
+from batched_environments import describe, make_collector
+from gala.errors import SimulatorError
+from gala.spec import Policy
+from gala_worker.environments import make_simulators
+from gala_worker.environments.check import sample_actions
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.masks import MaskChecker
+from gala_worker.environments.spaces.tensors import map_leaves, select_action
+from gala_worker.model import make_policy
+from gala_worker.model.numpy import numpy_mlp
+
+VECTOR = spaces.Box(-1, 1, (3,))
+MIXED = spaces.Dict(
+    arm=spaces.Tuple([spaces.Box(2, 4, (2, 1)), spaces.MultiBinary(2)]),
+    count=spaces.Box(0, 9, (), np.int32),
+    gear=spaces.Discrete(3, start=-1),
+    tools=spaces.MultiDiscrete([2, 4]),
+)
+CHOICES = spaces.Tuple([spaces.Discrete(2), spaces.Dict(one=spaces.Discrete(3))])
+NUMBERS = spaces.Dict(left=spaces.Box(0, 1, (2,)), right=spaces.Box(-5, 5, (1,), np.float64))
+
+
+def build(space, **options):
+    adapter = SpaceAdapter(VECTOR, space, **options)
+    return adapter, make_policy(adapter.observation_space, adapter.action_space, Policy(), seed=1)
+
+
+@pytest.mark.parametrize(("space", "is_numpy"), [(MIXED, False), (CHOICES, True), (NUMBERS, True)])
+def test_sampled_actions_are_in_the_space_and_only_mixed_kinds_need_torch(space, is_numpy):
+    adapter, policy = build(space)
+    sampled = policy.actions.sample(policy(torch.randn(50, 3)).parameters, torch.Generator().manual_seed(1))
+    batch = adapter.convert_actions(policy.actions.to_environment(sampled))
+    actions = [select_action(batch, index) for index in range(50)]
+    assert all(map_leaves(np.asarray, action) in space for action in actions)
+    assert len(set(map(repr, actions))) > 5
+    assert policy.actions.contains(sampled.numpy())
+    assert numpy_mlp.is_supported(policy, torch.float32) == is_numpy
+
+
+def test_the_mixed_distribution_is_the_product_of_torchs():
+    product = build(MIXED)[1].actions
+    parameters = torch.randn(4, 5, product.num_parameters, generator=torch.Generator().manual_seed(1))
+    actions = product.sample(parameters)
+    *logits, switches, mean, log_std = parameters.split([3, 2, 4, 2, 3, 3], -1)
+    parts = [*(distributions.Categorical(logits=each[..., None, :]) for each in logits)]
+    parts += [distributions.Bernoulli(logits=switches), distributions.Normal(mean, log_std.exp())]
+    pairs = zip(parts, actions.split([1, 1, 1, 2, 3], -1), strict=True)
+    torch.testing.assert_close(product.log_prob(parameters, actions), sum(p.log_prob(a).sum(-1) for p, a in pairs))
+    torch.testing.assert_close(product.entropy(parameters), sum(part.entropy().sum(-1) for part in parts))
+
+
+@pytest.mark.parametrize(
+    ("space", "mask", "flat"),
+    [
+        (MIXED, {"gear": [0, 1, 0]}, [0, 1, 0, 1, 1, 1, 1, 1, 1]),
+        (MIXED, {"tools": ([1, 0], [0, 0, 0, 1]), "arm": None}, [1, 1, 1, 1, 0, 0, 0, 0, 1]),
+        (MIXED, [0, 1, 0, 1, 0, 0, 0, 0, 1], [0, 1, 0, 1, 0, 0, 0, 0, 1]),
+        (CHOICES, (None, {"one": [0, 0, 1]}), [1, 1, 0, 0, 1]),
+        (spaces.Tuple([VECTOR, spaces.Discrete(2)]), (None, [1, 0]), [1, 0]),
+        (spaces.Tuple([VECTOR, spaces.Discrete(2)]), (0, 1), [0, 1]),
+    ],
+)
+def test_a_mask_is_flat_or_has_the_structure_of_the_actions(space, mask, flat):
+    checker = MaskChecker("env", space)
+    assert checker.convert_one(mask).tolist() == flat
+    assert checker.convert_any(mask, 2).tolist() == [flat] * 2
+
+
+@pytest.mark.parametrize(
+    ("mask", "named"), [({"gears": [1, 1, 1]}, "'gears'"), ({"gear": [1, 1]}, "3 options of 'gear'")]
+)
+def test_a_mask_with_a_wrong_key_or_length_is_refused(mask, named):
+    with pytest.raises(SimulatorError, match=named):
+        MaskChecker("env", MIXED).convert_one(mask)
+
+
+def test_an_observations_mask_entry_may_have_the_keys_of_the_actions():
+    observations = spaces.Dict(seen=VECTOR, action_mask=spaces.Dict(gear=spaces.MultiBinary(3)))
+    given = {"seen": np.zeros((2, 3)), "action_mask": {"gear": np.array([[1, 0, 0], [0, 1, 1]])}}
+    rows, _ = SpaceAdapter(observations, MIXED).convert_input(given)
+    assert rows[:, 3:].tolist() == [[1, 0, 0, *[1] * 6], [0, 1, 1, *[1] * 6]]
+
+
+def test_an_unsupported_part_is_named():
+    with pytest.raises(SimulatorError, match=r"Text.* at the key 'say'.*ActionWrapper"):
+        SpaceAdapter(VECTOR, spaces.Dict(go=VECTOR, say=spaces.Text(5)))
+
+
+@pytest.mark.parametrize("name", ["Gearbox", "make_gearboxes", "Convoy"])
+def test_single_batched_and_multi_agent_environments_get_legal_actions(name):
+    """The environments assert that."""
+    with closing(make_simulators(describe(f"composite_actions:{name}"), 4, seed=1, resets_at_once=True)) as simulators:
+        policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
+        assert make_collector(simulators, policy, 20).collect().rewards.sum() > 0
+        rng = np.random.default_rng(1)
+        assert sum(simulators.step(sample_actions(simulators, rng)).rewards.sum() for _ in range(20)) > 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("space", [MIXED, CHOICES])
+def test_an_exported_model_gives_each_part_of_the_greedy_action(space):
+    import onnxruntime
+
+    from gala_worker.environments.spaces.actions import list_parts
+    from gala_worker.model.onnx_export import make_onnx, to_bytes
+
+    adapter, policy = build(space, masked=True)
+    torch.nn.init.normal_(policy.policy_head.weight, std=0.2)
+    observations, masks = np.random.default_rng(1).normal(size=(5, 3)).astype(np.float32), np.ones((5, 9), np.bool_)
+    masks = masks[:, : adapter.observation_space.mask_size]
+    masks[:, 0] = False
+    parameters = policy(torch.from_numpy(adapter.convert_observations(observations, masks))).parameters
+    expected = adapter.convert_actions(policy.actions.to_environment(policy.actions.mode(parameters)))
+    model = onnxruntime.InferenceSession(to_bytes(make_onnx(policy, adapter.observation_space, space)))
+    for part in list_parts(space):
+        wanted = expected
+        for key in part.keys:
+            wanted = wanted[key]
+        (found,) = model.run([f"action/{part.name}"], {"observation": observations, "action_mask": masks})
+        assert (found.shape, found.dtype) == (wanted.shape, wanted.dtype)
+        np.testing.assert_allclose(found, wanted, rtol=1e-5)
