@@ -44,7 +44,7 @@ COPY locks/torch-*.txt /locks/
 # Removing torch's C++ headers, tests and tools, which are not needed at run time, saves 190 MB.
 RUN lock="/locks/torch-${TORCH#torch==}.txt" \
  && if [ -e "$lock" ]; then set -- --no-deps --require-hashes -r "$lock"; \
-    else echo "warning: no lock file for ${TORCH}, so its hashes are not checked; see docs/releasing.md" >&2; set -- "${TORCH}"; fi \
+    else echo "warning: no lock file for ${TORCH}, so its hashes are not checked; see RELEASING.md" >&2; set -- "${TORCH}"; fi \
  && python -m pip --python /opt/gala/bin/python install ${TORCH_INDEX:+--extra-index-url "${TORCH_INDEX}"} "$@" \
  && cd /opt/gala/lib/python*/site-packages/torch \
  && rm -rf include test \

@@ -121,10 +121,11 @@ sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/through
 	$(BIN)/python -m venv $(VENV)/sample-factory
 	$(VENV)/sample-factory/bin/python -m pip install --quiet "$(TORCH)" sample-factory==2.1.1 envpool==0.8.4 'shimmy<2'
 
-manifests: $(VENV)/installed-dev ## generate crds/galarun.yaml, the chart's copy and docs/galarun.md; copy the version into the chart
+manifests: $(VENV)/installed-dev ## generate crds/galarun.yaml, the chart's copy and the generated reference; copy the version into the chart
 	$(BIN)/gala crd > crds/galarun.yaml
 	cp crds/galarun.yaml charts/gala-operator/files/crds/galarun.yaml
-	$(BIN)/gala crd --reference > docs/galarun.md
+	$(BIN)/gala crd --reference > docs/reference/galarun.md
+	$(BIN)/python docs/_site/commands.py > docs/reference/commands.md
 	sed -i -E 's/^(version|appVersion): .*/\1: $(VERSION)/' charts/gala-operator/Chart.yaml
 
 # A Kubernetes on this machine (Debian bookworm, root): tests/cluster/node/README.md. `make deploy` uses KUBECONFIG if it

@@ -11,8 +11,8 @@ process's peak memory in multiples of the model's size. The rows are:
     encrypted   the same over mutual TLS, the default in a cluster
     bare TCP    the same bytes with sendall and recv_into
 
-`encrypted` uses a certificate as the operator makes it, or yours for the namespace `default` (docs/security.md). A last
-line for each size gives its ratios to `sent`.
+`encrypted` uses a certificate as the operator makes it, or yours for the namespace `default` (docs/admin/security.md).
+A last line for each size gives its ratios to `sent`.
 """
 
 from __future__ import annotations

@@ -194,7 +194,7 @@ def save(figure: Figure, file: Path) -> None:
 def main() -> None:
     """Write both figures and print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("folder", nargs="?", type=Path, default=BENCHMARKS.parent / "docs" / "results" / "ppo")
+    parser.add_argument("folder", nargs="?", type=Path, default=BENCHMARKS / "results/ppo")
     folder = parser.parse_args().folder
     times, steps = read_runs(folder / "time-to-return.jsonl"), read_runs(folder / "steps-to-return.jsonl")
     times = [run for run in times + compute_limits(times) if run["learners"] == LEARNERS]

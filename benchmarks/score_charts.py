@@ -1,4 +1,4 @@
-"""Draw the README's charts of scores from docs/results/scores.csv.
+"""Draw the README's charts of scores from benchmarks/results/scores.csv.
 
     python benchmarks/score_charts.py
 
@@ -12,7 +12,7 @@ import csv
 from pathlib import Path
 from typing import Final
 
-RESULTS: Final = Path(__file__).parents[1] / "docs/results"
+RESULTS: Final = Path(__file__).parents[1] / "benchmarks/results"
 SUITES: Final = {
     "atari": ("Atari, 10 million steps", "GALA-A2C, one seed", "published A2C"),
     "mujoco": ("MuJoCo, 1 million steps", "GALA-PPO, one seed", "published PPO"),

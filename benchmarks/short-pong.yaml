@@ -1,4 +1,4 @@
-# Pong in 600,000 steps, with settings that rise early: the runs of docs/results/studies.md.
+# Pong in 600,000 steps, with settings that rise early: the runs of benchmarks/results/studies.md.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
@@ -11,7 +11,7 @@ spec:
   totalSteps: 600000          # environment steps, summed over all learners; one step is 4 frames
   seed: 1
   policy:
-    normalizeImages: true     # subtracts the static background: docs/results/studies.md
+    normalizeImages: true     # subtracts the static background: benchmarks/results/studies.md
   hyperparameters:
     learningRate: 1.4e-3
     rolloutLength: 10

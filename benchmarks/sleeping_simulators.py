@@ -172,7 +172,7 @@ def make_independent(
 
 
 def _find_learner(simulator_index: int) -> int:
-    return (simulator_index - 10) // (SIMULATORS + 10)  # docs/environments.md gives the indices
+    return (simulator_index - 10) // (SIMULATORS + 10)  # docs/reference/environments.md gives the indices
 
 
 def _stay_absent(folder: Path) -> None:

@@ -30,7 +30,7 @@ from unittest import mock
 import yaml
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-FILES: Final = ("examples/cartpole.yaml", "examples/cartpole-ppo.yaml", "benchmarks/zoo/cartpole-ppo.yaml")
+FILES: Final = ("examples/cartpole-a2c.yaml", "examples/cartpole-ppo.yaml", "benchmarks/zoo/cartpole-ppo.yaml")
 FAST, PLAIN, BASELINE = "fast", "plain", "baseline"
 NEVER: Final = 10**12
 """A number of steps that no measurement reaches."""

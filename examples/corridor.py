@@ -1,6 +1,6 @@
 """A custom environment to copy and change: walk to the right end of a corridor.
 
-Run it with `gala run examples/custom.yaml`. It needs no registration. See docs/environments.md.
+Run it with `gala run examples/custom.yaml`. It needs no registration. See docs/reference/environments.md.
 """
 
 import gymnasium as gym

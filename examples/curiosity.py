@@ -1,6 +1,6 @@
 """Curiosity to copy and change: random network distillation (Burda et al. 2018, arXiv 1810.12894) in a sparse maze.
 
-Run it with `gala run examples/curiosity.yaml`. See docs/callbacks.md.
+Run it with `gala run examples/curiosity.yaml`. See docs/reference/callbacks.md.
 """
 
 import gymnasium as gym

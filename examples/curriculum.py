@@ -1,6 +1,6 @@
 """A curriculum to copy and change: a callback makes the task harder whenever the policy has mastered it.
 
-Run it with `gala run examples/curriculum.yaml`. See docs/callbacks.md.
+Run it with `gala run examples/curriculum.yaml`. See docs/reference/callbacks.md.
 """
 
 import gymnasium as gym

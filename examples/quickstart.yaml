@@ -11,7 +11,7 @@ spec:
   totalSteps: 1300000         # at most; environment steps, summed over all learners; one step is 4 frames
   seed: 1
   policy:
-    normalizeImages: true     # subtracts the static background: docs/results/studies.md
+    normalizeImages: true     # subtracts the static background: benchmarks/results/studies.md
   hyperparameters:
     learningRate: 1.0e-3
     learningRateSchedule: linear

@@ -1,6 +1,7 @@
 """A custom network to copy and change: a residual MLP with layer normalisation.
 
-Run it with `gala run examples/custom-network.yaml`. GALA adds the policy and value heads. See docs/networks.md.
+Run it with `gala run examples/custom-network.yaml`. GALA adds the policy and value heads. See
+docs/reference/networks.md.
 """
 
 from torch import nn

@@ -1,6 +1,6 @@
 """A custom trainer for a language model: it learns by RL to write reviews that a sentiment classifier rates positive.
 
-Run it with `gala run examples/reviews.yaml`. See docs/trainers.md.
+Run it with `gala run examples/reviews.yaml`. See docs/reference/trainers.md.
 """
 
 import torch

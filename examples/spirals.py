@@ -1,6 +1,6 @@
 """A custom trainer for supervised learning: classify the points of two spirals, of which each learner sees one part.
 
-Run it with `gala run examples/spirals.yaml`. See docs/trainers.md.
+Run it with `gala run examples/spirals.yaml`. See docs/reference/trainers.md.
 """
 
 import math

@@ -1,4 +1,4 @@
-# Tests every pull request, and publishes a release for a tag vX.Y.Z. docs/releasing.md describes both.
+# Tests every pull request, and publishes a release for a tag vX.Y.Z. RELEASING.md describes both.
 # tests/project/test_workflow.py runs the release's steps by their names.
 name: ci
 on:

@@ -2,9 +2,9 @@
 
 Several seeds are simulated at once as one graph with no edges between seeds: learner i of seed s is row s * n + i.
 Time is measured in updates of an average learner and advances in ticks. In a tick, all due messages arrive, then every
-learner whose update is due offers, and then the same learners mix. The rules are those of docs/protocol.md, with three
-simplifications: a message is lost on arrival and breaks its stream then; a dead neighbour is noticed at once; and a
-restarted learner copies the vector of a random live one.
+learner whose update is due offers, and then the same learners mix. The rules are those of
+worker/gala_worker/gossip/README.md, with three simplifications: a message is lost on arrival and breaks its stream
+then; a dead neighbour is noticed at once; and a restarted learner copies the vector of a random live one.
 
 Shapes: M = seeds * n learners, K = edges per learner, D = length of a vector. Vectors are [M, D], edges [M, K].
 """

@@ -1,6 +1,6 @@
 """Compare topologies and mixing rules in simulated gossip of 4 to 1,024 learners, with and without faults.
 
-    python benchmarks/paper/topology_study.py [--small] [--output docs/results/topology]
+    python benchmarks/paper/topology_study.py [--small] [--output benchmarks/results/topology]
 
 Simulates every topology, size, condition and mixing rule over several seeds (see `topology_model`), prints a table, and
 writes `study.json` and three figures. It uses neither environments nor torch. The same seed gives the same file.
@@ -181,7 +181,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--jobs", type=int, default=1, help="number of parallel simulations")
     parser.add_argument("--small", action="store_true", help="4 and 16 learners, 60 updates, 2 seeds")
-    parser.add_argument("--output", type=Path, default=Path("docs/results/topology"))
+    parser.add_argument("--output", type=Path, default=Path("benchmarks/results/topology"))
     arguments = parser.parse_args()
     if arguments.small:
         arguments.sizes, arguments.updates, arguments.seeds = [4, 16], 60.0, 2

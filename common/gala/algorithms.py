@@ -1,7 +1,7 @@
 """Static properties of the algorithms: roles, stateful and essential ranks, and published defaults.
 
 `gala.plan` takes roles and peers from the table `ALGORITHMS`, and `gala.spec` the hyperparameter defaults. The
-implementations are in `gala_worker.algorithms`, and the sources in docs/algorithms.md.
+implementations are in `gala_worker.algorithms`, and the sources in docs/reference/algorithms.md.
 """
 
 from __future__ import annotations

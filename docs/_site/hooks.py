@@ -1,7 +1,7 @@
 """MkDocs hooks that take the navigation from docs/index.md, and add the files outside docs/ to which pages link.
 
 Pages link to such files by relative paths, which work in the repository. The site does not know the repository's
-address, so it carries copies under `repository/`: Markdown files as pages, and all others as plain text.
+address, so it carries copies under `repository/`: pages and pictures as they are, and all others as plain text.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def locate_on_site(path: str) -> str:
     if path.startswith("docs/"):
         return path.removeprefix("docs/")
     # Web servers hide names that begin with a dot, such as .github.
-    return f"repository/{path}".replace("/.", "/") + ("" if path.endswith(".md") else ".txt")
+    return f"repository/{path}".replace("/.", "/") + ("" if path.endswith((".md", ".svg", ".png")) else ".txt")
 
 
 def rewrite_links(page: str) -> tuple[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Take the pictures of reports in the tutorial and in docs/report.md, from runs with the default seed.
+"""Take the pictures of reports in the guide and in docs/reference/report.md, from runs with the default seed.
 
     python docs/_site/report_pictures.py
 
@@ -14,14 +14,16 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+import gala
+
 ROOT: Final = Path(__file__).parents[2]
 sys.path[:0] = [str(ROOT / "tests/support"), str(ROOT / "tests/support/common")]
 
-import tutorial  # noqa: E402
-from dashboard_page import open_page  # noqa: E402
+import guide  # noqa: E402
+from dashboard_page import open_page, serve_dashboard  # noqa: E402
 
 FOUR_LEARNERS: Final = (
-    "gala run galarun.yaml --name four --set spec.learners=4 --set spec.totalSteps=40000"
+    "gala run chase.yaml --name four --set spec.learners=4 --set spec.totalSteps=40000"
     " --set spec.hyperparameters.learningRate=1.0e-3"
 )
 PICTURES: Final = {
@@ -43,10 +45,11 @@ KEEP_FIGURES: Final = """titles => {
 
 
 def train(parent: Path) -> Path:
-    """Run the tutorial's local commands and a run of four learners in a new folder, and return it."""
-    folder = tutorial.write_folder(parent)
+    """Run the guide's commands for these pictures, and a run of four learners, in a new folder, and return it."""
+    folder = guide.write_folder(parent)
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    for block in [*tutorial.LOCAL_BLOCKS, FOUR_LEARNERS]:
+    blocks = [block for page in ("debug", "sweep") for _, block in guide.list_blocks(page, "bash")]
+    for block in [*blocks, FOUR_LEARNERS]:
         subprocess.run(["bash", "-ec", block], cwd=folder, env=environment, check=True)
     return folder
 
@@ -59,6 +62,26 @@ def take_pictures(folder: Path) -> None:
             page.locator("main").screenshot(path=ROOT / f"docs/images/{name}.png")
 
 
+def take_picture_of_comparison(folder: Path) -> None:
+    """Write the picture of the sweep in the dashboard."""
+    with serve_dashboard("--no-cluster", cwd=folder) as url, open_page(url, width=1180) as page:
+        page.get_by_label("Select experiment rates").check()
+        page.get_by_role("button", name="Compare 4 runs").click()
+        page.locator("#plot canvas").wait_for()
+        page.locator("#comparison").screenshot(path=ROOT / "docs/images/comparison.png")
+
+
+def take_picture_of_notebook(folder: Path) -> None:
+    """Write the picture of what a notebook displays for the guide's first run."""
+    run = gala.train(environment="CartPole-v1", algorithm="GALA-PPO", learners=1, total_steps=60_000, output=folder)
+    style = "<style>body > div { font: 14px system-ui; width: 640px; padding: 4px 20px }</style>"
+    (file := folder / "notebook.html").write_text(f'<meta charset="utf-8">{style}{run._repr_html_()}', encoding="utf-8")
+    with open_page(file.as_uri()) as page:
+        page.locator("body > div").screenshot(path=ROOT / "docs/images/notebook.png")
+
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as temporary:
-        take_pictures(train(Path(temporary)))
+        trained = train(Path(temporary))
+        for take in (take_pictures, take_picture_of_comparison, take_picture_of_notebook):
+            take(trained)

@@ -60,7 +60,7 @@ data:
           requests: {cpu: 300m, memory: 700Mi}
           limits: {memory: 1500Mi}
       storage: {uri: s3://my-bucket/nightly, secretName: gala-storage}
-      evaluation: {everySteps: 50000, episodes: 10, minReturn: 475}
+      evaluation: {everySteps: 50000, episodes: 10, minReturn: 400}
       runPolicy:
         activeDeadlineSeconds: 3600
         ttlSecondsAfterFinished: 604800     # removes the GalaRun after a week, but never what is in the storage

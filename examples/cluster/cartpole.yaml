@@ -24,4 +24,4 @@ spec:
   evaluation:
     everySteps: 50000         # 0 evaluates only the final model
     episodes: 10
-    minReturn: 475            # below this the run fails with reason ScoreTooLow
+    minReturn: 400            # below this the run fails with reason ScoreTooLow

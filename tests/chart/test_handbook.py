@@ -14,7 +14,7 @@ from gala.crd.status_schema import CONDITIONS, STATES
 
 ROOT = Path(__file__).parents[2]
 CODE = ROOT / "operator" / "gala_operator"
-STATUS = (ROOT / "docs/status.md").read_text()
+STATUS = (ROOT / "docs/reference/status.md").read_text()
 EXPLAINED = set(re.findall(r"`(\w+)`", STATUS))
 SCHEMA = Path(status_schema.__file__)
 REASON = re.compile(r"(?!SIG)[A-Z][A-Za-z]+")  # excludes signal names
@@ -80,13 +80,13 @@ def test_every_state_is_explained() -> None:
 
 
 def test_every_metric_of_the_operator_is_explained() -> None:
-    text, page = (CODE / "metrics.py").read_text(), (ROOT / "docs/monitoring.md").read_text()
+    text, page = (CODE / "metrics.py").read_text(), (ROOT / "docs/admin/monitoring.md").read_text()
     for name in set(re.findall(r'"(galarun_\w+)"', text)):
         assert re.search(rf"`{name}(_total)?[`{{]", page), name
 
 
 def test_the_files_that_the_commands_name_exist() -> None:
-    page = (ROOT / "docs/operator.md").read_text()
+    page = (ROOT / "docs/admin/operator.md").read_text()
     paths = re.findall(r"(?:-f|helm (?:install|upgrade) gala) ((?:examples|charts)/\S+)", page)
     assert paths
     for path in paths:

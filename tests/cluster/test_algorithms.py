@@ -11,7 +11,7 @@ import pytest
 from gala import names
 from live_cluster import PROJECT, wait_for
 
-TRAINERS = PROJECT / "docs/trainers.md"
+TRAINERS = PROJECT / "docs/reference/trainers.md"
 
 
 def list_roles(namespace, run: str) -> list[str]:

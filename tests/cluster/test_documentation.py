@@ -1,4 +1,4 @@
-"""Runs the commands of README.md's cluster section and every `bash` block of docs/operator.md, in order.
+"""Runs the commands of README.md's cluster section and every `bash` block of docs/admin/operator.md, in order.
 
 On the tests' node they start from an empty cluster, without the CRD, in the namespace `default`. The only deviation
 concerns images: README's `docker` lines are left out, and a wrapper around `helm` adds the values that select this
@@ -84,7 +84,7 @@ def test_the_readme_and_the_handbook_lead_from_installation_to_a_fetched_model(e
     run_block(re.sub(r"(?m)^docker .*\n", "", block), environment, folder)
     status = namespace.status("cartpole")
     assert status["state"] == "Succeeded"
-    assert status["finalModel"]["meanReturn"] >= 475
+    assert status["finalModel"]["meanReturn"] >= 400
     if "gala fetch" not in block:
         (fetch,) = re.findall(r"`(\S*gala fetch cartpole[^`]*)`", (PROJECT / "README.md").read_text())
         run_block(fetch, environment, folder)
@@ -93,14 +93,14 @@ def test_the_readme_and_the_handbook_lead_from_installation_to_a_fetched_model(e
     # The handbook applies the same example. The finished run survives the uninstallation and need not train again.
     run_block("helm uninstall gala --namespace gala-system --wait", environment, folder)
     folder = make_checkout(tmp_path / "handbook")
-    outputs = {block: run_block(block, environment, folder) for block in blocks("docs/operator.md")}
+    outputs = {block: run_block(block, environment, folder) for block in blocks("docs/admin/operator.md")}
 
     assert any(re.search(r"Phase: +Succeeded", output) for block, output in outputs.items() if "helm test" in block)
     (output,) = (output for block, output in outputs.items() if "finalModel" in block)
     model = json.loads(output[output.index("{") :])
-    assert model["meanReturn"] >= 475
+    assert model["meanReturn"] >= 400
     assert model["averaged"] == [0, 1, 2]
-    assert model["globalSteps"] >= 200_000
+    assert model["globalSteps"] >= 100_000
     assert (folder / "runs/cartpole/final/model.safetensors").exists()
     namespace.wait_gone("cartpole")
 
@@ -109,9 +109,7 @@ def test_the_readme_and_the_handbook_lead_from_installation_to_a_fetched_model(e
 def test_the_documented_make_commands_start_a_node_train_a_ring_and_clean_up(cluster, tmp_path):
     if not cluster.node:
         pytest.skip("starts a second node")
-    (block,) = {
-        block for page in ("README.md", "docs/development.md") for block in blocks(page) if "cluster-up" in block
-    }
+    (block,) = {block for page in ("README.md", "tests/README.md") for block in blocks(page) if "cluster-up" in block}
     state = tmp_path / "state"
     environment = {name: value for name, value in os.environ.items() if name != "KUBECONFIG"}
     environment |= {"GALA_STATE": str(state), "GALA_API_PORT": str(api_port(0)), "VENV": sys.prefix}

@@ -27,8 +27,8 @@ def proxy_of(namespace, rank):
 
 
 def create_certificate(namespace, folder):
-    """Make the Secret gala-tls with the commands of docs/security.md, and renew it with them."""
-    [commands] = re.findall(r"^```bash\n(.*?)^```", (PROJECT / "docs/security.md").read_text(), re.M | re.S)
+    """Make the Secret gala-tls with the commands of docs/admin/security.md, and renew it with them."""
+    [commands] = re.findall(r"^```bash\n(.*?)^```", (PROJECT / "docs/admin/security.md").read_text(), re.M | re.S)
     commands = commands.replace("namespace=default", f"namespace={namespace.name}")
     for _ in ("made", "renewed"):
         namespace.cluster.run("bash", "-euc", f"cd {folder}\n{commands}")

@@ -9,6 +9,7 @@ import ast
 import importlib.util
 import pkgutil
 import re
+import runpy
 import shlex
 import subprocess
 from collections.abc import Iterator
@@ -23,9 +24,14 @@ from gala.cli import app
 from gala.spec.parsing import loader
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = ["README.md", "CONTRIBUTING.md"]
-DOCUMENTS += sorted(str(path.relative_to(ROOT)) for path in ROOT.glob("docs/**/*.md"))
-DOCUMENTS += ["charts/gala-operator/README.md", "tests/cluster/node/README.md", "benchmarks/paper/README.md"]
+DOCUMENTS = ["README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "RELEASING.md", "tests/README.md"]
+DOCUMENTS += ["charts/gala-operator/README.md", "tests/cluster/node/README.md"]
+DOCUMENTS += sorted(
+    str(path.relative_to(ROOT))
+    for folder in ("docs", "benchmarks", "common", "operator", "worker")
+    for path in (ROOT / folder).rglob("*.md")
+)
+WITH_HISTORY = ("docs/admin/upgrading.md", "common/gala/formats/README.md")
 TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
 
 
@@ -91,7 +97,33 @@ def test_every_link_leads_to_a_file_and_to_the_heading_that_it_names(document: s
 def test_the_table_of_contents_links_to_every_page() -> None:
     page = ROOT / "docs/index.md"
     linked = {page.parent / link for link in re.findall(r"\]\(([\w/-]+\.md)\)", page.read_text())}
-    assert set(ROOT.glob("docs/*.md")) - linked <= {page}
+    assert set(ROOT.glob("docs/**/*.md")) - linked <= {page}
+
+
+def read_sources() -> Iterator[str]:
+    for folder in ("common", "operator", "worker", "examples", "charts", "benchmarks"):
+        for suffix in ("py", "yaml", "proto", "txt"):
+            yield from (path.read_text() for path in (ROOT / folder).rglob(f"*.{suffix}"))
+
+
+def test_the_pages_that_messages_and_examples_name_exist() -> None:
+    named = {name for text in read_sources() for name in re.findall(r"\b(?:docs|benchmarks|worker)/[\w/-]+\.md", text)}
+    assert len(named) > 10
+    assert not [name for name in named if not (ROOT / name).exists()]
+
+
+def test_the_page_of_the_commands_is_up_to_date() -> None:
+    generated = runpy.run_path(str(ROOT / "docs/_site/commands.py"))["render"]()
+    assert (ROOT / "docs/reference/commands.md").read_text() == generated, "run make manifests"
+
+
+def test_the_page_of_the_notices_has_the_kinds_in_the_source() -> None:
+    files = [*(ROOT / "worker").rglob("*.py"), ROOT / "common/gala/formats/notices.py"]
+    source = "".join(file.read_text() for file in files)
+    kinds = set(re.findall(r'Final = "([A-Z][a-z]+[A-Z][A-Za-z]+)"', source))
+    listed = set(re.findall(r"`([A-Z][a-z]+[A-Z]\w+)`", (ROOT / "docs/reference/notices.md").read_text()))
+    assert kinds <= listed
+    assert not [kind for kind in listed if f'"{kind}"' not in source]
 
 
 HISTORY = {
@@ -104,7 +136,7 @@ HISTORY = {
 
 
 def find_history(text: str) -> list[tuple[str, str]]:
-    """Return the kind and the words of everything that belongs in the commits or in docs/upgrading.md."""
+    """Return the kind and the words of everything that belongs in the commits or in docs/admin/upgrading.md."""
     prose = " ".join(re.sub(r"^```.*?^```", "", text, flags=re.MULTILINE | re.DOTALL).split())
     return [(kind, found) for kind, pattern in HISTORY.items() for found in re.findall(pattern, prose, re.IGNORECASE)]
 
@@ -118,33 +150,32 @@ def test_history_is_recognised() -> None:
     assert not find_history("A drone reaches its target after 10000000 steps, and the target network follows.")
 
 
-@pytest.mark.parametrize("document", [document for document in DOCUMENTS if document != "docs/upgrading.md"])
+@pytest.mark.parametrize("document", [document for document in DOCUMENTS if document not in WITH_HISTORY])
 def test_a_page_describes_the_present(document: str) -> None:
     assert not find_history((ROOT / document).read_text())
 
 
-@pytest.mark.parametrize("document", ["CONTRIBUTING.md", "docs/development.md", "docs/architecture.md"])
+@pytest.mark.parametrize("document", ["CONTRIBUTING.md", "tests/README.md", "ARCHITECTURE.md"])
 def test_the_files_that_contributors_are_sent_to_exist(document: str) -> None:
     paths = re.findall(r"`((?:common|worker|operator|tests|docs)/[\w/]+(?:\.\w+)?)`", (ROOT / document).read_text())
     assert paths
     assert not [path for path in paths if not (ROOT / path).exists()]
 
 
-@pytest.mark.parametrize("document", [document for document in DOCUMENTS if document != "docs/upgrading.md"])
+@pytest.mark.parametrize("document", [document for document in DOCUMENTS if document not in WITH_HISTORY])
 def test_the_python_names_in_a_page_exist_and_are_not_deprecated(document: str) -> None:
     for name in set(re.findall(r"`(gala(?:_worker|_operator)?\.[\w.]+\w)`", (ROOT / document).read_text())):
         if name not in {"gala.dev", "gala.wire.v1"}:  # the API group and the protobuf package
             pkgutil.resolve_name(name)  # warnings are errors
 
 
-@pytest.mark.parametrize("document", ["README.md", "docs/command-line.md"])
-def test_the_sample_run_is_valid(document: str) -> None:
-    (block,) = blocks(document, "yaml")
+def test_the_sample_run_is_valid() -> None:
+    (block,) = blocks(document := "README.md", "yaml")
     assert spec.validate(loader.parse(block, document)).spec.learners == 2
 
 
 def test_the_architecture_page_shows_exactly_the_packages_that_exist() -> None:
-    tree = blocks("docs/architecture.md")[0]
+    tree = blocks("ARCHITECTURE.md")[0]
     shown = set()
     for root, entries in re.findall(r"^(\S+/) .*\n((?:  .*\n)+)", tree, re.MULTILINE):
         for line in entries.splitlines():
@@ -165,7 +196,7 @@ def test_a_supported_name_imports_without_a_deprecation_warning(name: str) -> No
 
 def test_the_examples_import_only_supported_names() -> None:
     programs = [path.read_text() for path in ROOT.glob("examples/*.py")]
-    programs += blocks("docs/environments.md", "python") + blocks("docs/trainers.md", "python")
+    programs += blocks("docs/reference/models.md", "python") + blocks("docs/reference/trainers.md", "python")
     imported = {
         f"{node.module}.{alias.name}"
         for program in programs

@@ -45,7 +45,7 @@ def test_a_reader_switches_colours_navigates_and_searches_without_another_host(u
     from PIL import Image
     from playwright.sync_api import expect
 
-    with open_page(url) as page:
+    with open_page(f"{url}guide/start/") as page:
 
         def measure_diagram_brightness() -> int:
             picture = Image.open(io.BytesIO(page.locator('img[src$="ring.svg"]').screenshot()))
@@ -57,11 +57,11 @@ def test_a_reader_switches_colours_navigates_and_searches_without_another_host(u
         assert measure_diagram_brightness() < 50
 
         navigation = page.get_by_role("navigation", name="Navigation")
-        architecture = navigation.locator('a[href$="architecture/"]')
+        architecture = navigation.locator('a[href$="ARCHITECTURE/"]')
         expect(architecture).to_be_hidden()
-        navigation.locator("label.md-nav__link", has_text="Contributing").click()
+        navigation.locator("label.md-nav__link", has_text="About").click()
         architecture.click()
-        page.wait_for_url(f"{url}architecture/")
+        page.wait_for_url(f"{url}repository/ARCHITECTURE/")
 
         page.get_by_role("textbox", name="Search").press_sequentially("learnersPerPod")
         expect(page.locator('.md-search-result a[href*="galarun/"]').first).to_be_visible()
@@ -81,14 +81,16 @@ def test_nothing_is_loaded_from_another_host(site: Path) -> None:
 
 def test_the_search_index_has_the_sections_of_the_pages(site: Path) -> None:
     index = json.loads((site / "search/search_index.json").read_text())
-    assert "status/#podsready" in {entry["location"] for entry in index["docs"] if "OOMKilled" in entry["text"]}
+    assert "reference/status/#podsready" in {
+        entry["location"] for entry in index["docs"] if "OOMKilled" in entry["text"]
+    }
 
 
 def test_links_to_files_outside_docs_lead_to_copies(site: Path) -> None:
     copy = "repository/common/gala/spec/run.py.txt"
-    assert f'href="../{copy}"' in (site / "architecture/index.html").read_text()
+    assert f'href="../{copy.removeprefix("repository/")}"' in (site / "repository/ARCHITECTURE/index.html").read_text()
     assert (site / copy).read_text() == (ROOT / "common/gala/spec/run.py").read_text()
-    assert 'href="../../architecture/' in (site / "repository/CONTRIBUTING/index.html").read_text()
+    assert 'href="../ARCHITECTURE/' in (site / "repository/CONTRIBUTING/index.html").read_text()
 
 
 def test_no_list_table_or_code_block_is_shown_as_running_text(site: Path) -> None:

@@ -164,7 +164,7 @@ class LiveRun:
         """Assert that a greedy evaluation reached `score`, and that the final model scores at least `kept`.
 
         There are two thresholds because asynchronous training is not reproducible. A run whose score drops shortly
-        before its end (docs/results/README.md) should not fail these tests.
+        before its end (benchmarks/results/README.md) should not fail these tests.
         """
         greedy = [
             record["meanReturn"]

@@ -77,7 +77,7 @@ def test_the_documented_program_runs_a_trained_policy(
     runs.mkdir(parents=True)
     (runs / "quickstart").symlink_to(run.directory)
     monkeypatch.chdir(runs.parent)
-    document = (Path(__file__).parents[2] / "docs" / "environments.md").read_text()
+    document = (Path(__file__).parents[2] / "docs/reference/models.md").read_text()
     program = document[document.index("## A trained policy in a program of your own") :].split("```python\n")[1]
     exec(program.split("```")[0], {})
     said = capsys.readouterr().out

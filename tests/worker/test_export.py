@@ -215,7 +215,7 @@ def test_the_documented_program_runs_without_gala_and_torch(
     assert (about["run"], about["environment"], about["steps"]) == ("test", "CartPole-v1", "80")
     assert about["actions"] == "Discrete(2)"
 
-    document = (Path(__file__).parents[2] / "docs" / "environments.md").read_text()
+    document = (Path(__file__).parents[2] / "docs/reference/models.md").read_text()
     program = document[document.index("## A trained policy without GALA") :].split("```python\n")[1].split("```")[0]
     absent = "import sys\nfor name in ('gala', 'gala_worker', 'torch', 'onnx'): sys.modules[name] = None\n"
     played = subprocess.run([sys.executable, "-P", "-c", absent + program], capture_output=True, text=True, check=False)

@@ -10,7 +10,7 @@
                 learner.set_attr("level", self.level)
             learner.log("level", self.level)
 
-`training.callbacks` creates and calls them. docs/callbacks.md describes the contract for users.
+`training.callbacks` creates and calls them. docs/reference/callbacks.md describes the contract for users.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Loading of a run's parameters into a `Player` or another `Evaluator`.
 
 The parameters are the final model, the average of the newest checkpoints, or the best intermediate model. Used by
-`evaluate`, `export` and users' programs (docs/environments.md).
+`evaluate`, `export` and users' programs (docs/reference/environments.md).
 """
 
 from __future__ import annotations

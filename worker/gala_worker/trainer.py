@@ -21,7 +21,8 @@
             return -abs(float(self.model.weight) - self.slope)
 
 Every learner has one instance (`training.custom`), whose `update` is called between exchanges of parameters.
-Evaluations use a separate instance (`evaluation.evaluators`). docs/trainers.md describes the contract for users.
+Evaluations use a separate instance (`evaluation.evaluators`). docs/reference/trainers.md describes the contract for
+users.
 """
 
 from __future__ import annotations

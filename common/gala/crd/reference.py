@@ -1,15 +1,18 @@
-"""Generation of the field reference docs/galarun.md from `gala.spec`. `gala crd --reference` prints it."""
+"""Generation of the field reference docs/reference/galarun.md from `gala.spec`. `gala crd --reference` prints it."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Final
 
 from gala import names
+from gala.algorithms import ALGORITHMS
 from gala.crd import status_schema
-from gala.spec import GalaRun
+from gala.spec import GalaRun, Hyperparameters
 from gala.spec.base import IMMUTABLE, PATTERN_MESSAGES
+from gala.spec.defaults import choose_defaults
 from gala.spec.parsing import loader
 from gala.spec.parsing.schema import Schema, plain
 
@@ -72,6 +75,15 @@ YAML reads Python's literals as text. In any `kwargs` of a new document or of `-
 | all runs of an experiment together | {loader.MAX_COPIES} times those values and characters |
 """
 
+_POD_FIELDS: Final = re.compile(
+    r"spec\.worker\.(?:(?:tolerations|affinity|env|envFrom)\b|podTemplate\.(?:metadata|spec\.))"
+)
+"""The sections that have the meaning which Kubernetes gives them."""
+_POD_NOTE: Final = (
+    "The fields of lists and mappings here are [those of a Pod](https://kubernetes.io/docs/reference/kubernetes-api/"
+    "workload-resources/pod-v1/), as far as they are safe. `kubectl explain galarun.{} --recursive` lists them.\n"
+)
+
 
 def render() -> str:
     """Return the reference as Markdown."""
@@ -89,14 +101,42 @@ def _render_sections(path: str, schema: Schema, *, fixed: bool) -> Iterator[str]
     rows = ["| field | type | default | bounds | meaning |", "|---|---|---|---|---|"]
     for name, field in schema["properties"].items():
         default = "**required**" if name in schema.get("required", ()) else _format_default(field)
-        meaning = field.get("description", "") + (" *fixed*" if fixed or _is_fixed(field) else "")
+        meaning, _, unset = field.get("description", "").partition(" Unset = ")
+        if path == "spec.hyperparameters" and " Default: " in meaning:
+            meaning, default = meaning.partition(" Default: ")[0], "[by algorithm](#defaults-by-algorithm)"
+        elif unset:
+            first, _, rest = unset.partition(". ")
+            meaning, default = f"{meaning} {rest}".strip(), first.removesuffix(".")
+        meaning += " *fixed*" if fixed or _is_fixed(field) else ""
         rows.append(f"| `{name}` | {_format_type(field)} | {default} | {_format_bounds(field)} | {meaning} |")
     yield f"## {path}\n\n{schema.get('description', '')}\n\n" + "\n".join(rows) + "\n"
     rules = [rule for rule in schema.get("x-kubernetes-validations", ()) if "oldSelf" not in rule["rule"]]
     if rules:
         yield "Rules:\n\n" + "\n".join(f"- {_format_rule(rule)}" for rule in rules) + "\n"
-    for below, field in _find_subsections(path, schema):
-        yield from _render_sections(below, field, fixed=fixed or _is_fixed(field))
+    if path == "spec.hyperparameters":
+        yield _render_defaults()
+    subsections = dict(_find_subsections(path, schema))
+    if any(map(_POD_FIELDS.match, subsections)):
+        yield _POD_NOTE.format(path)
+    for below, field in subsections.items():
+        if not _POD_FIELDS.match(below):
+            yield from _render_sections(below, field, fixed=fixed or _is_fixed(field))
+
+
+def _render_defaults() -> str:
+    """Return the table of the hyperparameters whose default depends on the algorithm."""
+    columns = {
+        "GALA-PPO, PPO": choose_defaults({"algorithm": "PPO"}),
+        "the same on images": ALGORITHMS["PPO"].defaults,
+        "GALA-A2C, A2C": {},
+        **{name: ALGORITHMS[name].defaults for name in ("A3C", "IMPALA")},
+    }
+    rows = [["field", *columns], ["---"] * (1 + len(columns))]
+    for name, field in Hyperparameters.model_fields.items():
+        if any(name in defaults for defaults in columns.values()):
+            values = (defaults.get(name, field.default) for defaults in columns.values())
+            rows.append([f"`{field.alias}`", *("unset" if value is None else str(value) for value in values)])
+    return "### Defaults by algorithm\n\n" + "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def _render_status(path: str, schema: Schema) -> Iterator[str]:

@@ -23,7 +23,7 @@ MAX_EVENTS: Final = 200
 MAX_LABEL_FIELDS: Final = 3
 _EVALUATED: Final = {metrics.RETURN: "meanReturn", "successRate": "successRate"}
 """The key of an evaluation record that measures the same as a train record's."""
-_SCORES: Final = {"evaluation.greedy": "Greedy evaluation score", "evaluation.sampled": "Sampled evaluation score"}
+_SCORES: Final = {"evaluation.greedy": "Greedy score", "evaluation.sampled": "Sampled score"}
 """The titles of the metrics that come from evaluations, by a key that ends with their mode."""
 
 

@@ -73,7 +73,7 @@ class Learner:
     role: str
     node: str
     condition: str
-    """One of the labels in docs/dashboard.md; or training, starting, stopped or finished."""
+    """One of the labels in docs/reference/dashboard.md; or training, starting, stopped or finished."""
     is_bypassed: bool
     detail: str
     steps: int | None

@@ -1,7 +1,7 @@
 """A worker's GET /status response: its keys, and `WorkerStatus`, the one reader of a learner's.
 
 Learners build the response in `gala_worker.observability.telemetry`, the results pod in `gala_worker.results.server`.
-It is untrusted input to the operator, the launcher and the dashboard. docs/metrics.md describes every key.
+It is untrusted input to the operator, the launcher and the dashboard. docs/reference/metrics.md describes every key.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The CPU and memory that a run's pods need: the operator's default requests, and the warning about a starved GPU.
 
-docs/scheduling.md explains the figures.
+docs/admin/scheduling.md explains the figures.
 """
 
 from __future__ import annotations

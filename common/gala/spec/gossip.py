@@ -10,7 +10,7 @@ from gala import names
 from gala.spec.base import IMMUTABLE, Integer, Number, ObjectName, Rule, Section, Switch
 
 DEFAULT_BYTES_PER_SECOND: Final = 500_000
-"""docs/protocol.md has the measurements behind it."""
+"""worker/gala_worker/gossip/README.md has the measurements behind it."""
 
 
 class Topology(Section):

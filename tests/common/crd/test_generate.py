@@ -38,7 +38,7 @@ KWARGS_VALUES = [f".spec.{section}.kwargs[]" for section in WITH_KWARGS]
     ("file", "generated"),
     [
         pytest.param("crds/galarun.yaml", crd.render, id="crd"),
-        pytest.param("docs/galarun.md", reference.render, id="reference"),
+        pytest.param("docs/reference/galarun.md", reference.render, id="reference"),
     ],
 )
 def test_the_committed_file_is_what_the_models_generate(file: str, generated: Any) -> None:

@@ -123,7 +123,7 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
         assert [(row[0], f"rate {row[2]}", row[3]) for row in rows] == [(str(n), it.label, "2") for n, _, it in ranks]
         assert rows[0][6] == "Best"
         page.get_by_label("Metric").select_option("evaluation.greedy")
-        expect(page.get_by_role("img", name="Greedy evaluation score")).to_be_visible()
+        expect(page.get_by_role("img", name="Greedy score")).to_be_visible()
         page.get_by_label("Metric").select_option("entropy")
         expect(page.get_by_role("img", name="Entropy")).to_be_visible()
         expect(page.locator("#plot .u-series:visible")).to_have_count(4)

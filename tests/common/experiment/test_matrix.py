@@ -401,7 +401,7 @@ def test_the_six_games_are_played_with_the_settings_of_the_example() -> None:
 
 
 def test_the_documented_example_gives_the_documented_runs_and_error() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "experiments.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/reference/experiments.md").read_text()
     example = text.partition("```yaml\n")[2].partition("```")[0]
     data = yaml.safe_load(example)
     assert len(expand(data).runs) == 30, "two algorithms, two rates, ten seeds, without A2C's high rate"

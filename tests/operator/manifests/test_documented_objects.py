@@ -1,4 +1,4 @@
-"""The objects that docs/security.md tells administrators to apply are valid and behave as described."""
+"""The objects that docs/admin/security.md tells administrators to apply are valid and behave as described."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import yaml
 
 from bare_api_server import wait_until
 
-DOCUMENT = Path(__file__).parents[3] / "docs" / "security.md"
+DOCUMENT = Path(__file__).parents[3] / "docs/admin/security.md"
 BLOCKS = re.findall(r"^```yaml\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
 OBJECTS: dict[str, dict[str, Any]] = {
     part["kind"]: part

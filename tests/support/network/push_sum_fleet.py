@@ -64,7 +64,7 @@ def pace(fleet: Fleet, rank: int) -> float:
 
 
 class Ledger:
-    """An independent model of the push-sum totals under churn, following the rules in docs/protocol.md."""
+    """An independent model of push-sum's totals under churn, by the rules in worker/gala_worker/gossip/README.md."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet

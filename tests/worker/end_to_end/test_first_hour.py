@@ -97,7 +97,9 @@ def test_a_line_breakpoint_stops_in_a_class_of_the_script_with_its_source():
         "gala.train(environment=Pole, total_steps=100, debug=True)\n"
     )
     command = [sys.executable, "-u", "-m", "pdb", "script.py"]
-    done = subprocess.run(command, input="break 5\ncontinue\nimport os; os._exit(0)\n", capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        command, input="break 5\ncontinue\nimport os; os._exit(0)\n", capture_output=True, text=True, check=False
+    )
     assert "script.py(5)step()\n-> return super().step(action)  # the fifth line" in done.stdout, done.stdout
 
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from conftest import LiveRun
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
-DOCS = EXAMPLES.parent / "docs"
+DOCS = EXAMPLES.parent / "docs/reference"
 
 pytestmark = pytest.mark.processes
 

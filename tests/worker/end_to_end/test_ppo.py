@@ -34,7 +34,7 @@ def test_three_ppo_learners_reach_475_on_the_pole(live_run: Callable[..., LiveRu
 def test_the_documented_state_dependent_exploration_beats_the_zoo_on_the_mountain_car(
     live_run: Callable[..., LiveRun],
 ) -> None:
-    page = (EXAMPLES.parent / "docs/networks.md").read_text()
+    page = (EXAMPLES.parent / "docs/reference/networks.md").read_text()
     run = live_run(yaml.safe_load(page.partition("# car.yaml\n")[2].partition("```")[0]))
     assert run.process.wait(500) == 0, run.log.read_text()
     assert run.card()["evaluation"]["greedy"]["meanReturn"] > 88.3

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.processes
 
 # One poll of /status, and what a busy machine adds: a pause that the ring causes would last the peer timeout or more.
 SLACK_SECONDS = 2.0
-# The minimum freeze; 0 means until the others have continued without the learner. See docs/development.md.
+# The minimum freeze; 0 means until the others have continued without the learner. See tests/README.md.
 FREEZE_SECONDS = float(os.environ.get("GALA_FREEZE_SECONDS", "0"))
 RANKS = range(4)
 

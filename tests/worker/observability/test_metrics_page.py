@@ -1,4 +1,4 @@
-"""docs/metrics.md lists every key, event, tag and metric that a learner logs."""
+"""docs/reference/metrics.md lists every key, event, tag and metric that a learner logs."""
 
 import ast
 import json
@@ -25,7 +25,10 @@ from gala_worker.transport.stats import EdgeStats
 from gala_worker.worker import Worker
 from ports import free_ports
 
-PAGE = (Path(__file__).parents[3] / "docs" / "metrics.md").read_text()
+PAGE = "".join(
+    (Path(__file__).parents[3] / name).read_text()
+    for name in ("docs/reference/metrics.md", "worker/gala_worker/observability/README.md")
+)
 START_EVENTS = ("seeded", "pretrained", "resumed", "joined")
 """Logged by one call, with the name in a variable."""
 EPISODE = Episode(1.0, 1, success=True, info={"<key>": 1.0})

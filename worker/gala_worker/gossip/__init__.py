@@ -1,1 +1,1 @@
-"""The gossip protocol: sending parameters, mixing them, and repairing the topology. See docs/protocol.md."""
+"""The gossip protocol: sending parameters, mixing them, and repairing the topology. See README.md here."""

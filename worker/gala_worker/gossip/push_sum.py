@@ -10,7 +10,8 @@ A sender therefore keeps each message until it knows whether the receiver's lear
 for one edge. `WeightAccount` holds the learner's weight and the messages that it has reclaimed.
 
 Sources: Kempe, Dobra, Gehrke, "Gossip-Based Computation of Aggregate Information" (2003), section 2; Assran et al.,
-"Stochastic Gradient Push" (2019), algorithm 1. The handling of lost messages is specific to GALA; see docs/protocol.md.
+"Stochastic Gradient Push" (2019), algorithm 1. The handling of lost messages is specific to GALA; see
+worker/gala_worker/gossip/README.md.
 
 Shapes: z and every message are [N].
 """

@@ -6,7 +6,7 @@
 Any thread may call the three logging methods, which neither block nor raise. A full disk loses records and is logged
 once; writing resumes when space is free. If the writer thread falls behind, records are dropped and counted.
 
-docs/metrics.md describes every key.
+docs/reference/metrics.md describes every key.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A learner's Prometheus metrics, built from its latest records. docs/metrics.md describes them."""
+"""A learner's Prometheus metrics, built from its latest records. docs/reference/metrics.md describes them."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ The server shares the asyncio thread with gossip and only reads values that the 
     /healthz        200, or 503 if the learner thread is hung, which restarts the pod
     /readyz         200 while training or holding; else 503
     /metrics        Prometheus text
-    /status         JSON; docs/metrics.md lists the keys
+    /status         JSON; docs/reference/metrics.md lists the keys
     /live           the metrics, TensorBoard events and best model so far; see `gala.formats.live_files`
     /files          while holding: a JSON list of {path, bytes, sha256}; else 409
     /files/<path>   one of these files

@@ -168,9 +168,9 @@ def choose_threads(threads: int, *, images: bool, device: torch.device = _CPU) -
 def choose_compute_type(precision: str, device: torch.device, *, convolutional: bool) -> torch.dtype:
     """Return the dtype that the trunks compute in. Parameters, losses and the optimiser are always float32.
 
-    `auto` means bfloat16 for the convolutional network if the hardware supports it natively, else float32; docs/results
-    shows that bfloat16 learns Pong. Small networks gain nothing from bfloat16. An explicit bfloat16 is always used,
-    with a warning if it is emulated (docs/performance.md: four times slower).
+    `auto` means bfloat16 for the convolutional network if the hardware supports it natively, else float32;
+    benchmarks/results shows that bfloat16 learns Pong. Small networks gain nothing from bfloat16. An explicit bfloat16
+    is always used, with a warning if it is emulated (benchmarks/results/speed.md: four times slower).
     """
     if precision == "auto":
         precision = "bfloat16" if convolutional and has_bfloat16(device) else "float32"

@@ -1,6 +1,6 @@
 """The parameter server of A3C and IMPALA: actors send contributions to the hub (rank 0), which returns parameters.
 
-See docs/protocol.md.
+See worker/gala_worker/gossip/README.md.
 
 server = HubServer(plan, identity, loop=loop, contribution_bytes=size)   # on rank 0
 client = HubClient(plan, identity, loop=loop, contribution_bytes=size)   # on every other rank

@@ -2,7 +2,7 @@
 
 Autograd would run one backward pass per acting step, and convert and accumulate all weight gradients each time. Here
 one backward pass covers the whole rollout; on a CPU it runs in chunks that fit the processor's cache. See
-docs/performance.md for the saving.
+benchmarks/results/speed.md for the saving.
 
 `convolution` uses this module whenever it does not use `sparse_trunk`.
 """

@@ -1,9 +1,9 @@
 """Image normalisation: subtract the mean image of random play and divide by the standard deviation.
 
 When little moves in front of a bright background, all observations look nearly the same to a new network, and it is
-slow to tell them apart (docs/results/studies.md). The statistics are one mean per pixel and one standard deviation for
-the whole image, measured once, as in github.com/openai/large-scale-curiosity. A per-pixel deviation would give a moving
-ball a different brightness at every position.
+slow to tell them apart (benchmarks/results/studies.md). The statistics are one mean per pixel and one standard
+deviation for the whole image, measured once, as in github.com/openai/large-scale-curiosity. A per-pixel deviation would
+give a moving ball a different brightness at every position.
 
 Float images have no standard range, and their declared bounds are often infinite or far wider than the data, so they
 are always normalised, by one mean and one deviation per channel.

@@ -1,0 +1,33 @@
+"""Print docs/reference/commands.md, the commands with their arguments and options. `make manifests` runs it."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from typing import Any
+
+import typer
+
+from gala.cli import app
+
+
+def render() -> str:
+    """Return the page."""
+    program: Any = typer.main.get_command(app)
+    parts = ["# Commands and options", "Generated from `common/gala/cli`; edit that, then run `make manifests`."]
+    for name, command in program.commands.items():
+        parts += [f"## gala {name}", inspect.cleandoc(command.help)]
+        if rows := [_render_row(each) for each in command.params if not getattr(each, "hidden", False)]:
+            parts.append("\n".join(["| argument | meaning |", "|---|---|", *rows]))
+    return "\n\n".join(parts) + "\n"
+
+
+def _render_row(parameter: Any) -> str:
+    value = "" if getattr(parameter, "is_flag", False) else parameter.metavar or parameter.name.upper()
+    names = ", ".join(parameter.opts) if parameter.param_type_name == "option" else ""
+    meaning = (parameter.help or "").replace("|", "\\|")
+    return f"| `{f'{names} {value}'.strip()}` | {meaning} |"
+
+
+if __name__ == "__main__":
+    sys.stdout.write(render())

@@ -1,0 +1,30 @@
+"""The files, commands and programs of docs/guide.
+
+`python` and `bash` blocks are run. `py` blocks are fragments, and `sh` blocks install, build or open a browser.
+"""
+
+import re
+from pathlib import Path
+
+PROJECT = Path(__file__).parents[3]
+PAGES = {
+    name: (PROJECT / f"docs/guide/{name}.md").read_text()
+    for name in dict.fromkeys(re.findall(r"\(guide/([\w-]+)\.md\)", (PROJECT / "docs/index.md").read_text()))
+}
+"""In the order in which they are read."""
+_BLOCK = re.compile(r"(?:Save this as `(\S+)`(?:(?!^```).)*)?^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+FILES = {name: content for text in PAGES.values() for name, _, content in _BLOCK.findall(text) if name}
+
+
+def list_blocks(page: str, *languages: str) -> list[tuple[str, str]]:
+    """Return the language and the content of a page's blocks, except those that are saved as files."""
+    return [(kind, content) for name, kind, content in _BLOCK.findall(PAGES[page]) if kind in languages and not name]
+
+
+def write_folder(parent: Path) -> Path:
+    """Create the reader's folder with the files that the guide says to save, beside a checkout, and return it."""
+    (parent / "gala-rl").symlink_to(PROJECT)
+    (folder := parent / "chase").mkdir()
+    for name, content in FILES.items():
+        (folder / name).write_text(content)
+    return folder
