@@ -54,7 +54,7 @@ log = logging.getLogger(__name__)
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
-MAX_PIXELS_FOR_ONE_THREAD: Final = 256
+MAX_PIXELS_FOR_ONE_THREAD: Final = 100
 """Up to this size, a second thread gains `SmallCnn` nothing; see benchmarks/results/speed.md."""
 MAX_SMALL_STEP: Final = 2_000_000
 """Parameters times simulators, up to which a step of an MLP is taken to be too small for a GPU. It is an estimate: a
@@ -271,7 +271,7 @@ class Agent:
         if type(policy.trunk) is not Mlp or self._device.type != "cpu":
             return ""
         obstacle = numpy_mlp.find_obstacle(policy, self._acting.compute_type)
-        return obstacle and f"the mlp runs in torch, two to four times slower than in NumPy, because of {obstacle}"
+        return obstacle and f"the mlp runs in torch, two to three times slower than in NumPy, because of {obstacle}"
 
     def make_waiting_check(self, algorithm: Algorithm, notices: Notices, steps: int) -> WaitingCheck | None:
         """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""
