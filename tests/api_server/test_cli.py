@@ -31,7 +31,7 @@ def without_operator(monkeypatch):
 def document(metadata=None, **fields):
     defaults = {"environment": {"id": "CartPole-v1"}, "learners": 2, "worker": {"gpus": 0}, "checkpoint": VOLUME}
     head = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": metadata or {"name": "pole"}}
-    return {**head, "spec": defaults | fields}
+    return {**head, "spec": {"algorithm": "GALA-PPO"} | defaults | fields}
 
 
 def with_kwargs(**kwargs):
@@ -199,6 +199,11 @@ class TestFields:
         code, _, err = submit(document(**fields))
         assert code == 0
         assert [line.split(": ")[:2] for line in err.splitlines()] == [["warning", path] for path in paths]
+
+    def test_a_run_without_an_algorithm_is_told_once(self, submit):
+        unnamed = document()
+        del unnamed["spec"]["algorithm"]
+        assert [submit(unnamed)[2].count("warning: spec.algorithm") for _ in range(2)] == [1, 0]
 
     def test_a_volume_that_kubectl_has_set_causes_no_warning(self, submit, namespace):
         namespace.create(document()).checked()

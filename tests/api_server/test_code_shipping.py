@@ -99,7 +99,8 @@ def test_a_role_without_config_maps_submits_a_run_that_asks_for_no_code(submit, 
 
 
 def test_a_run_that_mounts_its_modules_gets_no_bundle(submit, namespace):
-    assert submit(worker={"gpus": 0, "env": [{"name": "PYTHONPATH", "value": "/code"}]})[::2] == (0, "")
+    worker = {"gpus": 0, "env": [{"name": "PYTHONPATH", "value": "/code"}]}
+    assert submit(algorithm="GALA-PPO", worker=worker)[::2] == (0, "")
     assert "code" not in get_run(namespace)["spec"]
 
 

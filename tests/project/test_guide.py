@@ -70,6 +70,7 @@ def read_result(output):
 
 @pytest.mark.processes
 @pytest.mark.learning
+@pytest.mark.fresh_interpreters
 @pytest.mark.timeout(1800)
 def test_a_reader_follows_the_local_pages(follow):
     trained, played, template = follow("start")

@@ -45,7 +45,8 @@ def test_a_reader_switches_colours_navigates_and_searches_without_another_host(u
     from PIL import Image
     from playwright.sync_api import expect
 
-    with open_page(f"{url}guide/start/") as page:
+    with open_page(url) as page:
+        page.goto(f"{url}guide/start/")
 
         def measure_diagram_brightness() -> int:
             picture = Image.open(io.BytesIO(page.locator('img[src$="ring.svg"]').screenshot()))

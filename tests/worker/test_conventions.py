@@ -72,8 +72,8 @@ def test_a_model_file_holds_its_conventions_network_and_bounds(tmp_path):
 
 
 def test_a_model_of_a_newer_format_is_refused_with_the_remedy(tmp_path):
-    safetensors.torch.save_file(make_flat().tensors(), tmp_path / "model", metadata={"format": "gala-model/3"})
-    with pytest.raises(CheckpointError, match=r"gala-model/3.*upgrade"):
+    safetensors.torch.save_file(make_flat().tensors(), tmp_path / "model", metadata={"format": "gala-model/99"})
+    with pytest.raises(CheckpointError, match=r"gala-model/99.*upgrade"):
         model_file.load_model(tmp_path / "model")
 
 

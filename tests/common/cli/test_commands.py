@@ -82,7 +82,7 @@ def test_valid_documents_are_valid(gala: Gala) -> None:
 
 
 def test_validate_lists_every_problem_of_every_file(gala: Gala, tmp_path: Path) -> None:
-    good = write(tmp_path / "good.yaml")
+    good = write(tmp_path / "good.yaml", algorithm="GALA-PPO")
     bad = write(tmp_path / "bad.yaml", learners=-3, algorithm="TRPO")
     code, out, err = gala("validate", good, bad, "missing.yaml")
     assert code == 2
@@ -298,7 +298,7 @@ def test_a_full_output_device_is_a_one_line_error(arguments: tuple[str, ...]) ->
 def test_an_unencodable_character_is_printed_as_a_question_mark(
     gala: Gala, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write(tmp_path / "β ± 1.yaml")
+    write(tmp_path / "β ± 1.yaml", algorithm="GALA-PPO")
     written = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, encoding="iso-8859-1"))
     assert gala("validate", "β ± 1.yaml") == (0, "", "")

@@ -186,8 +186,10 @@ def test_the_definition_fits_into_the_annotation_of_a_client_side_apply() -> Non
     assert len(json.dumps(DEFINITION, separators=(",", ":"))) < 200_000  # kubectl stores it as JSON, within 256 KiB
 
 
-def test_the_reference_has_a_row_for_every_field() -> None:
+def test_the_reference_has_a_row_for_every_field_but_those_of_a_pod() -> None:
     text = reference.render()
+    lists = ("tolerations[].", "affinity.", "env[].", "envFrom[].", "podTemplate.metadata.", "podTemplate.spec.")
+    of_a_pod = tuple(f".spec.worker.{each}" for each in lists)
     for path in ALL:
-        if path.startswith((".spec.", ".status.")) and not path.endswith("[]"):
+        if path.startswith((".spec.", ".status.")) and not path.endswith("[]") and not path.startswith(of_a_pod):
             assert f"| `{path.rpartition('.')[2]}` |" in text

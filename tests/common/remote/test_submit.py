@@ -22,13 +22,13 @@ ROOT = Path(__file__).parents[3]
 
 
 def test_submit_applies_what_the_file_says_and_no_defaults(gala: Gala, cluster: Any, file: str) -> None:
-    code, out, err = gala("submit", file, "--learners", "3", "--set", "spec.seed=7")
+    code, out, err = gala("submit", file, "--learners", "1", "--set", "spec.seed=7")
     assert (code, err) == (0, "")
     assert out.splitlines()[0] == "pole submitted in namespace default"
     method, path, query, body = cluster.requests[-1]
     assert (method, path) == ("PATCH", "/apis/gala.dev/v1alpha1/namespaces/default/galaruns/pole")
     assert (query["fieldManager"], query["fieldValidation"]) == ("gala", "Strict")
-    assert body["spec"] == {**SPEC, "learners": 3, "seed": 7}
+    assert body["spec"] == {**SPEC, "learners": 1, "seed": 7}
 
 
 def test_submit_of_a_bad_document_reaches_no_cluster(gala: Gala, cluster: Any, file: str) -> None:

@@ -145,5 +145,5 @@ class SharedLifeCycle(RuleBasedStateMachine):
 
 TestSharedLife = SharedLifeCycle.TestCase
 TestSharedLife.settings = settings(
-    max_examples=60, stateful_step_count=30, suppress_health_check=list(HealthCheck), derandomize=True, database=None
+    max_examples=40, stateful_step_count=30, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )

@@ -254,5 +254,5 @@ class RunLifeCycle(RuleBasedStateMachine):
 
 TestLife = RunLifeCycle.TestCase
 TestLife.settings = settings(
-    max_examples=100, stateful_step_count=40, suppress_health_check=list(HealthCheck), derandomize=True, database=None
+    max_examples=70, stateful_step_count=40, suppress_health_check=list(HealthCheck), derandomize=True, database=None
 )

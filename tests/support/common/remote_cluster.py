@@ -23,7 +23,8 @@ from aiohttp import WSMsgType, web
 GROUP = "/apis/gala.dev/v1alpha1"
 CREATED = "2026-01-01T00:00:00Z"
 SPEC = {
-    "environment": {"id": "CartPole-v1"},
+    "algorithm": "GALA-A2C",
+    "environment": {"id": "CartPole-v1", "simulators": 1},  # so that there are enough updates for no warning
     "learners": 2,
     "totalSteps": 1000,
     "checkpoint": {"volume": {"size": "1Gi"}},

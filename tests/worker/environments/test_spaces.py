@@ -141,7 +141,7 @@ def test_discrete_actions_are_offset_by_the_spaces_start(
             r"observation space Box.* at least 1 long, got \[3, 0\]; return at least one",
         ),
         ({"observation_space": spaces.Box(0, 255, (0, 84, 84), np.uint8)}, "observation space Box.*at least 1 long"),
-        ({"action_space": spaces.Dict({"x": spaces.Discrete(2)})}, "action space Dict.*ActionWrapper"),
+        ({"action_space": spaces.Dict({"x": spaces.Text(2)})}, "action space .*Text.*ActionWrapper"),
     ],
 )
 def test_unsupported_spaces_are_refused(
