@@ -1,0 +1,177 @@
+"""Print the verdict on each of the paper's claims, from the rows of pong_study.py and the speeds of algorithms.py.
+
+    python benchmarks/paper/pong_verdicts.py [--rows FILE] [--speeds FILE]
+
+benchmarks/results/claims.md states the rules.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import math
+import operator
+import statistics
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from pong_rows import ROWS, SEARCH_SEED, Row, read_rows
+
+from gala.studies.analysis.statistics import CONFIDENCE, Estimate, estimate_proportion
+
+SPEEDS: Final = ROWS.with_name("speeds.json")
+MIN_RUNS: Final = 6
+RINGS: Final = {"paper": "the paper's rule", "defaults": "GALA's defaults"}
+STRAGGLER: Final = ", one worker slowed 2x"
+UNKNOWN: Final = Estimate(math.nan, math.nan, math.nan)
+
+
+class Measurement(NamedTuple):
+    """A run's value. For a run that has not reached the threshold, `least` is what it took and `most` is infinite."""
+
+    least: float
+    most: float
+
+
+class Verdict(NamedTuple):
+    """One line of the table."""
+
+    claim: str
+    ring: str
+    estimate: Estimate
+    runs: int
+    """The number of runs on the side that has fewer."""
+    supports: bool
+    refutes: bool
+
+    @property
+    def word(self) -> str:
+        """`reproduced`, `contradicted` or `undecided`."""
+        if self.runs < MIN_RUNS or not (self.supports or self.refutes):
+            return "undecided"
+        return "reproduced" if self.supports else "contradicted"
+
+
+def count_trimmed_pairs(first: int, second: int) -> int | None:
+    """Return how many pairs a 95 % interval omits at each end; None if samples of these sizes have no such interval.
+
+    It is the critical value of the exact two-sided Mann-Whitney test.
+    """
+    ranks = itertools.combinations(range(first + second), first)
+    wins = sorted(sum(chosen) - first * (first - 1) // 2 for chosen in ranks)
+    critical = wins[int(len(wins) * (1 - CONFIDENCE) / 2)] - 1
+    return critical if critical >= 0 else None
+
+
+def compare(
+    ours: Sequence[Measurement], theirs: Sequence[Measurement], relate: Callable[[float, float], float]
+) -> Estimate:
+    """Return the Hodges-Lehmann estimate of a ratio or a difference, with its distribution-free interval.
+
+    The estimate is the median of `relate` over all pairs, with each run at its `least`. The interval holds whatever
+    the runs that have not reached the threshold would have needed.
+    """
+    pairs = list(itertools.product(ours, theirs))
+    if not pairs:
+        return UNKNOWN
+    value = statistics.median(relate(one.least, other.least) for one, other in pairs)
+    if (trimmed := count_trimmed_pairs(len(ours), len(theirs))) is None:
+        return Estimate(value, math.nan, math.nan)
+    lows = sorted(relate(one.least, other.most) for one, other in pairs)
+    highs = sorted(relate(one.most, other.least) for one, other in pairs)
+    return Estimate(value, lows[trimmed], highs[-1 - trimmed])
+
+
+def compare_shares(ours: Sequence[Row], theirs: Sequence[Row]) -> Estimate:
+    """Return the difference of the shares that reached the threshold, with Newcombe's interval (1998, method 10)."""
+    if not (ours and theirs):
+        return UNKNOWN
+    one, other = (estimate_proportion(sum(row.has_reached for row in rows), len(rows)) for rows in (ours, theirs))
+    value = one.value - other.value
+    below = math.hypot(one.value - one.low, other.high - other.value)
+    above = math.hypot(one.high - one.value, other.value - other.low)
+    return Estimate(value, value - below, value + above)
+
+
+def judge_above(claim: str, ring: str, estimate: Estimate, runs: int, level: float) -> Verdict:
+    """Judge the claim that a quantity is above `level`."""
+    return Verdict(claim, ring, estimate, runs, estimate.low > level, estimate.high < level)
+
+
+def judge_below(claim: str, ring: str, estimate: Estimate, runs: int, level: float) -> Verdict:
+    """Judge the claim that a quantity is below `level`."""
+    return Verdict(claim, ring, estimate, runs, estimate.high < level, estimate.low > level)
+
+
+def measure_exactly(values: Sequence[float | None]) -> list[Measurement]:
+    """Return the measurements of the values that exist."""
+    return [Measurement(value, value) for value in values if value is not None]
+
+
+def judge_runs(rows: Sequence[Row]) -> Iterator[Verdict]:
+    """Yield the verdicts that the study's runs decide."""
+
+    def select(contender: str, simulators: int) -> list[Row]:
+        point = contender, simulators
+        return [row for row in rows if (row.contender, row.simulators) == point and row.seed != SEARCH_SEED]
+
+    def measure_cost(runs: Sequence[Row], field: str) -> list[Measurement]:
+        return [Measurement(value := getattr(row, field), value if row.has_reached else math.inf) for row in runs]
+
+    for ring in RINGS:
+        ours, theirs = select(ring, 128), select("a2c", 128)
+        claim = "Converges more often than A2C with 128 simulators (difference of shares)"
+        yield judge_above(claim, ring, compare_shares(ours, theirs), min(len(ours), len(theirs)), 0)
+    costs = {"steps": "fewer steps", "cpu_seconds": "less CPU time"}
+    contests = [(field, "a2c", size) for field in costs for size in (16, 128)]
+    for (field, rival, size), ring in itertools.product(
+        [*contests, ("steps", "a3c", 16), ("steps", "impala", 16)], RINGS
+    ):
+        one, other = (measure_cost(select(each, size), field) for each in (ring, rival))
+        claim = f"Needs {costs[field]} than {rival.upper()} with {size} simulators (ratio)"
+        yield judge_below(claim, ring, compare(one, other, operator.truediv), min(len(one), len(other)), 1)
+
+    one, other = (measure_exactly([row.cosine for row in select(each, 128)]) for each in ("paper", "a2c"))
+    claim = "Its gradients are less correlated than A2C's (difference of cosines)"
+    yield judge_below(claim, "paper", compare(one, other, operator.sub), min(len(one), len(other)), 0)
+
+    ratios = [row.radius_over_bound for row in select("paper", 128) if row.radius_over_bound is not None]
+    span = Estimate(statistics.median(ratios), min(ratios), max(ratios)) if ratios else UNKNOWN
+    claim = "The learners stay within the epsilon-ball (radius / bound, range of the runs)"
+    yield Verdict(claim, "paper", span, len(ratios), span.high <= 1, span.high > 1)
+
+
+def judge_speeds(results: Mapping[str, Mapping[str, Sequence[float]]]) -> Iterator[Verdict]:
+    """Yield the verdicts on steps per second, from the `results` that algorithms.py has written."""
+    for suffix, condition in (("", ""), (STRAGGLER, ", with a straggler")):
+        rates = (results.get(name + suffix, {}).get("decisionsPerSecond", ()) for name in ("GALA-A2C", "A2C"))
+        one, other = map(measure_exactly, rates)
+        claim = f"Makes more steps per second than A2C{condition} (ratio)"
+        yield judge_above(claim, "defaults", compare(one, other, operator.truediv), min(len(one), len(other)), 1)
+
+
+def format_table(verdicts: Sequence[Verdict]) -> str:
+    """Return the verdicts as a Markdown table."""
+    lines = [["claim", "GALA-A2C with", "verdict", "estimate (95 % interval)", "runs each"], ["---"] * 5]
+    for verdict in verdicts:
+        value, low, high = verdict.estimate
+        estimate = "" if math.isnan(value) else f"{value:.3g}"
+        estimate += "" if math.isnan(low) else f" ({low:.3g} to {high:.3g})"
+        lines.append([verdict.claim, RINGS[verdict.ring], verdict.word, estimate, str(verdict.runs)])
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def main() -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--rows", type=Path, default=ROWS)
+    parser.add_argument("--speeds", type=Path, default=SPEEDS)
+    options = parser.parse_args()
+    speeds = json.loads(options.speeds.read_text())["results"] if options.speeds.exists() else {}
+    print(format_table([*judge_runs(read_rows(options.rows)), *judge_speeds(speeds)]))
+
+
+if __name__ == "__main__":
+    main()
