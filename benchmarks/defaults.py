@@ -4,7 +4,7 @@
 
 Each run appends a line of JSON to the file, and runs that it has already are skipped. The table at the end is made from
 all its rows. One evaluator plays the same episodes with every model, and with random actions. Requires
-`pip install -e '.[benchmark]' 'gymnasium[box2d,mujoco]' minigrid`, and about one and a half CPU hours.
+`pip install -e '.[benchmark]' 'gymnasium[box2d,mujoco]' minigrid`, and under two CPU hours.
 """
 
 from __future__ import annotations
