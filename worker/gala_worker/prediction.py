@@ -94,9 +94,8 @@ class Predictor:
             distribution = self.policy.actions
             chosen = distribution.mode(output.parameters) if deterministic else distribution.sample(output.parameters)
             actions = self._adapter.convert_actions(np.asarray(distribution.to_environment(chosen)))
-        return actions if is_batch else select_action(
-            actions, 0
-        ), None if output.state is None else output.state.numpy()
+        next_state = None if output.state is None else output.state.numpy()
+        return actions if is_batch else select_action(actions, 0), next_state
 
     def _allow_all_actions(self) -> npt.NDArray[np.bool_]:
         if self._expects_masks:

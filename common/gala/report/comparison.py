@@ -24,7 +24,7 @@ STANDINGS: Final[Mapping[Standing, str]] = {
     "sampled": "lower only when sampled",
     "lower": "lower",
 }
-"""How a setting compares with the best by the variation of their seeds, in words."""
+"""The label of each result of the t-test between a setting and the best one."""
 
 
 class Scores(NamedTuple):

@@ -11,8 +11,9 @@ identity where v is no multiple of `everyUpdates`. From a common start, with J =
 
 For a static graph c(s, k) = beta^m with m the mixings at versions s ... k, because a circulant P is normal; with a
 mixing after every update m = k - s + 1: an update is mixed once in the version that it makes. (Counting updates from 0,
-so that U(s) = alpha G(s - 1), it is the bound of worker/gala_worker/gossip/README.md, alpha * sum over s < k of beta^(k
-- s) ||G(s)||.) It holds while the trace is that of synchronous gossip, which is checked mixing by mixing.
+so that U(s) = alpha G(s - 1), it is the bound of worker/gala_worker/gossip/README.md,
+alpha * sum over s < k of beta^(k - s) ||G(s)||.) It holds while the trace is that of synchronous gossip, which is
+checked mixing by mixing.
 
 **Measured delays.** `propagation` gives the weight W_i(j, s) of every update in every learner's parameters, however
 late, skipped or uneven the mixing was. With D the weights minus their mean over the learners, X - 1 xbar = D U, and
