@@ -58,6 +58,8 @@ class Comparison:
 
     settings: Sequence[Setting]
     metrics: Mapping[str, str]
+    verdicts: Sequence[Sequence[str]]
+    """`comparison.name_best` for each environment that has a choice. The page shows the ranks instead."""
 
 
 def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> History:
@@ -102,11 +104,16 @@ def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Compariso
                 sampled_score=fmean(sampled) if sampled else None,
             )
         )
-    for by_index in scores.values():
-        for place, standing, ranked in comparison.rank_settings(by_index.values()):
+    rankings = [comparison.rank_settings(by_index.values()) for by_index in scores.values()]
+    for by_index, ranks in zip(scores.values(), rankings, strict=True):
+        for place, standing, ranked in ranks:
             index = next(index for index, each in by_index.items() if each is ranked)
             settings[index] = replace(settings[index], rank=place, standing=comparison.STANDINGS[standing])
-    return Comparison(settings=settings, metrics=_list_metrics([run.records for run in runs if run.records]))
+    return Comparison(
+        settings=settings,
+        metrics=_list_metrics([run.records for run in runs if run.records]),
+        verdicts=[comparison.name_best(ranks) for ranks in rankings if ranks],
+    )
 
 
 def _list_metrics(runs: Sequence[Run]) -> dict[str, str]:

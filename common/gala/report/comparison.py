@@ -16,6 +16,7 @@ _IGNORED: Final = ("seed", "runPolicy.", "storage.", "tracking.")
 """Runs that differ only in these fields repeat one setting."""
 _STUDENT_T: Final = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23)
 """The 97.5th percentile of Student's t, for 1 to 10 degrees of freedom."""
+MAX_NAMED: Final = 3
 
 Standing = Literal["best", "level", "sampled", "lower"]
 STANDINGS: Final[Mapping[Standing, str]] = {
@@ -88,6 +89,22 @@ def rank_settings(settings: Iterable[Scores]) -> list[Rank]:
         return "sampled" if _is_higher(ranked[0].sampled, other.sampled) else "level"
 
     return [Rank(place, compare(each), each) for place, each in enumerate(ranked, 1)] if ranked[1:] else []
+
+
+def name_best(ranks: Sequence[Rank]) -> list[str]:
+    """Return a clause that names the best of at least two ranked settings, and one on the doubts."""
+    (_, _, best), *others = ranks
+    means = {"greedy": best.greedy, "sampled": best.sampled} if best.sampled else {"score": best.greedy}
+    scores = ", ".join(f"{mode} {format_score(statistics.fmean(values))}" for mode, values in means.items())
+    seeds = f"over {len(best.greedy)} seeds" if len(best.greedy) > 1 else "with 1 seed"
+    if rivals := [each.scores.label for each in others if each.standing == "level"]:
+        more = [f"{len(rivals) - MAX_NAMED} more"] if len(rivals) > MAX_NAMED else []
+        doubt = f"the seeds cannot tell it from {' or '.join([*rivals[:MAX_NAMED], *more])}; add seeds"
+    elif tied := sum(each.standing == "sampled" for each in others):
+        doubt = f"only its sampled score tells it from {'the next' if tied == 1 else f'the next {tied}'}"
+    else:
+        doubt = "its lead is more than the seeds' variation"
+    return [f"{best.label}: {scores} {seeds}", doubt]
 
 
 def tabulate(ranks: Sequence[Rank]) -> list[tuple[str, ...]]:

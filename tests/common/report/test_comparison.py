@@ -1,7 +1,10 @@
 """The ranking of a sweep's settings, and whether their seeds can show a difference."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from gala.dashboard.history import build_comparison
 from gala.report.comparison import Scores, rank_settings, tabulate
 
 
@@ -30,3 +33,14 @@ def test_the_table_has_each_settings_mean_and_deviation():
 
 def test_one_setting_is_no_choice():
     assert rank_settings([Scores("only", [1, 2], [1, 2]), Scores("unscored", [], [])]) == []
+
+
+def test_the_dashboards_comparison_keeps_the_verdicts_of_dbe1425a():
+    def make_run(rate, seed, score):
+        row = SimpleNamespace(name="run", environment="Pole", score=score, sampled_score=score / 2)
+        return SimpleNamespace(detail=SimpleNamespace(row=row, settings={"rate": rate, "seed": seed}), records=None)
+
+    runs = [make_run("low", "1", 10), make_run("low", "2", 11), make_run("high", "1", 99), make_run("high", "2", 101)]
+    ((best, doubt),) = build_comparison(runs, "meanReturn", "globalSteps").verdicts
+    assert best.startswith("rate high: greedy 100")
+    assert "lead" in doubt
