@@ -5,9 +5,10 @@
 The fast path computes the built-in MLP in NumPy (`gala_worker.model.numpy.numpy_mlp`); the plain path uses torch and
 autograd, as for any other network. `--baseline` adds the interpreter of another checkout, for a before and after.
 
-Each contender trains the file's run with all its learners, without evaluations or checkpoints. The contenders take
-turns in short rounds, so that noise affects all alike, and the CPU time is that of all threads of all learners. Ratios
-are medians over the rounds. The shares are those of the learner threads' wall time, so they need idle cores.
+Each contender trains the file's run with all its learners, without evaluations or checkpoints; A2C and PPO become
+GALA-A2C and GALA-PPO. The contenders take turns in short rounds, so that noise affects all alike, and the CPU time is
+that of all threads of all learners. Ratios are medians over the rounds. The shares are those of the learner threads'
+wall time, so they need idle cores.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ def write_plan(file: Path, folder: Path, learners: int | None) -> int:
     spec = document["spec"]
     spec |= {"totalSteps": NEVER, "evaluation": {"everySteps": None}, "checkpoint": {"everySteps": NEVER}}
     spec |= {"learners": learners} if learners else {}
+    if spec.get("algorithm") in ("A2C", "PPO"):  # only gossiping learners pause between rounds
+        spec["algorithm"] = f"GALA-{spec['algorithm']}"
     with ExitStack() as sockets:
 
         def reserve() -> str:
