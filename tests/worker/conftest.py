@@ -12,6 +12,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from http.client import HTTPException
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import gymnasium
@@ -25,6 +26,7 @@ from gala import names
 from gala.spec import Environment
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.gossip import peer_state
+from gala_worker.system import fork_safety
 from gala_worker.system.loop_thread import LoopThread
 from gala_worker.testing.network import MemoryNetwork
 from grpc_ring import Ring
@@ -45,6 +47,18 @@ def one_compute_thread() -> Iterator[None]:
     torch.set_num_threads(1)
     yield
     torch.set_num_threads(threads)
+
+
+@pytest.fixture
+def mine(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Return the module `mine`, to which a test adds classes and functions.
+
+    It has no file, so only forks can import it. With a CUDA build of torch, `torch.cuda.is_available()` in any earlier
+    test would make the simulators start from a fork server.
+    """
+    monkeypatch.setattr(fork_safety, "is_fork_safe", lambda: True)
+    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
+    return sys.modules["mine"]
 
 
 @pytest.fixture

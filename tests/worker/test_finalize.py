@@ -169,7 +169,7 @@ def spoil_with_tensors_of_eight_bits(run: Run) -> str:
         metadata = file.metadata()
     tensors = {name: tensor.to(torch.float8_e4m3fn) for name, tensor in run.flat.tensors().items()}
     path.write_bytes(safetensors.torch.save(tensors, metadata=metadata))
-    return "not finite numbers, in"
+    return "float8_e4m3fn"
 
 
 def spoil_with_a_type_that_torch_lacks(run: Run) -> str:

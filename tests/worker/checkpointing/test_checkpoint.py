@@ -354,10 +354,11 @@ for line in sys.stdin:
 twice, so that adding, replacing and removing are all hit. Answers with the last step that was finished."""
 
 
-def test_a_checkpoint_with_float8_tensors_is_skipped(tmp_path: Path) -> None:
+def test_a_checkpoint_with_nan_in_float8_is_skipped(tmp_path: Path) -> None:
+    """`isfinite` raises an error for this dtype in torch 2.13."""
     checkpoint.save(tmp_path, make(80))
     odd = make(160)
-    odd.tensors["x"] = torch.zeros(3).to(torch.float8_e4m3fn)
+    odd.tensors["x"] = torch.full([3], torch.nan).to(torch.float8_e4m3fn)
     checkpoint.save(tmp_path, odd)
     found = checkpoint.load_latest(tmp_path, SCHEMA)
     assert found is not None

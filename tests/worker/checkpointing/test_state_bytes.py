@@ -62,7 +62,7 @@ def test_a_well_formed_state_with_hostile_content_is_refused() -> None:
         (record, (2**63).to_bytes(8, "little") + tensors[8:]),
         (record, tensors[:-4]),
         (record, tensors + b"tail"),
-        (record, safetensors.torch.save({"eight": torch.ones(2, dtype=torch.float8_e4m3fn)})),
+        (record, safetensors.torch.save({"eight": torch.full([2], torch.nan).to(torch.float8_e4m3fn)})),
     ]:
         with pytest.raises(CheckpointError):
             checkpoint.loads(sealed(hostile_record, hostile_tensors), SCHEMA)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import closing
-from types import ModuleType
 
 import pytest
 from gymnasium.vector import SyncVectorEnv
@@ -30,9 +28,8 @@ class Batch(SyncVectorEnv):
 
 
 @pytest.fixture(autouse=True)
-def mine(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    vars(sys.modules["mine"]).update(Levels=Levels, Batch=Batch)
+def environment_classes(mine) -> None:
+    vars(mine).update(Levels=Levels, Batch=Batch)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any
 
 import gymnasium
@@ -26,13 +26,6 @@ from gala_worker.environments.rendering import make_rendered_simulator
 from toy_environments import LENGTH, Count, step
 
 pytestmark = pytest.mark.usefixtures("registered_environments")
-
-
-@pytest.fixture
-def mine(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Return the module `mine`, to which a test adds classes and functions."""
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    return sys.modules["mine"]
 
 
 def describe(name: str = "mine:Env", wrappers: Any = None, **kwargs: Any) -> Environment:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import sys
 from contextlib import closing
-from types import ModuleType
 from typing import Any
 
 import gymnasium
@@ -29,12 +27,6 @@ from game_environments import Echo, Unequal
 pytestmark = pytest.mark.usefixtures("one_compute_thread", "registered_environments")
 
 ECHO, RELAY = "game_environments:Echo", "game_environments:Relay"
-
-
-@pytest.fixture
-def mine(monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    return sys.modules["mine"]
 
 
 class SuperSuitVector(gymnasium.vector.VectorEnv):

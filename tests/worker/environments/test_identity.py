@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import random
-import sys
 from contextlib import ExitStack, closing
-from types import ModuleType
 from typing import Any
 
 import numpy as np
@@ -23,12 +21,6 @@ from gala_worker.evaluation.evaluators import Player
 from gala_worker.players import evaluation_seed
 from gala_worker.training.agent import Agent
 from toy_environments import Count
-
-
-@pytest.fixture
-def mine(monkeypatch: pytest.MonkeyPatch) -> Any:
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    return sys.modules["mine"]
 
 
 def make_plan(spec: RunSpec) -> Any:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import math
-import sys
 from contextlib import closing
-from types import ModuleType
 
 import pytest
 from gymnasium.vector import AutoresetMode, SyncVectorEnv
@@ -30,9 +28,8 @@ class Terms(Count):
 
 
 @pytest.fixture(autouse=True)
-def mine(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    vars(sys.modules["mine"]).update(
+def environment_classes(mine) -> None:
+    vars(mine).update(
         Terms=Terms, batch=lambda num_envs, mode: SyncVectorEnv([Terms] * num_envs, autoreset_mode=AutoresetMode(mode))
     )
 

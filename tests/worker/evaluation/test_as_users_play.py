@@ -1,11 +1,9 @@
 """The final score is the one that a user gets: in another process, on single observations, and on every task."""
 
 import inspect
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from types import ModuleType
 from typing import ClassVar
 
 import gymnasium
@@ -29,10 +27,9 @@ from set_order import Orders
 
 
 @pytest.fixture(autouse=True)
-def mine(monkeypatch):
+def environment_classes(mine, monkeypatch):
     monkeypatch.delenv(hash_order.VARIABLE, raising=False)
-    monkeypatch.setitem(sys.modules, "mine", ModuleType("mine"))
-    vars(sys.modules["mine"]).update(globals() | {"__name__": "mine"})
+    vars(mine).update(globals() | {"__name__": "mine"})
 
 
 class Gauge(gymnasium.Env):
