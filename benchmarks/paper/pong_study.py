@@ -42,6 +42,8 @@ RATES: Final = 2
 SIZES: Final = 2
 SCALED_CONTENDER: Final = "paper"
 """Its rates at both sizes follow from one choice."""
+LAST_POINT: Final = {"contender": "paper", "simulators": 16}
+"""Its counted runs come last, because the budget may not cover all points. Its claims are also tested with 128."""
 
 
 def identify(planned: PlannedRun) -> dict[str, Any]:
@@ -86,9 +88,15 @@ def has_lost(planned: PlannedRun, steps: float, rows: Sequence[Row]) -> bool:
     return any(row.has_reached and row.steps < steps for row in rivals)
 
 
+def comes_last(planned: PlannedRun) -> bool:
+    """Return whether this is a run of `LAST_POINT` beside the search."""
+    name = identify(planned)
+    return name["seed"] != SEARCH_SEED and LAST_POINT.items() <= name.items()
+
+
 def select_due(runs: Sequence[PlannedRun], rows: Sequence[Row]) -> Iterator[PlannedRun]:
     """Yield the runs that are due and have no row. `runs` are ordered by seed, so the search comes first."""
-    for planned in runs:
+    for planned in sorted(runs, key=comes_last):
         name = identify(planned)
         if any(name.items() <= vars(row).items() for row in rows):
             continue
