@@ -42,8 +42,8 @@ RATES: Final = 2
 SIZES: Final = 2
 SCALED_CONTENDER: Final = "paper"
 """Its rates at both sizes follow from one choice."""
-LAST_POINT: Final = {"contender": "paper", "simulators": 16}
-"""Its counted runs come last, because the budget may not cover all points. Its claims are also tested with 128."""
+FIRST_POINTS: Final = {(contender, 128) for contender in ("a2c", "paper", "a3c", "impala")}
+"""They test every claim of the paper. Their counted runs come first, because the budget does not cover all points."""
 
 
 def identify(planned: PlannedRun) -> dict[str, Any]:
@@ -89,9 +89,9 @@ def has_lost(planned: PlannedRun, steps: float, rows: Sequence[Row]) -> bool:
 
 
 def comes_last(planned: PlannedRun) -> bool:
-    """Return whether this is a run of `LAST_POINT` beside the search."""
+    """Return whether this run belongs neither to the search nor to `FIRST_POINTS`."""
     name = identify(planned)
-    return name["seed"] != SEARCH_SEED and LAST_POINT.items() <= name.items()
+    return name["seed"] != SEARCH_SEED and (name["contender"], name["simulators"]) not in FIRST_POINTS
 
 
 def select_due(runs: Sequence[PlannedRun], rows: Sequence[Row]) -> Iterator[PlannedRun]:

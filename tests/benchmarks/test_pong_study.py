@@ -96,7 +96,7 @@ def test_the_search_comes_first_and_each_seed_then_runs_every_point_with_the_bet
         steps = {(16, "high"): 50, (128, "low"): 80}.get((row.simulators, row.rate), 100)
         rows.append(replace(row, steps=steps))
     assert [row.seed for row in rows] == [0] * 16 + [1] * 8
-    assert (rows[-1].contender, rows[-1].simulators) == ("paper", 16)
+    assert {(row.contender, row.simulators) for row in rows[16:20]} == study.FIRST_POINTS
     rates = {(row.contender, row.simulators): row.rate for row in rows[16:]}
     assert {point for point, rate in rates.items() if rate == "low"} == {
         (contender, 128) for contender in ("a2c", "defaults", "a3c", "impala")
