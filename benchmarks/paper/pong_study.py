@@ -43,7 +43,7 @@ SIZES: Final = 2
 SCALED_CONTENDER: Final = "paper"
 """Its rates at both sizes follow from one choice."""
 FIRST_POINTS: Final = {(contender, 128) for contender in ("a2c", "paper", "a3c", "impala")}
-"""They test every claim of the paper. Their counted runs come first, because the budget does not cover all points."""
+"""They test every claim on learning. Their counted runs come first, because the budget does not cover all points."""
 
 
 def identify(planned: PlannedRun) -> dict[str, Any]:
