@@ -22,7 +22,7 @@ def test_the_changelogs_newest_release_is_the_version():
 
 def test_the_commands_of_the_manual_tag_the_images_with_the_version():
     """The chart looks for that tag."""
-    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("charts/*/README.md")]
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("charts/*/README.md")]
     found = {
         (page.name, tag)
         for page in pages
