@@ -55,6 +55,8 @@ class Context:
         self._callback, self._parts = callback, parts
         self.episodes: Sequence[Episode] = ()
         """The episodes that ended during the last rollout, or during the last update of a custom trainer."""
+        self.held_steps: int | None = None
+        """Set by GALA during an update: the steps at its beginning. A rolling window's counters run ahead of them."""
 
     @property
     def rank(self) -> int:
@@ -68,7 +70,9 @@ class Context:
 
     @property
     def steps(self) -> int:
-        """The steps of all learners, as far as this one knows. A whole rollout counts once its update is made."""
+        """The steps of all learners, as far as this one knows. A rollout counts once its update is made."""
+        if self.held_steps is not None and self._parts.algorithm.mode.update == "window":
+            return self.held_steps
         return self._parts.counters.global_steps
 
     @property
@@ -79,7 +83,7 @@ class Context:
     @property
     def progress(self) -> float:
         """`steps` as a fraction of `total_steps`, in [0, 1]."""
-        return self._parts.algorithm.fraction_done(self._parts.counters)
+        return min(1.0, self.steps / self.total_steps)
 
     @property
     def updates(self) -> int:

@@ -60,7 +60,7 @@ log = logging.getLogger(__name__)
 TICK_SECONDS = 1.0
 """Interval at which the plan file is polled and /status is refreshed."""
 RECORD_SECONDS = 5.0
-"""Longest interval between `train` records in metrics.jsonl, unless whole rollouts are slower."""
+"""Longest interval between `train` records in metrics.jsonl, unless updates are slower."""
 MEASURE_EVERY_UPDATES = 20
 """Interval at which the update norm is measured; measuring costs a pass over the parameters."""
 
@@ -315,8 +315,7 @@ class Learner:
         if (now := time.monotonic()) >= self._next_report:
             self._algorithm.refresh_progress()
             self._take_episodes()
-            self.monitor.telemetry.on_update(update := self._algorithm.peek_update(), (), self._counters)
-            self._tick(now, may_record=update is not None)
+            self._tick(now, may_record=False)  # a record has the results of an update and of its callbacks
 
     def _train(self) -> None:
         """Step the algorithm until the run is complete, this rank is removed from the plan, or a stop is requested."""
@@ -330,6 +329,7 @@ class Learner:
         self.monitor.stalls.start(counters.updates)
         self._next_report = time.monotonic() + TICK_SECONDS
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
+            self._callbacks.hold_steps(counters.global_steps)
             update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
             skipped.check_update(update, self._collector, counters)
             if not (has_callbacks and self._collector):  # otherwise later episodes wait for the next `on_rollout`
@@ -398,7 +398,7 @@ class Learner:
         self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.
         is_due = now >= self._next_record or self.monitor.telemetry.has_advanced(self._counters)
-        if is_due and may_record and (self._counters.updates or self.monitor.telemetry.update):
+        if is_due and may_record and self._counters.updates:
             self._next_record = now + RECORD_SECONDS
             self.monitor.metrics.train(self.monitor.telemetry.record(self._counters, stats, self._agent.flat.trainable))
 

@@ -138,6 +138,14 @@ class CountsEpisodes:
         """A method that has the hook's name by chance."""
 
 
+class LogsProgress:
+    def on_rollout(self, learner):
+        learner.log("before", learner.progress)
+
+    def on_update(self, learner):
+        learner.log("after", learner.progress)
+
+
 class Shards:
     """A trainer that adds 1 to the weight of its own shard. The score is the share of rank 1, four times slower."""
 

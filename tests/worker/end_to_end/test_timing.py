@@ -54,6 +54,7 @@ def test_progress_shows_within_an_update_and_a_ring_ends_at_its_total(live_run):
     """A step of the four simulators takes 0.4 s, so a learner's first update would end after 26 s."""
     document = make_run("Counter", simulators=4, total_steps=600, hyperparameters={"rolloutLength": 64}, learners=3)
     document["spec"]["environment"]["independent"] = False
+    document["spec"]["callbacks"] = [{"id": "timed_tasks:LogsProgress"}]
     run = live_run(document)
 
     def shows_progress(rank):
@@ -65,8 +66,9 @@ def test_progress_shows_within_an_update_and_a_ring_ends_at_its_total(live_run):
     finish(run)
     records = [run.records(rank, "train") for rank in range(3)]
     assert 600 <= sum(each[-1]["steps"] for each in records) <= 600 + 3 * 2 * 4, "two steps of each learner"
-    assert {"policyLoss", "meanReturn"} <= records[0][0].keys()
-    assert records[0][0]["updates"] == 0
+    for first, *_ in records:
+        assert {"policyLoss", "meanReturn"} <= first.keys()
+        assert (first["updates"], first["measures"]["before"] < first["measures"]["after"]) == (1, True)
 
 
 def test_a_whole_rollout_in_progress_shows_its_steps_but_a_stop_does_not_count_them(live_run):

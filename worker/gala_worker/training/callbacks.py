@@ -59,6 +59,11 @@ class Callbacks:
             self._for_rollout += episodes
             self._for_update += episodes
 
+    def hold_steps(self, steps: int | None) -> None:
+        """Set `Context.held_steps`."""
+        for context in self._contexts:
+            context.held_steps = steps
+
     def after_rollout(self) -> None:
         """Call `on_rollout`. Raises as `_Callback.call`."""
         episodes, self._for_rollout = self._for_rollout, []
@@ -67,6 +72,7 @@ class Callbacks:
     def after_update(self, *, is_made: bool) -> None:
         """End an iteration of the learner, and call `on_update` if an update `is_made`. Raises as `_Callback.call`."""
         episodes, self._for_rollout, self._for_update = tuple(self._for_update), [], []
+        self.hold_steps(None)
         if is_made:
             self._run("on_update", episodes)
 
@@ -101,6 +107,7 @@ class Callbacks:
 
     def end(self) -> None:
         """Call `on_end`. An error is only a notice, since the training is saved."""
+        self.hold_steps(None)
         for callback, context in zip(self._callbacks, self._contexts, strict=True):
             try:
                 callback.run("on_end", context, ())
