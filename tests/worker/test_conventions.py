@@ -71,6 +71,13 @@ def test_a_model_file_holds_its_conventions_network_and_bounds(tmp_path):
     assert (model.conventions, model.description) == (2, flat.schema.description)
 
 
+def test_a_model_has_the_second_format_and_the_third_is_still_read(tmp_path):
+    content = save(path := tmp_path / "model", flat := make_flat()).read_bytes()
+    assert b'"gala-model/2"' in content
+    path.write_bytes(content.replace(b"gala-model/2", b"gala-model/3"))
+    assert model_file.load_model(path).description == flat.schema.description
+
+
 def test_a_model_of_a_newer_format_is_refused_with_the_remedy(tmp_path):
     safetensors.torch.save_file(make_flat().tensors(), tmp_path / "model", metadata={"format": "gala-model/99"})
     with pytest.raises(CheckpointError, match=r"gala-model/99.*upgrade"):

@@ -8,7 +8,7 @@ would see different inputs without them.
 
 The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
 `network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
-gala-model/3 adds `observations`: null, or their layout (`environments.spaces.layout`).
+The optional `observations` is null, or their layout (`environments.spaces.layout`), which serves only a warning.
 """
 
 from __future__ import annotations
@@ -39,8 +39,10 @@ from gala_worker.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
 
-FORMAT: Final = "gala-model/3"
-SECOND_FORMAT: Final = "gala-model/2"
+FORMAT: Final = "gala-model/2"
+"""The oldest format that plays a new model. A key that a reader may ignore needs no newer one."""
+THIRD_FORMAT: Final = "gala-model/3"
+"""Still read. It has the same content."""
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
 MAX_SHOWN_BOUNDS: Final = 6
@@ -212,8 +214,9 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (SECOND_FORMAT, FORMAT):
-        raise CheckpointError(f"{path} is of format {name}, this GALA reads {ORIGINAL_FORMAT} to {FORMAT}; upgrade it")
+    if name not in (FORMAT, THIRD_FORMAT):
+        known = f"{ORIGINAL_FORMAT} to {THIRD_FORMAT}"
+        raise CheckpointError(f"{path} is of format {name}, this GALA reads {known}; upgrade it")
     version = int(metadata["conventions"])
     if not conventions.ORIGINAL <= version <= conventions.LATEST:
         known = f"{conventions.ORIGINAL} to {conventions.LATEST}"
