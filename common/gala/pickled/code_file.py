@@ -17,11 +17,14 @@ import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.support.safe_json import at
+
+if TYPE_CHECKING:
+    from gala.pickled._originals import Originals
 
 FILE: Final = "code.pkl"
 MODULE: Final = "gala.pickled"
@@ -32,6 +35,8 @@ ENV_CODE_DIRECTORY: Final = "GALA_CODE_DIR"
 """The folder of the run's bundle (`gala.code`), which brings the file to a pod."""
 _PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
 _originals: dict[str, object] = {}
+_packed: dict[bytes, tuple[Originals, Collection[ModuleType]]] = {}
+"""The source of each group that this process has pickled, and its modules `by_value`, by the group's digest."""
 
 
 def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType] = ()) -> bytes:
@@ -42,17 +47,30 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
     """
     import cloudpickle
 
+    from gala.pickled._originals import Originals
+
+    pickled = []
+    with _pickle_by_value(by_value):
+        for group in filter(None, groups):
+            pickled.append((list(group), content := cloudpickle.dumps(dict(group))))
+            _packed[hashlib.sha256(content).digest()] = Originals(group), by_value
+    return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
+
+
+@contextlib.contextmanager
+def _pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
+    import cloudpickle
+
     added = [
         module for module in by_value if module.__name__ not in cloudpickle.cloudpickle.list_registry_pickle_by_value()
     ]
     for module in added:
         cloudpickle.register_pickle_by_value(module)
     try:
-        pickled = [(list(group), cloudpickle.dumps(dict(group))) for group in groups if group]
+        yield
     finally:
         for module in added:
             cloudpickle.unregister_pickle_by_value(module)
-    return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
 
 
 def list_groups(content: bytes) -> list[bytes]:
@@ -121,36 +139,54 @@ def find_object(name: str) -> object | None:
     if python != _PYTHON:  # bytecode of another version can crash the interpreter
         raise SimulatorError(f"{file} holds code for {python[:20]}, and this is {_PYTHON}; use that version")
     try:
-        digest = hashlib.sha256(content).hexdigest()
-        return next((_unpickle(group, digest)[name] for held, group in pickle.loads(content) if name in held), None)
+        if (group := next((group for held, group in pickle.loads(content) if name in held), None)) is None:
+            return None
+        return _unpickle(group, hashlib.sha256(content).hexdigest(), _find_originals(group))[name]
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
+def _find_originals(group: bytes) -> Originals | None:
+    if not _packed or (found := _packed.get(hashlib.sha256(group).digest())) is None:
+        return None
+    originals, by_value = found
+    with _pickle_by_value(by_value):
+        return originals if originals.are_usable() else None
+
+
 @functools.lru_cache(maxsize=4)
-def _unpickle(group: bytes, digest: str) -> dict[str, object]:
+def _unpickle(group: bytes, digest: str, originals: Originals | None) -> dict[str, object]:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest).load()
-    return objects
+    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest, originals).load()
+    return {name: originals.replace_function(name, each) if originals else each for name, each in objects.items()}
 
 
 class _Unpickler(pickle.Unpickler):
-    """Creates the classes of one file apart from those that it was made from.
+    """Leaves the classes that a file was made from as they are.
 
     cloudpickle gives a class an id. In the process that pickled it, it finds the original by that id, and replaces its
-    methods with copies whose globals are frozen. The ids therefore get the file's digest, which its groups share.
+    methods with copies whose globals are frozen. For `originals` that is skipped. The ids of other classes get the
+    file's digest, which its groups share, so that they become new classes.
     """
 
-    def __init__(self, file: io.BytesIO, digest: str) -> None:
+    def __init__(self, file: io.BytesIO, digest: str, originals: Originals | None) -> None:
         super().__init__(file)
-        self._digest = digest
+        self._digest, self._originals = digest, originals
 
     def find_class(self, module: str, name: str) -> Any:
-        found = super().find_class(module, name)
-        if not (module.startswith("cloudpickle") and name in ("_make_skeleton_class", "_make_skeleton_enum")):
-            return found
-        return lambda *parts: found(*parts[:-2], parts[-2] and f"{parts[-2]}-{self._digest}", parts[-1])
+        found, originals = super().find_class(module, name), self._originals
+
+        def make_class(*parts: Any) -> Any:
+            if originals and originals.has_class(own := found(*parts)):
+                return own
+            return found(*parts[:-2], parts[-2] and f"{parts[-2]}-{self._digest}", parts[-1])
+
+        def fill_class(made: type, state: object) -> Any:
+            return made if originals and originals.has_class(made) else found(made, state)
+
+        hooks = {"_make_skeleton_class": make_class, "_make_skeleton_enum": make_class, "_class_setstate": fill_class}
+        return hooks.get(name, found) if module.startswith("cloudpickle") else found
 
 
 def _read(file: Path) -> bytes:

@@ -1,6 +1,5 @@
 """Real runs of a new user's tasks. Those with `debug=True` need no processes of their own for training."""
 
-import enum
 import json
 import shutil
 import subprocess
@@ -10,12 +9,10 @@ from pathlib import Path
 import gymnasium
 import numpy as np
 import pytest
-from torch import nn
 
 import composite_actions
 import gala
 from gala.formats.notices import MLP_IN_TORCH, read_notices
-from gala.pickled import code_file
 from gala_worker.system.debugging import SHARED_PROCESS
 from run_documents import lasting
 
@@ -101,20 +98,6 @@ def test_a_line_breakpoint_stops_in_a_class_of_the_script_with_its_source():
         command, input="break 5\ncontinue\nimport os; os._exit(0)\n", capture_output=True, text=True, check=False
     )
     assert "script.py(5)step()\n-> return super().step(action)  # the fifth line" in done.stdout, done.stdout
-
-
-def test_loading_a_model_leaves_the_callers_classes_alone_and_keeps_the_trained_code(monkeypatch):
-    scope = {"nn": nn, "enum": enum, "WIDTH": 8, "__name__": "__main__"}
-    exec("class Kind(enum.Enum):\n A = 1\n def width(self): return WIDTH", scope)
-    exec("class Net(nn.Module):\n def width(self): return WIDTH + Kind.A.width()", scope)
-    monkeypatch.setenv(code_file.ENV_CODE_FILE, code_file.FILE)
-    loaded = []
-    for scope["WIDTH"] in (8, 256):
-        Path(code_file.FILE).write_bytes(code_file.pack([{"Net": scope["Net"]}, {"Same": scope["Net"]}]))
-        loaded.append(code_file.find_object("Net"))
-        assert loaded[-1] is code_file.find_object("Same")
-    scope["WIDTH"] = 1
-    assert [each().width() for each in (*loaded, scope["Net"])] == [16, 512, 2]
 
 
 def test_loading_warns_of_other_observations_than_those_of_the_training():

@@ -1,0 +1,93 @@
+"""The classes of a model that is loaded in the process that has trained it."""
+
+import gc
+import io
+import sys
+import threading
+import weakref
+from functools import partial
+from types import ModuleType
+
+import numpy as np
+import pytest
+import torch
+
+from gala.pickled import code_file
+
+SCRIPT = """
+import enum, json
+from torch import nn
+WIDTH, BODY = 8, None
+class Kind(enum.Enum):
+    A = 1
+    def width(self): return WIDTH
+class Net(nn.Module):
+    def __init__(self, body=None):
+        super().__init__()
+        self.body = body or BODY
+    def width(self): return WIDTH + Kind.A.width()
+    def describe(self): return json.later
+def make(width):
+    global WIDTH
+    WIDTH = width
+    return Net()
+"""
+
+
+@pytest.fixture
+def script(monkeypatch):
+    monkeypatch.setitem(sys.modules, "script", module := ModuleType("script"))
+    exec(SCRIPT, vars(module))
+    return module
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch, script):
+    monkeypatch.setenv(code_file.ENV_CODE_FILE, str(file := tmp_path / code_file.FILE))
+    return lambda **objects: file.write_bytes(code_file.pack([dict([each]) for each in objects.items()], [script]))
+
+
+def test_an_unchanged_class_is_the_callers_own_also_after_use_and_keeps_its_globals(script, store, monkeypatch):
+    script.BODY = np.ones((300, 300), order="F")
+    store(Net=script.Net)
+    torch.save(code_file.find_object("Net")(), io.BytesIO())
+    monkeypatch.setitem(sys.modules, "json.later", ModuleType("json.later"))
+    assert code_file.find_object("Net") is script.Net
+    script.WIDTH = 1
+    assert script.Net().width() == 2
+
+
+def test_after_a_change_the_model_has_the_trained_code_and_the_caller_the_new(script, store):
+    loaded = []
+    for script.WIDTH, later in ((8, threading.Lock()), (256, 1)):
+        store(Net=script.Net, Same=script.Net)
+        script.WIDTH = later
+        loaded.append(code_file.find_object("Net"))
+        assert loaded[-1] is code_file.find_object("Same")
+    assert [each().width() for each in (*loaded, script.Net)] == [16, 512, 2]
+
+
+def test_a_factory_makes_the_callers_class_and_shares_its_globals(script, store):
+    store(make=partial(script.make, width=3))
+    made = code_file.find_object("make")()
+    assert (type(made), made.width()) == (script.Net, 6)
+
+
+def test_a_model_never_shares_the_callers_weights(script, store):
+    store(Net=partial(script.Net, body=(body := torch.nn.Linear(1, 1))))
+    made = code_file.find_object("Net")()
+    assert (type(made), made.body is body) == (script.Net, False)
+    script.BODY = body
+    store(Net=script.Net)
+    assert code_file.find_object("Net")().body is not body
+
+
+def test_a_local_class_is_not_kept_alive(store):
+    class Local:
+        width = 3
+
+    store(Local=Local)
+    reference = weakref.ref(Local)
+    del Local
+    gc.collect()
+    assert (reference(), code_file.find_object("Local").width) == (None, 3)
