@@ -117,6 +117,8 @@ ENV_SHARED_MEMORY: Final = "GALA_SHARED_MEMORY"
 """With 0, the learners of `gala run` send their messages through gRPC, as those in different pods do."""
 ENV_THREADS: Final = "GALA_THREADS"
 """Number of compute threads, >= 1. Default: the cores available to the worker."""
+ENV_USER_THREADS: Final = "GALA_USER_THREADS"
+"""Set if OMP_NUM_THREADS is the user's. Without it, a value that equals `ENV_THREADS` is the launcher's default."""
 ENV_INCARNATION: Final = "GALA_INCARNATION"
 """An integer that increases with every start of this rank, so that peers recognise a restart. Default: the start
 time."""

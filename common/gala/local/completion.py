@@ -16,6 +16,7 @@ from gala.local.supervisor import Outcome
 from gala.processes import trackers
 from gala.processes.guarded import describe_signal_exit
 from gala.processes.signals import Interrupts
+from gala.processes.supervisor import build_thread_environment
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from gala.support.safe_json import json_file, json_object, text
@@ -64,7 +65,7 @@ def _finish(session: Session) -> int:
     session.display.log(session.note)
     trained_seconds = session.record.wall_seconds
     session.directory.discard_replaced()
-    environment = {names.ENV_THREADS: str(session.cores), names.ENV_OUTPUT_DIR: str(session.directory.path)}
+    environment = build_thread_environment(session.cores) | {names.ENV_OUTPUT_DIR: str(session.directory.path)}
     completed = finalize(
         session.directory,
         session.options.commands.finalize,

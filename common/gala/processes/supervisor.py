@@ -198,10 +198,17 @@ def build_worker_environment(rank: int, threads: int, incarnation: int) -> dict[
     return {
         "OMP_NUM_THREADS": os.environ.get("OMP_NUM_THREADS", str(threads)),  # read by torch as it is imported
         names.ENV_RANK: str(rank),
-        names.ENV_THREADS: str(threads),
+        **build_thread_environment(threads),
         names.ENV_INCARNATION: str(incarnation),
         names.ENV_COMPLETE_CODE: str(EXIT_COMPLETE),
     }
+
+
+def build_thread_environment(threads: int) -> dict[str, str]:
+    """Return the variables that tell a child its compute threads, and whether the user has chosen OpenMP's."""
+    return {names.ENV_THREADS: str(threads)} | (
+        {names.ENV_USER_THREADS: "1"} if "OMP_NUM_THREADS" in os.environ else {}
+    )
 
 
 def logged_cause(process: GuardedProcess, code: int) -> str:

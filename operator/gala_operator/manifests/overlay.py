@@ -146,6 +146,8 @@ def build_environment(
         if not is_shared:
             defaults["OMP_NUM_THREADS"] = threads
     taken = {variable["name"] for variable in users}
+    if "OMP_NUM_THREADS" in taken:
+        defaults[names.ENV_USER_THREADS] = "1"
     return [
         *({"name": name, "value": value} for name, value in defaults.items() if name not in taken),
         *users,

@@ -217,6 +217,12 @@ def test_the_thread_count_follows_the_cpu_limit_or_request(resources: dict[str, 
     environment = environment_of(learner_of(run_with(worker={"resources": resources})))
     assert environment.get("GALA_THREADS") == threads
     assert environment.get("OMP_NUM_THREADS") == threads
+    assert names.ENV_USER_THREADS not in environment
+
+
+def test_a_users_thread_count_is_marked_since_it_may_equal_the_default() -> None:
+    environment = environment_of(learner_of(run_with(worker={"env": [{"name": "OMP_NUM_THREADS", "value": "2"}]})))
+    assert (environment["OMP_NUM_THREADS"], environment[names.ENV_USER_THREADS]) == ("2", "1")
 
 
 def test_a_user_mount_cannot_replace_the_plan() -> None:

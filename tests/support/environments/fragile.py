@@ -53,6 +53,9 @@ class Cue(gymnasium.Env):
     def count_threads(self):
         return torch.get_num_threads(), os.environ["OMP_NUM_THREADS"]
 
+    def read_thread_variables(self):
+        return [os.environ.get(f"{name}_NUM_THREADS") for name in ("OMP", "OPENBLAS")]
+
     def start_daemon(self):
         """Return the pid of an orphan in its own session, which ignores SIGTERM and has no variables."""
         script = "trap '' TERM; sleep 0.01 & setsid env -i sleep 600 >/dev/null & echo $!"

@@ -1,10 +1,12 @@
 """Simulator processes that crash, raise, hang or start late, and what they leave behind."""
 
+import os
 import signal
 import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import psutil
@@ -12,6 +14,7 @@ import pytest
 import torch
 
 from gala.errors import SimulatorError
+from gala.processes.supervisor import build_worker_environment
 from gala.spec import Environment, Policy
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import make_simulators
@@ -218,6 +221,24 @@ def test_descendants_end_with_their_own_simulator_and_orphans_are_reaped(start, 
     simulators.close()
     assert not daemons[0].is_running()
     assert start(1, threads=2).call("count_threads") == ((2, "2"),)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("users", "field", "expected"),
+    [
+        ({}, None, ["1", "1"]),
+        ({"OMP_NUM_THREADS": "3"}, None, ["3", None]),
+        ({"OMP_NUM_THREADS": "4"}, None, ["4", None]),  # equal to the launcher's default
+        ({"OPENBLAS_NUM_THREADS": "3"}, None, ["1", "3"]),
+        ({"OMP_NUM_THREADS": "3", "OPENBLAS_NUM_THREADS": "3"}, 2, ["2", "2"]),
+    ],
+)
+def test_one_thread_is_only_the_default(start, users, field, expected):
+    others = {name: value for name, value in os.environ.items() if not name.endswith("_THREADS")}
+    with mock.patch.dict(os.environ, others | users, clear=True):
+        os.environ.update(build_worker_environment(rank=0, threads=4, incarnation=1))
+        assert start(1, threads=field).call("read_thread_variables") == (expected,)
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ class RemoteSimulator(WithoutAttributes):
         """Prepare a process for the simulator with this `simulator_index`. The calling thread must outlive it."""
         self._environment, self._raw = environment, raw
         self._make = partial(VectorSimulators, num=1, seed=seed, first_index=index, raw=raw)
-        self.supervisor = Supervisor(limits, threads=environment.threads_per_process or 1)
+        self.supervisor = Supervisor(limits, threads=environment.threads_per_process)
         self._process = self.supervisor.add(range(index, index + 1), partial(self._make, environment.in_sync_mode()))
         self._episodes: list[Episode] = []
         self.waiting: Callable[[], AbstractContextManager[object]] = nullcontext

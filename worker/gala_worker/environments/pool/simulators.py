@@ -77,7 +77,7 @@ class PooledSimulators:
         # This also imports the user's module, whose memory the forks then share.
         if has_vector_entry(environment, seed) and environment.processes is None:
             count = 1
-        threads = environment.threads_per_process or 1
+        threads = environment.threads_per_process
         self._supervisor = Supervisor(limits, threads=threads, on_wait=on_wait, on_restart=on_restart)
         self._settable: set[str] = set()
         self._episodes: list[Episode] = []

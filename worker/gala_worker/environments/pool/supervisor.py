@@ -41,14 +41,14 @@ class Supervisor:
         self,
         limits: Limits,
         *,
-        threads: int = 1,
+        threads: int | None = None,
         on_wait: OnWait = lambda awaited: None,
         on_restart: Callable[[Restart], None] = lambda restart: None,
     ) -> None:
         """Call it after the user's module has been imported, since that decides how the processes can be started.
 
         Args:
-            threads: the compute threads of each process.
+            threads: `spec.environment.threadsPerProcess`.
             on_wait: its exception ends the wait, and leaves the processes as they are.
         """
         self.limits, self.on_wait, self._on_restart = limits, on_wait, on_restart

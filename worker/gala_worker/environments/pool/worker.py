@@ -26,6 +26,7 @@ import gymnasium
 import numpy as np
 import threadpoolctl
 
+from gala import names
 from gala.errors import describe_exception
 from gala.spec import Environment
 from gala_worker.environments.base import Episode, Observations
@@ -42,7 +43,9 @@ log = logging.getLogger(__name__)
 FORWARDED_LOGGER: Final = "gala_worker.environments"
 """Its records are logged by the learner, which turns the warnings into notices."""
 
-THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+OPENMP_VARIABLE: Final = "OMP_NUM_THREADS"
+BLAS_VARIABLES: Final = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
+"""By threadpoolctl's name of the library. Without its own variable, each follows OpenMP's."""
 
 Command = Literal["create", "share", "reset", "step", "play", "apply", "call", "set_attr", "close"]
 """`play` is a step whose whole `Transition` is in the answer, and `apply` calls a function with the simulators."""
@@ -130,7 +133,7 @@ def encode(command: Command, *arguments: Any) -> bytes:
     return request
 
 
-def serve(connection: Connection[Any, Any], *, threads: int) -> NoReturn:
+def serve(connection: Connection[Any, Any], *, threads: int | None) -> NoReturn:
     """Answer requests with that many compute threads, until the simulators are closed or fail, or the owner is gone."""
     with suppress(OSError, ValueError):  # stderr may be no file
         faulthandler.enable(2)
@@ -145,11 +148,21 @@ def serve(connection: Connection[Any, Any], *, threads: int) -> NoReturn:
     exit_now(0)
 
 
-def _limit_threads(threads: int) -> None:
-    """Keep the processes from each starting a thread for every core. A simulator's own later choice holds."""
-    if os.environ.get(THREAD_VARIABLES[0]) != str(threads):
-        threadpoolctl.threadpool_limits(threads, user_api="blas")
-    os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(threads)))
+def _limit_threads(asked: int | None) -> None:
+    """Keep the processes from each starting a thread for every core.
+
+    Unless the spec has `asked` for a number, the user's variables hold. A simulator's own later choice always does.
+    """
+    inherited, threads = os.environ.get(OPENMP_VARIABLE), asked or 1
+    is_users = names.ENV_USER_THREADS in os.environ or inherited != os.environ.get(names.ENV_THREADS)
+    if inherited and is_users and not asked:
+        return
+    limited = {library: name for library, name in BLAS_VARIABLES.items() if asked or not os.environ.get(name)}
+    if asked or inherited != str(threads):
+        threadpoolctl.ThreadpoolController().select(internal_api=[*limited, "flexiblas"]).limit(limits=threads)
+    os.environ.update(dict.fromkeys([OPENMP_VARIABLE, *limited.values()], str(threads)))
+    if "mkl" not in limited:  # torch follows that variable too
+        return
     if (torch := sys.modules.get("torch")) is not None and not fork_safety.has_set_torch_threads():
         torch.set_num_threads(threads)
 
