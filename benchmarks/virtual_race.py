@@ -10,39 +10,19 @@ about one message per step. Requires `pip install -e '.[benchmark]'`.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import math
-import tempfile
 from collections import deque
-from functools import partial
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Final
-from unittest import mock
 
-import greenlet
 import torch
 from ppo_contenders import INDEPENDENT, SINGLE, TASKS, Entry, describe_run, print_result
 from sleeping_simulators import LEARNERS, SIMULATORS, TIMINGS, TimedSimulator, Times
 from torch import Tensor
+from virtual_run import VirtualRun
 
-from gala.plan import Address, RunPlan, plan, training_seed
-from gala.spec import parse
-from gala_worker.algorithms import gossiping
-from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.gala import Gala
-from gala_worker.checkpointing.state import Counters
-from gala_worker.flat import FlatState
-from gala_worker.gossip.pacing import ExchangePacer
-from gala_worker.gossip.relay import Relay
-from gala_worker.model import make_policy
-from gala_worker.rewards import configure_rewards
-from gala_worker.rollout import Collector
-from gala_worker.testing.network import MemoryNetwork
-from gala_worker.testing.simulators import VirtualSimulators
 
-TICK_SECONDS: Final = 0.03
-"""A learner acts at most this often, which saves CPU time. It lengthens the steps, so compare their counts."""
 LIMIT_SECONDS: Final = 240.0
 
 
@@ -80,93 +60,38 @@ class InstantMean:
                 shared.add_(torch.stack(self._steps).mean(0))
                 self._steps.clear()
             mixing = exchange(is_due=is_due)
+            ring.progress.history.retention = 1.0
             parameters.copy_(start.copy_(shared))
             return mixing
 
         ring.exchange = exchange_instantly  # type: ignore[assignment]
 
 
-class Race:
-    """One run. It ends when the last 64 episodes have the task's mean return."""
+def race(entry: Entry, times: Times, variant: str) -> dict[str, Any]:
+    """Return the seconds and the steps until the last 64 episodes have the task's mean return, or None for seconds."""
+    returns: deque[float] = deque(maxlen=LEARNERS * SIMULATORS)
+    spec = describe_run(Path(), entry, times)["spec"]
+    for section, changes in VARIANTS[variant].items():
+        spec[section] |= changes
 
-    def __init__(self, entry: Entry, times: Times, variant: str) -> None:
-        self.network, self.entry, self.times = MemoryNetwork(), entry, times
-        self.returns: deque[float] = deque(maxlen=LEARNERS * SIMULATORS)
-        document = describe_run(Path(), entry, times)
-        for section, changes in VARIANTS[variant].items():
-            document["spec"][section] |= changes
-        self.plan: RunPlan = plan(
-            parse(document), uid="race", address=lambda rank: Address(gossip=f"r{rank}:1", http="")
-        )
-        self.counters: list[Counters] = []
-        self.instant = InstantMean() if variant == "instant" else None
-
-    def run(self) -> dict[str, Any]:
-        """Return the seconds and the steps to the goal; the seconds are None if it was not reached."""
-        with contextlib.ExitStack() as stack:
-            stack.enter_context(mock.patch.object(Relay, "start", autospec=True, side_effect=self._poll))
-            stack.enter_context(mock.patch.object(ExchangePacer, "is_due", _is_affordable))
-            folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            for rank in self.plan.ranks:
-                self.network.schedule(0.0, greenlet.greenlet(partial(self._train, rank, folder)).switch)
-            goal = TASKS[self.entry.task].threshold * LEARNERS * SIMULATORS
-            is_reached = self.network.run_until(
-                lambda: len(self.returns) == self.returns.maxlen and sum(self.returns) >= goal, LIMIT_SECONDS
-            )
-        steps = sum(counters.steps for counters in self.counters)
-        return {"seconds": round(self.network.now, 1) if is_reached else None, "steps": steps}
-
-    def _poll(self, relay: Relay) -> None:
-        self.network.schedule(relay.poll(), partial(self._poll, relay))
-
-    def _sleep(self, seconds: float) -> None:
-        coroutine = greenlet.getcurrent()
-        self.network.schedule(max(seconds, TICK_SECONDS), coroutine.switch)
-        coroutine.parent.switch()
-
-    def _record(self, steps: int, score: float) -> None:
+    def record(steps: int, score: float) -> None:
         if not math.isnan(score):
-            self.returns.append(score)
+            returns.append(score)
 
-    def _train(self, rank: int, folder: Path) -> None:
-        spec, me, cpu = self.plan.spec, self.plan.learner(rank), torch.device("cpu")
-        num = spec.environment.simulators
-        machines = [(rank * num + index) // SIMULATORS for index in range(num)]
-        environments = [TimedSimulator(self.entry.task, machine, self.times, self._record) for machine in machines]
-        simulators: Any = VirtualSimulators(environments, lambda: self.network.now, self._sleep)
-        policy = make_policy(simulators.observation_space, simulators.action_space, spec.policy, seed=self.plan.seed)
-        flat, counters = FlatState(policy, policy.gossiped_buffers()), Counters()
-        loop: Any = SimpleNamespace(call_soon=lambda function: None)
-        resources: dict[str, Any] = {"plan": self.plan, "me": me, "flat": flat, "device": cpu, "loop": loop}
-        setup = Setup(**resources, incarnation=1, learner_dir=folder, stopping=lambda: False, make_state=bytes)
-        acting = PolicySetup(policy=policy, observation_space=simulators.observation_space, compute_type=torch.float32)
-        with mock.patch.object(gossiping, "GrpcTransport", return_value=self.network.transport(rank)):
-            algorithm = Gala(setup, acting)
-        self.counters.append(counters)
-        collector = Collector(
-            simulators,
-            policy,
-            rollout_length=spec.hyperparameters.rollout_length,
-            clip_rewards=False,
-            normalise_rewards=configure_rewards(spec, counters.return_statistics)[1],
-            compute_type=torch.float32,
-            device=cpu,
-            seed=training_seed(me, num),
-            discount=spec.hyperparameters.discount,
-            record=True,
+    def make_environments(rank: int) -> list[TimedSimulator]:
+        num = spec["environment"]["simulators"]
+        return [TimedSimulator(entry.task, (rank * num + index) // SIMULATORS, times, record) for index in range(num)]
+
+    with VirtualRun(spec, make_environments=make_environments) as run:
+        if variant == "instant":
+            instant = InstantMean()
+            for learner in run.learners:
+                instant.attach(learner.algorithm)
+        goal = TASKS[entry.task].threshold * LEARNERS * SIMULATORS
+        is_reached = run.network.run_until(
+            lambda: len(returns) == returns.maxlen and sum(returns) >= goal, LIMIT_SECONDS
         )
-        algorithm.open()
-        self._sleep(0.0)  # until all listen
-        algorithm.begin(collector, counters)
-        if self.instant:
-            self.instant.attach(algorithm)
-        while True:
-            algorithm.step(counters, measure=False)
-            counters.wall_seconds = self.network.now
-
-
-def _is_affordable(pacer: ExchangePacer, learners: int) -> bool:
-    return True
+        return {"seconds": round(run.network.now, 1) if is_reached else None, "steps": run.steps}
 
 
 def main() -> None:
@@ -184,7 +109,7 @@ def main() -> None:
         for name in options.variants:
             contender = SINGLE if name == "single" else INDEPENDENT
             rate = options.rate or TASKS[options.task].choose_rate(contender, LEARNERS)
-            result = Race(Entry(options.task, contender, LEARNERS, rate, seed), options.condition, name).run()
+            result = race(Entry(options.task, contender, LEARNERS, rate, seed), options.condition, name)
             settings = {"task": options.task, "condition": options.condition, "variant": name, "rate": rate}
             print_result({**settings, "seed": seed, **result}, options.output)
 

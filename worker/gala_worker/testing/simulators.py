@@ -48,6 +48,11 @@ class VirtualSimulators:
         self.send(actions)
         return self._wait(float(self._ends.max()))[1]
 
+    def close(self) -> None:
+        """Close the environments."""
+        for environment in self._environments:
+            environment.close()
+
     def _wait(self, until: float) -> tuple[Any, Transition]:
         self._sleep(max(0.0, until - self._now()))
         self._idle = np.flatnonzero(self._ends <= max(until, self._now()))

@@ -1,0 +1,142 @@
+"""A run of GALA-PPO in virtual time, where computing takes no time and a seed repeats a run exactly.
+
+The learners are the real ones, as coroutines on an in-memory network. Every exchange is affordable, as it is with slow
+simulators, and the limit in bytes is that of a cluster.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, Self
+from unittest import mock
+
+import greenlet
+import numpy as np
+import torch
+from torch import Tensor
+
+from gala import names
+from gala.plan import Address, plan
+from gala.spec import parse
+from gala_worker.algorithms import gossiping
+from gala_worker.algorithms.base import Setup
+from gala_worker.algorithms.gala import Gala
+from gala_worker.checkpointing.state import Counters
+from gala_worker.gossip.pacing import ExchangePacer
+from gala_worker.gossip.relay import Relay
+from gala_worker.testing.network import MemoryNetwork
+from gala_worker.testing.simulators import VirtualSimulators
+from gala_worker.training import agent as agents
+
+STEP_SECONDS: Final = 0.15
+"""The mean time of a step in lockstep. It varies by a tenth, so that the learners' phases drift."""
+TICK_SECONDS: Final = 0.03
+"""A learner acts at most this often, which saves CPU time. It lengthens the steps, so compare their counts."""
+
+
+class VirtualLearner(NamedTuple):
+    """The parts of one rank."""
+
+    agent: agents.Agent
+    algorithm: Gala
+    counters: Counters
+
+
+class VirtualRun(contextlib.ExitStack):
+    """One run. Inside its context, the `learners` train while the `network` advances."""
+
+    def __init__(
+        self,
+        spec: Mapping[str, Any],
+        *,
+        latency_seconds: float = 0.001,
+        slowness: Mapping[int, float] | None = None,
+        make_environments: Callable[[int], Sequence[Any]] | None = None,
+    ) -> None:
+        """Plan the run.
+
+        Args:
+            slowness: the factor on `STEP_SECONDS` of some ranks.
+            make_environments: returns a rank's environments for `VirtualSimulators`, which have their own times. By
+                default the spec's simulators step in lockstep.
+        """
+        super().__init__()
+        run = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}, "spec": spec})
+        self.plan = plan(run, uid="run", address=lambda rank: Address(gossip=f"r{rank}:1", http=""))
+        self.network = MemoryNetwork(latency_seconds=latency_seconds)
+        self.learners: list[VirtualLearner] = []
+        self._slowness, self._make_environments = slowness or {}, make_environments
+        self._random = np.random.default_rng(self.plan.seed)
+        self._coroutines: list[Any] = []
+
+    def __enter__(self) -> Self:
+        self.enter_context(mock.patch.object(Relay, "start", autospec=True, side_effect=self._poll))
+        self.enter_context(mock.patch.object(ExchangePacer, "is_due", _is_affordable))
+        if self._make_environments:
+            self.enter_context(mock.patch.object(agents, "_make_training_simulators", self._make_simulators))
+        folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.learners = [self._make_learner(rank, folder) for rank in self.plan.ranks]
+        for rank, (agent, algorithm, counters) in enumerate(self.learners):
+            collector = agent.begin(algorithm, counters, seed_offset=0, between_steps=partial(self._take_step, rank))
+            algorithm.begin(collector, counters)
+            self._coroutines.append(coroutine := greenlet.greenlet(partial(self._train, algorithm, counters)))
+            self.network.schedule(0.0, coroutine.switch)
+            self.callback(coroutine.throw)
+        return self
+
+    @property
+    def steps(self) -> int:
+        """The steps of all learners."""
+        return sum(learner.counters.steps for learner in self.learners)
+
+    def train(self, steps: float = np.inf) -> None:
+        """Advance until the learners have made these steps in all, or have ended."""
+        self.network.run_until(lambda: self.steps >= steps or all(each.dead for each in self._coroutines), np.inf)
+
+    def average(self) -> Tensor:
+        """Return the mean [N] of the learners' vectors, which would be the final model."""
+        return torch.stack([learner.agent.flat.vector for learner in self.learners]).mean(0)
+
+    def _make_learner(self, rank: int, folder: Path) -> VirtualLearner:
+        me, cpu = self.plan.learner(rank), torch.device("cpu")
+        agent = agents.Agent(self.plan, me, device=cpu, threads=1)
+        self.callback(agent.close)
+        agent.calibrate(lambda: None)
+        loop: Any = SimpleNamespace(call_soon=lambda function: None)
+        parts: dict[str, Any] = {"plan": self.plan, "me": me, "flat": agent.flat, "device": cpu, "traits": agent.traits}
+        setup = Setup(**parts, loop=loop, incarnation=1, learner_dir=folder, stopping=lambda: False, make_state=bytes)
+        with mock.patch.object(gossiping, "GrpcTransport", return_value=self.network.transport(rank)):
+            algorithm = agent.make_algorithm(setup)
+        assert isinstance(algorithm, Gala)
+        algorithm.open()
+        return VirtualLearner(agent, algorithm, Counters())
+
+    def _make_simulators(self, spec: Any, me: Any, *rest: Any) -> VirtualSimulators:
+        assert self._make_environments is not None
+        return VirtualSimulators(self._make_environments(me.rank), lambda: self.network.now, self._sleep)
+
+    def _train(self, algorithm: Gala, counters: Counters) -> None:
+        while not algorithm.is_run_complete(counters):
+            algorithm.step(counters, measure=False)
+            counters.wall_seconds = self.network.now
+
+    def _take_step(self, rank: int) -> None:
+        if self._make_environments is None:
+            self._sleep(STEP_SECONDS * self._slowness.get(rank, 1.0) * self._random.uniform(0.9, 1.1))
+
+    def _sleep(self, seconds: float) -> None:
+        coroutine = greenlet.getcurrent()
+        self.network.schedule(max(seconds, TICK_SECONDS), coroutine.switch)
+        coroutine.parent.switch()
+
+    def _poll(self, relay: Relay) -> None:
+        self.network.schedule(relay.poll(), partial(self._poll, relay))
+
+
+def _is_affordable(pacer: ExchangePacer, learners: int) -> bool:
+    return True
