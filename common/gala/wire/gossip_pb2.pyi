@@ -142,7 +142,7 @@ class Refusal(_message.Message):
     def __init__(self, reason: _Optional[_Union[Reason, str]] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class Header(_message.Message):
-    __slots__ = ("num_bytes", "round", "weight", "age_seconds", "progress", "history")
+    __slots__ = ("num_bytes", "round", "weight", "age_seconds", "progress", "history", "retention")
     class ProgressEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -163,13 +163,15 @@ class Header(_message.Message):
     AGE_SECONDS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_FIELD_NUMBER: _ClassVar[int]
     num_bytes: int
     round: int
     weight: float
     age_seconds: float
     progress: _containers.ScalarMap[int, int]
     history: _containers.ScalarMap[int, int]
-    def __init__(self, num_bytes: _Optional[int] = ..., round: _Optional[int] = ..., weight: _Optional[float] = ..., age_seconds: _Optional[float] = ..., progress: _Optional[_Mapping[int, int]] = ..., history: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    retention: float
+    def __init__(self, num_bytes: _Optional[int] = ..., round: _Optional[int] = ..., weight: _Optional[float] = ..., age_seconds: _Optional[float] = ..., progress: _Optional[_Mapping[int, int]] = ..., history: _Optional[_Mapping[int, int]] = ..., retention: _Optional[float] = ...) -> None: ...
 
 class Chunk(_message.Message):
     __slots__ = ("version", "index", "count", "header", "payload")

@@ -33,8 +33,9 @@ VECTOR = spaces.Box(-np.inf, np.inf, (5,), np.float32)
 IMAGE = spaces.Box(0, 3, (1, 2, 3), np.uint8)
 NO_RING = SimpleNamespace(
     num_contributors=1,
+    retention=1.0,
     is_complete=False,
-    add_steps=lambda steps, update_steps: None,
+    add_steps=lambda steps, update_steps, rate_factor: None,
     end_update=lambda: None,
     exchange=lambda is_due: None,
 )

@@ -10,7 +10,12 @@ import torch
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.returns import compute_targets
-from gala_worker.algorithms.updates.rolling import MAX_RATE_FACTOR, RollingUpdate, adapt_rate_factor
+from gala_worker.algorithms.updates.rolling import (
+    MAX_RATE_FACTOR,
+    RollingUpdate,
+    adapt_rate_factor,
+    choose_nominal_factor,
+)
 from gala_worker.algorithms.updates.window import Window, split_rollout
 from gala_worker.model.batch import forward_batch
 from random_learner import ACTIONS, VECTOR, Learner
@@ -29,9 +34,9 @@ class Roller(Learner):
         self.steps = self.exchanges = self.due = 0
         self.on_exchange = lambda: False
 
-    is_complete = False
+    is_complete, retention = False, 1.0
 
-    def add_steps(self, steps, update_steps):
+    def add_steps(self, steps, update_steps, rate_factor):
         self.steps += steps
 
     def end_update(self):
@@ -184,7 +189,23 @@ def test_numpy_and_torch_roll_alike(actions, seed):
     ],
 )
 def test_the_rate_factor_is_the_number_of_learners_within_its_limits(factor, kl, learners, mixes, expected):
-    assert adapt_rate_factor(factor, kl, 0.04, learners=learners, mixes=mixes) == pytest.approx(expected)
+    nominal = choose_nominal_factor(learners, mixes)
+    assert adapt_rate_factor(factor, kl, 0.04, nominal=nominal, retention=1.0) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(
+    ("factor", "kl", "retention", "expected"),
+    [
+        (4, 0.001, 0.8, 5),
+        (4, 0.001, 1.5, 4),
+        (4, 0.001, 0.1, 8),
+        (12, 0.001, -1.0, 16),
+        (5, 0.04, 0.5, 5),
+        (4, 0.16, 0.5, 2),
+    ],
+)
+def test_the_correction_for_mixing_is_bounded_and_under_the_kl_control(factor, kl, retention, expected):
+    assert adapt_rate_factor(factor, kl, 0.04, nominal=4, retention=retention) == pytest.approx(expected)
 
 
 def test_the_scheduled_rate_is_scaled_and_follows_the_number_of_learners():

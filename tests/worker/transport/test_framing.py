@@ -95,6 +95,7 @@ def test_a_truncated_chunk_is_refused(frame, cut):
         framing.encode(Heartbeat(1, {1: 2**63})),
         framing.encode(Chunk(1, 0, 1, b"", Header(0, 0, float("nan"), 0.0))),
         framing.encode(Chunk(1, 0, 1, b"", Header(0, 0, 1.0, float("inf")))),
+        framing.encode(Chunk(1, 0, 1, b"", Header(0, 0, 1.0, 0.0, retention=float("nan")))),
         framing.encode(Chunk(1, 0, 1, b"", Header(0, 2**63, 1.0, 0.0))),
         framing.encode(Heartbeat(1, dict.fromkeys(range(1025), 1))),
     ],

@@ -29,10 +29,10 @@ class Progress:
         """The known steps that mixing did not bring, and `History.mixed_steps` when they were last counted."""
         peer.merge_progress(known)
 
-    def add_steps(self, steps: int, plan: RunPlan, update_steps: int | None) -> None:
-        """Count steps that the parameters learn from. `update_steps` are those of an update, if these are a part."""
+    def add_steps(self, steps: int, plan: RunPlan, update_steps: int | None, rate_factor: float) -> None:
+        """Count steps that the parameters learn from. The arguments are those of `History.add_update`."""
         counters = self.counters
-        self.history.add_update(steps, plan, counters.wall_seconds, update_steps=update_steps)
+        self.history.add_update(steps, plan, counters.wall_seconds, update_steps=update_steps, rate_factor=rate_factor)
         counters.steps += steps
         self._peer.merge_progress({self._rank: counters.steps})
         self.refresh()

@@ -57,14 +57,19 @@ class Ring:
         return min(max(MIN_CONTRIBUTORS, learners - self._absent), learners)
 
     @property
+    def retention(self) -> float:
+        """The share of the ring's recent steps that would be in the parameters at the nominal rate factors."""
+        return self.progress.history.retention if self._peer.plan.spec.learners > 1 else 1.0
+
+    @property
     def is_complete(self) -> bool:
         """Whether the run has reached its total steps."""
         return self.progress.counters.global_steps >= self._peer.plan.total_steps
 
-    def add_steps(self, steps: int, update_steps: int | None = None) -> None:
-        """Count steps that the parameters learn from. `update_steps` are those of an update, if these are a part."""
+    def add_steps(self, steps: int, update_steps: int | None = None, rate_factor: float = 1.0) -> None:
+        """Count steps that the parameters learn from. The arguments are those of `History.add_update`."""
         self._steps += steps
-        self.progress.add_steps(steps, self._peer.plan, update_steps)
+        self.progress.add_steps(steps, self._peer.plan, update_steps, rate_factor)
 
     def end_update(self) -> None:
         """Count an update, whose steps have been added."""

@@ -43,6 +43,7 @@ class ParameterSnapshot:
     """Set if it was shared on a stream that broke. The receiver may still be reading it, so it is never reused."""
     history: Progress = field(default_factory=dict)
     """The steps in these parameters, by rank; empty if they are not tracked."""
+    retention: float = 0.0
 
 
 class SnapshotPool:
@@ -197,6 +198,7 @@ class ReceivedMessage:
     """Whether `buffer` is the sender's shared memory. The sender does not write to it until `done` is called."""
     history: Progress = field(default_factory=dict)
     """The steps in these parameters, by rank; empty if the sender does not track them."""
+    retention: float = 0.0
 
 
 @dataclass(slots=True, eq=False)

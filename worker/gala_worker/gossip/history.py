@@ -6,12 +6,17 @@ and by mixing. The progress map differs from it in that it also spreads without 
 Two neighbours in a working ring lack only each other's last few updates. A learner that started from the seed or an
 old checkpoint, was frozen, or trained apart lacks far more, and averaging would set the other one back. Of two such
 vectors, the one with more steps replaces the other.
+
+A history also has its vector's *retention*. A message is older than its receiver's last steps, so averaging undoes a
+part of them. The retention is mixed with the same weights as the parameters, so it measures that loss for any graph,
+delay and speed: it is the distance per step that they would recently have moved under a constant gradient.
 """
 
 from __future__ import annotations
 
 import enum
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, Protocol
 
 from gala.plan import RunPlan
 from gala_worker.transport.messages import Progress
@@ -24,6 +29,17 @@ MAX_LAG_TIMEOUTS: Final = 2.0
 """The training time that parameters may lack, in peer timeouts."""
 MIN_LAG_TIMEOUTS: Final = 0.1
 """The training time that they may lack even in a young run. Healthy learners train apart while their edges open."""
+RETENTION_UPDATES: Final = 4
+"""The span of the retention, in updates of all learners. It must exceed the time of a message around the ring."""
+
+
+class Tracked(Protocol):
+    """A message or a snapshot, with the `steps` and the `retention` of its parameters' history."""
+
+    @property
+    def history(self) -> Progress: ...
+    @property
+    def retention(self) -> float: ...
 
 
 class Standing(enum.Enum):
@@ -49,7 +65,9 @@ class History:
         """The steps in the parameters, by rank."""
         self.mixed_steps = 0
         """The steps that mixing has added, without those made while the learner was late."""
-        self._near_steps = self._young_steps = 0
+        self.retention = 1.0
+        """The share of the recent steps that mixing has left in the parameters. It is not stored."""
+        self._near_steps = self._young_steps = self._retention_steps = 0
         self._fraction = MAX_LAG_FRACTION
         self._began_at: float | None = None
         self._steps_since = 0
@@ -66,13 +84,24 @@ class History:
         """The steps of all ranks in the parameters."""
         return sum(self.steps.values())
 
-    def add_update(self, steps: int, plan: RunPlan, wall_seconds: float, *, update_steps: int | None = None) -> None:
+    def add_update(
+        self,
+        steps: int,
+        plan: RunPlan,
+        wall_seconds: float,
+        *,
+        update_steps: int | None = None,
+        rate_factor: float = 1.0,
+    ) -> None:
         """Record `steps` local steps, and adapt the tolerance to the size of an update and to the run's training time.
 
-        `update_steps` is that size, if the steps are only a part of an update.
+        `update_steps` is that size, if the steps are only a part of an update. `rate_factor` is the nominal
+        factor on their learning rate, without the correction that follows from the retention.
         """
+        spec, before = plan.spec, self.total
         self.steps[self._rank] = self.steps.get(self._rank, 0) + steps
-        spec = plan.spec
+        self._retention_steps = RETENTION_UPDATES * spec.learners * (update_steps or steps)
+        self.retention += (1 - self._discount(before)) * (rate_factor - self.retention)
         rounds = NEAR_ROUNDS + (spec.learners.bit_length() if spec.topology.type == "OnePeerExponential" else 0)
         self._near_steps = rounds * spec.learners * spec.gossip.every_updates * (update_steps or steps)
         self._fraction = max_lag_fraction(plan, wall_seconds)
@@ -116,6 +145,20 @@ class History:
         for rank, steps in other.items():
             if steps > own.get(rank, 0):
                 own[rank] = steps
+
+    def mix_retention(self, before: int, mixed: Iterable[tuple[float, Tracked]]) -> None:
+        """Record that a vector of `before` steps has moved towards others by these weights. Call it after `merge`."""
+        own = self.retention = self.retention * self._discount(before)
+        for weight, other in mixed:
+            if not other.retention:  # an earlier release, whose rate is not corrected either
+                self.retention = 1.0
+                return
+            self.retention += weight * (other.retention * self._discount(sum(other.history.values())) - own)
+
+    def _discount(self, earlier: int) -> float:
+        """Return the weight that the first `earlier` steps have in a running mean over all steps."""
+        span, later = min(earlier, self._retention_steps), self.total - earlier
+        return span / (span + later) if later > 0 else 1.0
 
     def replace(self, other: Progress) -> None:
         """Record that parameters with the history `other` have replaced the learner's."""

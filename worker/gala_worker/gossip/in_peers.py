@@ -261,6 +261,7 @@ class ReceiverSession(InboundSession[Frame]):
             self._message_done,
             shared,
             header.history,
+            header.retention,
         )
         with self._peer_state.lock:
             if edge.session is not self:

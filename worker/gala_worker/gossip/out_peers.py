@@ -183,7 +183,9 @@ class SenderSession(OutboundSession):
         payload = codec.as_bytes(snapshot.buffer)
         age = max(0.0, now - snapshot.taken_at)
         progress = self._peer_state.progress()
-        header = Header(len(payload), snapshot.round, snapshot.weight, age, progress, snapshot.history)
+        header = Header(
+            len(payload), snapshot.round, snapshot.weight, age, progress, snapshot.history, snapshot.retention
+        )
         segment = snapshot.segment
         if segment is None or not self._zero_copy:
             self._chunks = codec.split(payload, header, partial(Chunk, snapshot.version))

@@ -309,6 +309,7 @@ class GossipPeer:
             snapshot.buffer.copy_(vector)
             snapshot.version, snapshot.round, snapshot.taken_at = version, round, self._transport.now()
             snapshot.history = {} if self.history is None else dict(self.history.steps)
+            snapshot.retention = 0.0 if self.history is None else self.history.retention
             with self._condition:
                 carriers = self._rule.enqueue(snapshot, edges)
                 self._pool.release(snapshot)
@@ -516,7 +517,7 @@ class GossipPeer:
             peers=tuple(peers),
             versions=tuple(message.version for message in messages),
             incarnations=tuple(message.incarnation for message in messages),
-            weights=tuple(share.weight for share in shares),
+            weights=tuple(None if self._state.push_sum else share.weight for share in shares),
             own_versions=tuple(share.own_version for share in shares),
             staleness_updates=max(0, *(version - message.updates_then for message in messages)),
             staleness_seconds=max(message.age_seconds + now - message.began_at for message in messages),

@@ -108,7 +108,7 @@ class Relay:
             with state.lock:
                 snapshot = state.buffers.pool.acquire()
             snapshot.buffer.copy_(message.buffer)
-            snapshot.history = dict(message.history)
+            snapshot.history, snapshot.retention = dict(message.history), message.retention
             self.steps, self._held = steps, Held(snapshot, edge.rank, message)
             self._send(snapshot)
         with state.lock:

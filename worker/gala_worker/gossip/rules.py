@@ -30,7 +30,7 @@ class MessageWeight(NamedTuple):
     """The contribution of one message to a mixing."""
 
     weight: float | None = None
-    """Its weight in the new parameters; None with push-sum."""
+    """Its weight in the new parameters."""
     own_version: int | None = None
     """The version of the earlier local offer that it was compared with; None for the current parameters."""
 
@@ -181,11 +181,12 @@ class MixingRule(ABC):
         if replaces:
             vector.detach().copy_(messages[0].buffer)
             history.replace(messages[0].history)
-            return [MessageWeight(None if self._state.push_sum else 1.0)]
+            return [MessageWeight(1.0)]
         shares, before = self.blend_(vector, messages, history), history.total
         for message in messages:  # an earlier release sends no history, and is taken to be up to date
             history.merge(message.history or self._state.progress())
         history.mixed_steps += history.total - before
+        history.mix_retention(before, zip([share.weight or 0.0 for share in shares], messages, strict=True))
         return shares
 
     def on_mixed(self) -> None:
@@ -353,16 +354,20 @@ class AverageRule(MixingRule):
         """
         trained, rest = slice(self._num_parameters), slice(self._num_parameters, None)
         weight, offered, share = history.weigh(held.history), self._newest, 1.0
-        if replaces := history.compare(held.history, sender) is Standing.AHEAD:
+        if history.compare(held.history, sender) is Standing.AHEAD:
             vector.detach().copy_(held.buffer)
             history.replace(held.history)
-        elif offered is None or not is_finite(offered.buffer):
+            return MessageWeight(share), True
+        before = history.total
+        history.merge(held.history)
+        if offered is None or not is_finite(offered.buffer):
             average_(vector, [held.buffer], [share := weight / (1 + weight)])
+            history.mix_retention(before, [(share, held)])
         else:
             mix_(vector[trained], [held.buffer[trained]], [offered.buffer[trained]], [share])
             vector[rest].detach().copy_(held.buffer[rest])
-        history.merge(held.history)
-        return MessageWeight(share), replaces
+            history.mix_retention(before, [(share, held), (-share, offered)])
+        return MessageWeight(share), False
 
     def _offer_at_send_time(self, message: ReceivedMessage) -> ParameterSnapshot | None:
         """Return this learner's offer from when the message was sent, or None if x should be used."""
@@ -455,4 +460,4 @@ class PushSumRule(MixingRule):
         buffers, weights = [message.buffer for message in messages], [message.weight for message in messages]
         weight = push_sum_mix_(vector, account.weight, buffers, weights)
         account.weight = min(weight, max_weight(members))  # so that no peer can make this learner's messages invalid
-        return [MessageWeight()] * len(messages)
+        return [MessageWeight(each / weight) for each in weights]

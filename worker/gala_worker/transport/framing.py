@@ -131,15 +131,20 @@ def _fill_header(message: Any, header: Header) -> None:
     message.age_seconds = header.age_seconds
     message.progress.update(header.progress)
     message.history.update(header.history)
+    message.retention = header.retention
 
 
 def _header_from_proto(message: Any) -> Header:
     if not (math.isfinite(message.weight) and math.isfinite(message.age_seconds)):
         raise MessageError("message weight or age is not finite")
+    if not math.isfinite(message.retention):
+        raise MessageError("message retention is not finite")
     if message.round >= COUNT_LIMIT:
         raise MessageError("message round is out of range")
     progress, history = progress_from_proto(message.progress), progress_from_proto(message.history)
-    return Header(message.num_bytes, message.round, message.weight, message.age_seconds, progress, history)
+    return Header(
+        message.num_bytes, message.round, message.weight, message.age_seconds, progress, history, message.retention
+    )
 
 
 def join_chunk(tag: int, head: bytes, payload: bytes | memoryview) -> bytes:

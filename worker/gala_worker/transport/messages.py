@@ -142,6 +142,8 @@ class Header:
     progress: Progress = field(default_factory=dict)
     history: Progress = field(default_factory=dict)
     """The steps that have gone into the parameters (see `gossip.history`); empty if the sender does not track them."""
+    retention: float = 0.0
+    """Their `History.retention`; 0 if the sender does not track it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,7 +41,9 @@ MIN_EXCHANGES: Final = 4
 EXCHANGES_PER_STEP: Final = 2
 """The most exchanges for one step of all simulators, if they are independent. In simulation, more gained little."""
 MAX_RATE_FACTOR: Final = 8
-"""In simulation, rings of 32 gained nothing from a larger factor."""
+"""The largest nominal factor on the rate. In simulation, rings of 32 gained nothing from a larger one."""
+MAX_CORRECTED_FACTOR: Final = 2 * MAX_RATE_FACTOR
+"""The same with the correction for mixing, which loses just under half of the steps of a large ring."""
 ADAPTATIONS_PER_UPDATE: Final = 2
 """An adaptive rate changes by at most this many of rsl_rl's steps in one update. The window's KL follows a new rate
 only within about an update, so faster changes would swing between the rate's bounds."""
@@ -53,23 +55,31 @@ class Ring(Protocol):
     @property
     def num_contributors(self) -> float: ...
     @property
+    def retention(self) -> float: ...
+    @property
     def is_complete(self) -> bool: ...
-    def add_steps(self, steps: int, update_steps: int | None) -> None: ...
+    def add_steps(self, steps: int, update_steps: int | None, rate_factor: float) -> None: ...
     def end_update(self) -> None: ...
     def exchange(self, *, is_due: bool) -> Mixing | None: ...
 
 
-def adapt_rate_factor(factor: float, kl: float, limit: float, *, learners: float, mixes: int) -> float:
-    """Return the factor on the learning rate for the next update, from the last one's mean KL and number of mixes.
+def choose_nominal_factor(contributors: float, mixes: float) -> float:
+    """Return the factor on the learning rate that a learner would need if mixing lost nothing.
 
-    Each learner's Adam divides by the noise of its own minibatch, so a ring of n moves sqrt(n) times less far than
-    synchronous PPO, which in turn can use sqrt(n) times the rate of one learner. The factor is therefore n, in
-    which a slow learner counts as a fraction. It is smaller for a learner that rarely mixes, whose own noise is not
-    averaged away, and while the KL is above its limit, so that a rate that is already high stays as it is. It is never
-    below 1. The KL grows with its square.
+    A ring moves by the mean of its learners' steps, so it needs the factor n to move by their sum. A slow learner
+    counts as a fraction in n. The factor is at most a learner's `mixes` in an update, which average its noise away.
+    """
+    return min(contributors, max(mixes, MIN_CONTRIBUTORS), MAX_RATE_FACTOR)
+
+
+def adapt_rate_factor(factor: float, kl: float, limit: float, *, nominal: float, retention: float) -> float:
+    """Return the factor on the learning rate for the next update, from the last one's `factor` and mean KL.
+
+    It is the `nominal` one, divided by the share of the steps that mixing retains. It is smaller while the KL is above
+    its limit, so that a rate that is already high stays as it is, but never below 1. The KL grows with its square.
     """
     change = math.sqrt(limit / kl) if kl > 0 else 2.0 if kl == 0 else 0.5  # NaN lowers it
-    highest = min(learners, max(mixes, MIN_CONTRIBUTORS), MAX_RATE_FACTOR)
+    highest = nominal / min(1.0, max(retention, nominal / MAX_CORRECTED_FACTOR))
     return max(1.0, min(factor * min(2.0, max(0.5, change)), highest))
 
 
@@ -106,8 +116,8 @@ class RollingUpdate:
         self._minibatches: Iterator[Tensor] = iter(())
         self._unearned_steps, self._rows_left = 0.0, 0
         """The optimiser steps that the loaded views still get, spread over the rest of the present segment."""
-        self._factor = float(MAX_RATE_FACTOR)
-        """The factor on the learning rate. It is not stored, since it finds its level within a few updates."""
+        self._factor = self._nominal = float(MAX_RATE_FACTOR)
+        """The factors on the learning rate. They are not stored, since they find their level within a few updates."""
         self._tally = _Tally(self._size)
         self._is_spoiled = False
         """Whether the window and the present segment are of no use: non-finite, or from parameters since replaced."""
@@ -122,7 +132,9 @@ class RollingUpdate:
         state = self._state = ppo.begin_update(progress, keep_parameters=measure_update)
         state.is_on_policy = False
         state.adaptation_factor = ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches))
-        self._factor = min(self._factor, ring.num_contributors)
+        correction = max(1.0, self._factor / self._nominal)
+        self._nominal = min(self._nominal, ring.num_contributors)
+        self._factor = min(self._factor, self._nominal * correction)
         if hyper.learning_rate_schedule != "adaptive":
             ppo.learning_rate *= self._factor
         tally = self._tally = _Tally(max(0, self._tally.rows - self._size))
@@ -138,8 +150,8 @@ class RollingUpdate:
         assert update is not None
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
-        mixes = min(tally.mixes, tally.made_steps)
-        self._factor = adapt_rate_factor(self._factor, kl, limit, learners=ring.num_contributors, mixes=mixes)
+        self._nominal = choose_nominal_factor(ring.num_contributors, min(tally.mixes, tally.made_steps))
+        self._factor = adapt_rate_factor(self._factor, kl, limit, nominal=self._nominal, retention=ring.retention)
         time_shares.switch(time_shares.OTHER)
         collector.after_rollout()
         ring.end_update()
@@ -158,7 +170,7 @@ class RollingUpdate:
         Returns: whether the run is complete, so that the update ends here.
         """
         tally, size = self._tally, self._size
-        ring.add_steps(steps, size)
+        ring.add_steps(steps, size, self._nominal)
         tally.rows += rows
         earned = self._unearned_steps * min(1.0, rows / self._rows_left)
         self._rows_left -= rows
