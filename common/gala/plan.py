@@ -53,6 +53,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.rollingWindow": FEATURES_FORMAT,
     "hyperparameters.valueClipRange": FEATURES_FORMAT,
     "hyperparameters.auxiliaryCoefficient": FEATURES_FORMAT,
+    "hyperparameters.stepsPerUpdate": FEATURES_FORMAT,
     "environment.independent": FEATURES_FORMAT,
     "environment.processes": FEATURES_FORMAT,
     "gossip.maxBytesPerSecond": FEATURES_FORMAT,

@@ -3,9 +3,25 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 Mixing = Literal["average", "by-steps", "plain-average", "push-sum"]
+
+
+class Batch(NamedTuple):
+    """The sizes that follow from `hyperparameters.stepsPerUpdate`."""
+
+    rollout_length: int
+    minibatches: int
+    """Those of one learner, in each epoch."""
+    steps: int
+    """The steps of an update, summed over all learners."""
+
+    def __str__(self) -> str:
+        return (
+            f"{self.steps:,} steps per update: each learner has rollouts of {self.rollout_length:,} and"
+            f" {self.minibatches:,} minibatch{'es' * (self.minibatches > 1)}"
+        )
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -19,6 +35,8 @@ class Mode:
     """The rule in effect; None without a ring."""
     relay: bool
     """Whether a late learner forwards the ring's messages."""
+    batch: Batch | None = None
+    """None if each learner has the spec's `rolloutLength` and `minibatches`."""
     could_be_independent: bool = False
     """Whether `environment.independent` is unset, and would change the stepping."""
     could_relay: bool = False
@@ -28,7 +46,9 @@ class Mode:
 
     def to_json(self) -> dict[str, Any]:
         """Return the value of `mode` in /status."""
-        fields = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
+        fields: dict[str, Any] = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
+        if self.batch:
+            fields |= zip(("rolloutLength", "minibatches", "stepsPerUpdate"), self.batch, strict=True)
         return {**fields, "relay": self.relay and self.mixing is not None, "description": str(self)}
 
     def __str__(self) -> str:
@@ -37,4 +57,5 @@ class Mode:
             self.stepping and {"lockstep": "lockstep", "independent": "independent simulators"}[self.stepping],
             self.mixing and f"mixing {self.mixing}, {'relay' if self.relay else 'no relay'}",
         ]
-        return ", ".join(filter(None, parts)) + (f" ({'; '.join(self.reasons)})" if self.reasons else "")
+        reasons = f" ({'; '.join(self.reasons)})" if self.reasons else ""
+        return ", ".join(filter(None, parts)) + reasons + (f"; {self.batch}" if self.batch else "")

@@ -16,7 +16,7 @@ from gala.algorithms import ALGORITHMS
 from gala.errors import UsageError
 from gala.placement import pods
 from gala.placement.resources import is_atari
-from gala.spec import RunSpec
+from gala.spec import RunSpec, batch
 from gala.spec.pod.quantity import parse_quantity
 
 PROCESS_BYTES: Final = 30 * 10**6
@@ -75,9 +75,11 @@ def estimate_tensors(spec: RunSpec, rank: int, sizes: Sizes) -> list[Need]:
     subject = f"networks of {sizes.parameters:,} or more parameters"
     network = Need(4 * copies * sizes.parameters, field, subject, "choose a smaller network")
     length, size = spec.hyperparameters.rollout_length, STEP_BYTES + sizes.observation_bytes
+    field, remedy = "spec.hyperparameters.rolloutLength", "lower it or spec.environment.simulators"
+    if derived := batch.derive_batch(spec, max(1, sizes.rows)):
+        field, length = batch.FIELD, derived.rollout_length
     subject = f"rollouts of {length:,} x {sizes.rows:,} steps of {size:,} bytes"
-    remedy = "lower it or spec.environment.simulators"
-    rollout = Need(length * sizes.rows * size, "spec.hyperparameters.rolloutLength", subject, remedy)
+    rollout = Need(length * sizes.rows * size, field, subject, remedy)
     return [network] if is_server else [network, rollout]
 
 

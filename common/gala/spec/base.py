@@ -266,6 +266,10 @@ class Section(BaseModel):
         """Return the raw section with the defaults that depend on its other fields."""
         return data
 
+    def is_derived(self, name: str) -> bool:
+        """Return whether a field follows from others. Written into a document, it would no longer follow them."""
+        return False
+
     @model_validator(mode="after")
     def _check_rules(self) -> Self:
         if broken := [rule for rule in self.rules if not rule.holds(self)]:
@@ -274,10 +278,10 @@ class Section(BaseModel):
 
     @model_serializer(mode="wrap")
     def _omit_unset(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Omit fields that are None by default. A None that overrides another default is kept."""
+        """Omit derived fields, and those that are None by default. A None that overrides another default is kept."""
         unset = set()
         for name, field in type(self).model_fields.items():
-            if getattr(self, name) is None and field.default is None:
+            if (getattr(self, name) is None and field.default is None) or self.is_derived(name):
                 unset |= {name, field.alias}
         return {key: value for key, value in handler(self).items() if key not in unset}
 

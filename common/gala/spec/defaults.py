@@ -9,12 +9,15 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from gala import names
 from gala.algorithms import ALGORITHMS, VECTOR_PPO_DEFAULTS
 from gala.support.safe_json import at, count, text
 
 DEFAULT_SIMULATORS: Final = 16
 MINIBATCH_STEPS: Final = 64
 MIN_MINIBATCHES: Final = 4
+MIN_DERIVED_ROLLOUT: Final = 16
+"""The least rollout that follows from `stepsPerUpdate`. An advantage has only the rewards within its rollout."""
 
 _GAMES: Final = """
     Adventure AirRaid Alien Amidar Assault Asterix Asteroids Atlantis Atlantis2 Backgammon BankHeist BasicMath
@@ -44,14 +47,32 @@ def trains_on_images(spec: Mapping[str, Any]) -> bool:
     return is_atari or at(spec, "policy", "network") == "nature-32" or at(spec, "policy", "normalizeImages") is True
 
 
+def divide_rounded(dividend: int, divisor: int) -> int:
+    """Return the integer nearest to the quotient. A half is rounded up."""
+    return (2 * dividend + divisor) // (2 * divisor)
+
+
+def derive_rollout_length(steps: int, simulators: int) -> int:
+    """Return the rollout length, within its bounds, with which these simulators make about `steps` in all."""
+    return min(max(divide_rounded(steps, simulators), MIN_DERIVED_ROLLOUT), names.MAX_ROLLOUT_LENGTH)
+
+
 def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Return the defaults that differ from GALA-A2C's, by Python name. Only the spec's algorithm must be valid."""
     traits = ALGORITHMS[spec["algorithm"]]
-    if traits.update != "PPO" or trains_on_images(spec):
-        return dict(traits.defaults)
-    defaults = {**traits.defaults, **VECTOR_PPO_DEFAULTS}
-    length = count(spec, "hyperparameters", "rolloutLength") or defaults["rollout_length"]
-    steps = length * (count(spec, "environment", "simulators") or DEFAULT_SIMULATORS)
+    defaults = dict(traits.defaults)
+    if traits.update != "PPO":
+        return defaults
+    length, steps = (count(spec, "hyperparameters", key) for key in ("rolloutLength", "stepsPerUpdate"))
+    if length or not steps:
+        steps = (length or defaults["rollout_length"]) * (
+            count(spec, "environment", "simulators") or DEFAULT_SIMULATORS
+        )
+    else:
+        del defaults["rollout_length"]
+    if trains_on_images(spec):
+        return defaults
+    defaults |= VECTOR_PPO_DEFAULTS
     # A recurrent policy's minibatch is unrolled step by step, which costs the same for any number of sequences.
     most = MIN_MINIBATCHES if at(spec, "policy", "recurrent") is True else steps // MINIBATCH_STEPS
     return defaults | {"minibatches": max(MIN_MINIBATCHES, min(most, defaults["minibatches"]))}

@@ -13,6 +13,7 @@ from pydantic import Field
 from gala import names
 from gala.algorithms import VECTOR_PPO_DEFAULTS, default_overrides
 from gala.spec.base import Integer, Number, Section, Switch
+from gala.spec.defaults import MIN_DERIVED_ROLLOUT
 from gala.spec.parsing.schema import BY_ALGORITHM
 
 
@@ -39,6 +40,12 @@ class Hyperparameters(Section):
         "learning_rate_schedule",
         "constant",
         "constant; linear from learningRate to 0 at totalSteps; or adaptive, which keeps PPO's KL near targetKl.",
+    )
+    steps_per_update: Annotated[Integer, Field(ge=1, le=2**31 - 1)] | None = Field(
+        default=None,
+        description="PPO: environment steps of an update, summed over all learners; minibatches then also counts for"
+        f" the whole run. Each learner's rollout, of at least {MIN_DERIVED_ROLLOUT} steps, and its minibatches follow,"
+        " also when the run is scaled. No effect if rolloutLength is set. Unset = the batch grows with the learners.",
     )
     rollout_length: Annotated[Integer, Field(ge=1, le=names.MAX_ROLLOUT_LENGTH)] = algorithm_dependent_field(
         "rollout_length", 5, "Steps of each simulator per update (the n of the n-step return)."
@@ -118,8 +125,8 @@ class Hyperparameters(Section):
         default=None,
         description="GALA-PPO: several learners learn from their last rolloutLength steps while they act, and exchange"
         " every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset = true, except"
-        " in a run that began without, and for images unless the simulators are independent. Recurrent policies,"
-        " momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.",
+        " in a run that began without, and for images without stepsPerUpdate or independent simulators. Recurrent"
+        " policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.",
     )
     target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(
         default=None,
@@ -148,6 +155,9 @@ class Hyperparameters(Section):
     vtrace_c_clip: Annotated[Number, Field(gt=0, le=1000)] = Field(
         default=1.0, description="IMPALA: upper bound (c) of the importance weights in V-trace's traces."
     )
+
+    def is_derived(self, name: str) -> bool:
+        return name == "rollout_length" and self.steps_per_update is not None and name not in self.model_fields_set
 
 
 class Diagnostics(Section):

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from gala.algorithms import ALGORITHMS, GALA_PPO
 from gala.formats.mode import Mixing, Mode
+from gala.spec.batch import derive_batch, describe_unmet_batch
 from gala.spec.defaults import names_atari_game, trains_on_images
 from gala.spec.run import RunSpec
 
@@ -29,6 +30,8 @@ class Traits:
     """Whether this learner is debugged alone in place of a ring, whose update it then makes."""
     takes_index: bool = False
     """Whether the environment is told its simulator's index, from which it may choose its task."""
+    rows: int | None = None
+    """The steps in one move of a learner's simulators, if known. In a game, each agent makes one."""
 
     @classmethod
     def guess(cls, spec: RunSpec) -> Traits:
@@ -61,7 +64,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
     no_window = f"{obstacles[0]} needs whole rollouts" if obstacles else ""
 
     is_default = environment.is_async and environment.independent is None
-    wants = began or Marks(window=is_default or not traits.sees_images, independent=is_default)
+    wants = began or Marks(window=is_default or spec.derives_rollout or not traits.sees_images, independent=is_default)
     window = wants.window or bool(asks_window or environment.independent)
     independent = bool(environment.independent) or (window and wants.independent)
     marks = Marks(window and not obstacles, independent and not obstacles)
@@ -76,6 +79,10 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
     mixing: Mixing = gossip.mixing
     if rolls and mixing == "average":  # correcting a message that is many exchanges late would diverge
         mixing = "by-steps"
+
+    rows = traits.rows or environment.simulators
+    batch = derive_batch(spec, rows, has_window=rolls)
+    unmet_batch = describe_unmet_batch(spec, rows, batch)
 
     is_ppo_ring, can_roll = is_ring and spec.algorithm == GALA_PPO, not obstacles and not rolls
     reasons = {
@@ -96,6 +103,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         }
     )
     warnings = {
+        unmet_batch: unmet_batch,
         f"spec.hyperparameters.rollingWindow: has no effect, because {no_window}; remove one of the two": (
             asks_window and obstacles
         ),
@@ -118,6 +126,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         stepping=None if spec.trainer else "independent" if steps_alone else "lockstep",
         mixing=mixing if is_ring else None,
         relay=relay,
+        batch=batch,
         could_be_independent=not (obstacles or no_processes or steps_alone) and environment.independent is None,
         could_relay=not (relay or exact) and gossip.relay is None,
         reasons=_select(reasons),

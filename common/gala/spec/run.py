@@ -35,7 +35,7 @@ from gala.spec.base import (
     Switch,
 )
 from gala.spec.code import Code
-from gala.spec.defaults import choose_defaults
+from gala.spec.defaults import choose_defaults, derive_rollout_length
 from gala.spec.environment import Environment
 from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
@@ -247,6 +247,18 @@ class RunSpec(Section):
     run_policy: RunPolicy = Field(default=RunPolicy(), description="Suspension, failure handling and cleanup.")
 
     inferred_fields: ClassVar[frozenset[str]] = frozenset({"environment"})
+
+    def model_post_init(self, context: Any, /) -> None:
+        """Give a derived `rollout_length` its value for one learner. `gala.spec.batch` has each learner's part."""
+        hyper = self.hyperparameters
+        if hyper.steps_per_update is not None and self.derives_rollout:
+            length = derive_rollout_length(hyper.steps_per_update, self.environment.simulators)
+            object.__setattr__(hyper, "rollout_length", length)
+
+    @property
+    def derives_rollout(self) -> bool:
+        """Whether `hyperparameters.stepsPerUpdate` decides the learners' rollouts."""
+        return self.algorithm in _WITH_PPO and self.hyperparameters.is_derived("rollout_length")
 
     @property
     def unit(self) -> str:

@@ -28,6 +28,7 @@ def test_the_remedies_of_a_file_give_the_same_settings():
     run = spec.parse(loader.override(lasting("t", algorithm="GALA-PPO", environment={"id": "CartPole-v1"}), overrides))
     hyper, policy = run.spec.hyperparameters, run.spec.policy
     assert (hyper.rollout_length, hyper.minibatches, run.spec.environment.simulators) == (64, 8, 4)
+    assert (hyper.steps_per_update, run.spec.derives_rollout) == (256, True)
     assert (hyper.discount, hyper.value_coefficient, hyper.learning_rate) == (0.9, 0.3, 1e-3)
     assert (hyper.clip_range, hyper.clip_range_schedule, hyper.normalize_rewards) == (0.3, "linear", False)
     assert (policy.hidden_sizes, policy.critic.hidden_sizes, policy.normalize_observations) == ((8,), (16,), False)
@@ -37,6 +38,8 @@ def test_the_remedies_of_a_file_give_the_same_settings():
     ("given", "remedy"),
     [
         ({"hyperparameters": {"n_steps": 64}}, "hyperparameters={'rollout_length': 64}"),
+        ({"algorithm": "GALA-PPO", "n_steps": 1024}, "hyperparameters={'steps_per_update': 1024}"),
+        ({"algorithm": "GALA-PPO", "n_steps": 8}, "hyperparameters={'rollout_length': 8}"),
         ({"batch_size": 256}, "hyperparameters={'minibatches': 8}"),
         ({"total_timesteps": 1e5}, "total_steps=100000"),
         ({"env": "Pendulum-v1"}, "environment={'id': 'Pendulum-v1'}"),

@@ -41,8 +41,10 @@ class Gala(GossipAlgorithm):
 
     def learn(self, counters: Counters, *, measure: bool) -> UpdateResult:
         learner, ring, progress = self._learner, self.ring, self.fraction_done(counters)
+        if isinstance(learner, PPO) and learner.set_batch(self.mode.batch, self._collector):
+            self._rolling = None
         if isinstance(learner, PPO) and self.mode.update == "window":  # the same steps, interleaved
-            self._rolling = self._rolling or RollingUpdate(learner, self.plan.spec.hyperparameters, self._collector)
+            self._rolling = self._rolling or RollingUpdate(learner, learner.hyperparameters, self._collector)
             independent = self.mode.stepping == "independent"
             return self._rolling.update(ring, progress, independent=independent, measure_update=measure)
         self._rolling = None

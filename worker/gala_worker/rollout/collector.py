@@ -151,6 +151,16 @@ class Collector:
         except RuntimeError as error:
             log.warning("action RNG state not restored: the state in the checkpoint is invalid: %s", error)
 
+    def set_rollout_length(self, length: int) -> None:
+        """Change T between two segments, and keep the steps that are under way. The collector must record."""
+        assert self._records
+        self._shape, earlier, self._buffers = (length, self._shape[1]), self._buffers, {}
+        for name, buffer in earlier.items():
+            at = 0 if self._lengths is None else self._index(buffer, self._lengths, self._columns)
+            self._store(name, 0, _ALL, buffer[at])
+        if self._lengths is not None:
+            self._lengths = np.zeros_like(self._lengths)
+
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
         self._settle()

@@ -147,6 +147,7 @@ class Agent:
             is_debugged=debugging.is_active(),
             stands_for_ring=debugging.stands_for_ring(),
             takes_index=not is_atari(environment.id) and bool(list_indices(environment)),
+            rows=self._simulators.num_simulators,
         )
         self.threads = choose_threads(threads, images=self.sees_images and not _is_tiny_cnn(policy), device=device)
         """The number of torch threads."""

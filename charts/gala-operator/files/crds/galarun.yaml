@@ -614,6 +614,13 @@ spec:
                     - constant
                     - linear
                     - adaptive
+                  stepsPerUpdate:
+                    description: 'PPO: environment steps of an update, summed over all learners; minibatches then also counts
+                      for the whole run. Each learner''s rollout, of at least 16 steps, and its minibatches follow, also when
+                      the run is scaled. No effect if rolloutLength is set. Unset = the batch grows with the learners.'
+                    type: integer
+                    minimum: 1
+                    maximum: 2147483647
                   rolloutLength:
                     description: 'Steps of each simulator per update (the n of the n-step return). Default: 5; GALA-PPO 128,
                       PPO 128, IMPALA 20.'
@@ -735,8 +742,8 @@ spec:
                   rollingWindow:
                     description: 'GALA-PPO: several learners learn from their last rolloutLength steps while they act, and
                       exchange every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset
-                      = true, except in a run that began without, and for images unless the simulators are independent. Recurrent
-                      policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.'
+                      = true, except in a run that began without, and for images without stepsPerUpdate or independent simulators.
+                      Recurrent policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.'
                     type: boolean
                   targetKl:
                     description: 'PPO: an update ends early once a minibatch''s approximate KL divergence from the acting

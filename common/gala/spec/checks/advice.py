@@ -6,7 +6,8 @@ from typing import Final
 
 from gala import names
 from gala.algorithms import ALGORITHMS, GALA_PPO
-from gala.spec.defaults import choose_defaults, names_atari_game
+from gala.spec.batch import FIELD, derive_batch
+from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults, names_atari_game
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
 from gala.spec.supervision import Supervision
@@ -75,14 +76,24 @@ def _describe_few_updates(spec: RunSpec) -> str:
         return ""
     simulators = max(spec.environment.simulators, hyper.batch_rollouts if traits.update == "V-trace" else 0)
     size = hyper.rollout_length * simulators * (1 if traits.server_role else spec.learners)
+    if batch := derive_batch(spec, simulators):
+        size = batch.steps
     least = MIN_PPO_UPDATES if traits.update == "PPO" else MIN_UPDATES
     if (updates := -(-spec.total_steps // size)) >= least:
         return ""
     fewer = "spec.learners, " if spec.learners > 1 and not traits.server_role else ""
+    remedy = f"lower {fewer}spec.environment.simulators or spec.hyperparameters.rolloutLength"
+    if batch:
+        is_shortest = batch.rollout_length == MIN_DERIVED_ROLLOUT
+        remedy = (
+            f"lower {FIELD}"
+            + f" together with {fewer and 'spec.learners or '}spec.environment.simulators" * is_shortest
+        )
+    elif fewer and traits.update == "PPO":
+        remedy += f"; {FIELD} in its place keeps the updates when learners are added"
     return (
         f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
-        f" for most tasks; raise it to {least * size:,} or more, or lower {fewer}spec.environment.simulators or"
-        " spec.hyperparameters.rolloutLength"
+        f" for most tasks; raise it to {least * size:,} or more, or {remedy}"
     )
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from gala.algorithms import ALGORITHMS, GALA_PPO
-from gala.spec.defaults import DEFAULT_SIMULATORS
+from gala.algorithms import ALGORITHMS, GALA_PPO, PPO
+from gala.spec.defaults import DEFAULT_SIMULATORS, MIN_DERIVED_ROLLOUT
 from gala.support.arguments import Placeholder, is_python, spell_fields
 from gala.support.safe_json import count, mapping
 
@@ -47,7 +47,8 @@ _UNNEEDED: Final = {
 }
 _NOTES: Final = {
     "environment.simulators": ", which counts for each learner",
-    "hyperparameters.minibatches": ", which is the rollout's length times the simulators, divided by the batch size",
+    "hyperparameters.stepsPerUpdate": ", which is n_steps times n_envs, and counts for all learners together",
+    "hyperparameters.minibatches": ", which is the steps of an update, divided by the batch size",
 }
 _OWN_PLACES: Final = (("spec",), ("spec", "hyperparameters"), ("spec", "policy"), ("spec", "environment"))
 
@@ -71,11 +72,17 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         yield f"{_FIELDS[name]}Schedule", "linear"
     elif name in ("ntimesteps", "totaltimesteps") and isinstance(value, float) and value.is_integer():
         yield "totalSteps", int(value)
+    elif name == "nsteps" and (steps := _convert_steps(spec)):
+        yield "hyperparameters.stepsPerUpdate", steps
     elif name in _FIELDS:
         yield _FIELDS[name], _show(value)
     elif name == "batchsize":
         length = _find(spec, "nsteps", "rolloutlength") or ALGORITHMS[GALA_PPO].defaults["rollout_length"]
-        steps = length * (_find(spec, "nenvs", "simulators") or DEFAULT_SIMULATORS)
+        steps = (
+            _convert_steps(spec)
+            or _find(spec, "stepsperupdate")
+            or length * (_find(spec, "nenvs", "simulators") or DEFAULT_SIMULATORS)
+        )
         size = count(value) or 0
         yield "hyperparameters.minibatches", max(1, round(steps / size)) if size > 0 else Placeholder("N")
     elif name == "policykwargs":
@@ -98,6 +105,14 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
     elif name == "framestack":
         kwargs = {"stack_size": _show(value), "padding_type": "zero"}
         yield "environment.wrappers", [{"id": "FrameStackObservation", "kwargs": kwargs}]
+
+
+def _convert_steps(spec: Mapping[str, Any]) -> int | None:
+    """Return the `stepsPerUpdate` for `n_steps`, or None if only `rolloutLength` can stand for it."""
+    length = _find(spec, "nsteps") or 0
+    if spec.get("algorithm") not in (GALA_PPO, PPO) or length < MIN_DERIVED_ROLLOUT:
+        return None
+    return length * (_find(spec, "nenvs", "simulators") or 1)  # Stable-Baselines3 has one environment by default
 
 
 def _show(value: Any) -> Any:

@@ -123,3 +123,23 @@ def test_one_rank_needs_no_group_and_records_its_gradient(ranks, tmp_path):
     rank.train(1)
     agent.close()
     assert torch.equal(rank.flat.vector, agent.flat.vector)
+
+
+@pytest.mark.slow
+def test_an_update_keeps_its_steps_and_optimiser_steps_when_the_run_is_scaled(ranks):
+    ports, hyper = free_ports(2), {"algorithm": "PPO", "stepsPerUpdate": 64 * SIMULATORS, "epochs": 1, "minibatches": 4}
+    first = ranks(make_plan(ports[:1], **hyper), 0)
+
+    def check_update(*all_ranks):
+        before = first.counters.global_steps
+        train(all_ranks, updates := first.counters.updates + 1)
+        assert 0.9 < (first.counters.global_steps - before) / hyper["stepsPerUpdate"] <= 1  # resets take a step here
+        assert int(first.algorithm.optimizer_state["optimizer.steps"]) == 4 * updates
+        assert_identical(*all_ranks)
+
+    check_update(first)
+    first.algorithm.set_plan(both := make_plan(ports, epoch=1, **hyper))
+    check_update(first, second := ranks(both, 1))
+    second.close()
+    first.algorithm.set_plan(make_plan(ports[:1], epoch=2, **hyper))
+    check_update(first)

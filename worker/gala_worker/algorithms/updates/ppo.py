@@ -14,6 +14,7 @@ from typing import Final, SupportsFloat
 import torch
 from torch import Tensor
 
+from gala.formats.mode import Batch
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.optimizers.adam import Adam
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
@@ -31,7 +32,7 @@ from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.numpy import numpy_mlp
-from gala_worker.rollout import Rollout
+from gala_worker.rollout import Collector, Rollout
 
 STOPPING_FACTOR: Final = 1.5
 """An update ends at this multiple of the target KL, as in Stable-Baselines3."""
@@ -102,6 +103,22 @@ class PPO:
         """The rate of the next step. An adaptive one is not stored, since it finds its level within a few updates."""
         self.momentum: OuterMomentum | None = None
         """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
+
+    @property
+    def hyperparameters(self) -> Hyperparameters:
+        """The run's, with this learner's rollout and minibatches."""
+        return self._hyper
+
+    def set_batch(self, batch: Batch | None, collector: Collector) -> bool:
+        """Take the sizes of a `batch`, if any, between two updates. Return whether they have changed."""
+        hyper = self._hyper
+        if batch is None or (batch.rollout_length, batch.minibatches) == (hyper.rollout_length, hyper.minibatches):
+            return False
+        self._hyper = hyper.model_copy(
+            update={"rollout_length": batch.rollout_length, "minibatches": batch.minibatches}
+        )
+        collector.set_rollout_length(batch.rollout_length)
+        return True
 
     def update(
         self, rollout: Rollout, progress: float, *, measure_update: bool = False, average: Average | None = None

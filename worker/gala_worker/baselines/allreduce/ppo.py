@@ -30,6 +30,10 @@ class SynchronousPPO(SynchronousA2C):
     def records(self) -> bool:
         return True
 
+    def step(self, counters: Counters, *, measure: bool) -> Update | None:
+        self._learner.set_batch(self.mode.batch, self._collector)  # a new plan has discarded any update in progress
+        return super().step(counters, measure=measure)
+
     def _make_learner(self, acting: PolicySetup) -> PPO:
         setup, hyper = self.setup, self.plan.spec.hyperparameters
         return PPO(acting.policy, setup.flat, hyper, compute_type=acting.compute_type, seed=setup.me.seed)

@@ -1,0 +1,52 @@
+"""A PPO learner's part of the run's batch, `hyperparameters.stepsPerUpdate`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from gala.algorithms import ALGORITHMS
+from gala.formats.mode import Batch
+from gala.spec.defaults import derive_rollout_length, divide_rounded
+from gala.spec.run import RunSpec
+
+FIELD: Final = "spec.hyperparameters.stepsPerUpdate"
+MIN_MINIBATCH_STEPS: Final = 8
+"""A learner normalises the advantages of its part of a minibatch, which takes several steps."""
+
+
+def derive_batch(spec: RunSpec, rows: int, *, has_window: bool = False) -> Batch | None:
+    """Return each learner's rollout and minibatches, or None if `stepsPerUpdate` does not decide them.
+
+    A ring with the window adds up its learners' optimiser steps, so each takes some of the minibatches. Other learners
+    average their steps, so each takes a part of every minibatch.
+
+    Args:
+        rows: the steps that one move of a learner's simulators makes.
+    """
+    hyper = spec.hyperparameters
+    if (steps := hyper.steps_per_update) is None or not spec.derives_rollout:
+        return None
+    length = derive_rollout_length(steps, spec.learners * rows)
+    if has_window:
+        minibatches = divide_rounded(hyper.minibatches * length * rows, steps)
+    else:
+        minibatches = min(hyper.minibatches, length * rows // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1))
+    return Batch(length, max(1, min(minibatches, length * rows)), length * rows * spec.learners)
+
+
+def describe_unmet_batch(spec: RunSpec, rows: int, batch: Batch | None) -> str:
+    """Return a warning if `stepsPerUpdate` has no effect, or a bound on the rollout overrides it; else ""."""
+    if (steps := spec.hyperparameters.steps_per_update) is None:
+        return ""
+    if ALGORITHMS[spec.algorithm].update != "PPO":
+        return f"{FIELD}: has no effect with algorithm {spec.algorithm}; remove it, or use GALA-PPO or PPO"
+    if batch is None:
+        return f"{FIELD}: has no effect, because hyperparameters.rolloutLength is set; remove one of the two"
+    if (wanted := divide_rounded(steps, spec.learners * rows)) == batch.rollout_length:
+        return ""
+    bound, change = ("least", "fewer") if wanted < batch.rollout_length else ("most", "more")
+    return (
+        f"{FIELD}: an update has {batch.steps:,} steps instead of {steps:,}, because a rollout has at {bound}"
+        f" {batch.rollout_length:,} steps of each simulator; set it to {batch.steps}, or use {change} learners or"
+        " simulators"
+    )
