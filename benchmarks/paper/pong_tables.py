@@ -2,7 +2,7 @@
 
     python benchmarks/paper/pong_tables.py [--write]
 
-`--write` also replaces the tables in README.md, docs/results.md and benchmarks/results/claims.md.
+`--write` also replaces the tables in docs/results.md and benchmarks/results/claims.md.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import json
 import math
 import re
 import statistics
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -45,9 +45,9 @@ def format_estimate(verdict: Verdict) -> str:
     return f"{format_word(verdict)}: {value} ({low} to {high})"
 
 
-def format_verdicts(verdicts: Sequence[Verdict], format_cell: Callable[[Verdict], str]) -> str:
+def format_verdicts(verdicts: Sequence[Verdict]) -> str:
     """Return a table with a line for each claim and a column for each ring."""
-    cells = {(verdict.claim, verdict.ring): format_cell(verdict) for verdict in verdicts}
+    cells = {(verdict.claim, verdict.ring): format_estimate(verdict) for verdict in verdicts}
     claims = dict.fromkeys(claim for claim, _ in cells)
     body = [[claim, *(cells.get((claim, ring), "") for ring in RINGS)] for claim in claims]
     return format_table(["GALA-A2C", *(f"with {name}" for name in RINGS.values())], body)
@@ -81,8 +81,7 @@ def build_tables() -> dict[Path, str]:
     verdicts = [*judge_runs(rows), *judge_speeds(speeds)]
     return {
         ROOT / "benchmarks/results/claims.md": format_points(rows),
-        ROOT / "docs/results.md": format_verdicts(verdicts, format_estimate),
-        ROOT / "README.md": format_verdicts(verdicts, format_word),
+        ROOT / "docs/results.md": format_verdicts(verdicts),
     }
 
 
