@@ -53,9 +53,10 @@ def make_schedule(value: float, *, decays: bool) -> Callable[[float], float]:
 def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
     """Create Stable-Baselines3's A2C or PPO with the run's hyperparameters."""
     hyper, exploration = run.hyperparameters, run.policy.state_dependent_exploration
+    length = round(hyper.rollout_length / run.learners) if run.derives_rollout else hyper.rollout_length
     shared: dict[str, Any] = {
         "learning_rate": make_schedule(hyper.learning_rate, decays=hyper.learning_rate_schedule == "linear"),
-        "n_steps": hyper.rollout_length,
+        "n_steps": length,
         "gamma": hyper.discount,
         "gae_lambda": 1.0 if hyper.gae_lambda is None else hyper.gae_lambda,
         "ent_coef": hyper.entropy_coefficient,
@@ -79,7 +80,7 @@ def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
     return PPO(
         "MlpPolicy",
         envs,
-        batch_size=hyper.rollout_length * envs.num_envs // hyper.minibatches,
+        batch_size=length * envs.num_envs // hyper.minibatches,
         n_epochs=hyper.epochs,
         clip_range=make_schedule(hyper.clip_range, decays=hyper.clip_range_schedule == "linear"),
         normalize_advantage=hyper.normalize_advantages,

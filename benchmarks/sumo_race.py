@@ -96,14 +96,14 @@ def train_stable_baselines3(folder: Path, seed: int, stretch: float) -> None:
     # This shortens a restart. With the start method "fork" it would be shorter still, but a crash would hang the run.
     multiprocessing.set_forkserver_preload(["stable_baselines3", "sumo_race"])
     simulators = SubprocVecEnv([partial(TimedJunction, str(folder / "episodes"), stretch)] * num)
-    size = num * hyper["rolloutLength"]
+    size = hyper["stepsPerUpdate"]
     if (folder / "model.zip").exists():
         env = VecNormalize.load(str(folder / "statistics"), simulators)
         model = PPO.load(folder / "model.zip", env)
         model.set_random_seed(seed * 100_000 + model.num_timesteps)
     else:
         env = VecNormalize(simulators, gamma=hyper["discount"])
-        settings = {"n_steps": hyper["rolloutLength"], "n_epochs": hyper["epochs"], "gamma": hyper["discount"]}
+        settings = {"n_steps": size // num, "n_epochs": hyper["epochs"], "gamma": hyper["discount"]}
         model = PPO("MlpPolicy", env, batch_size=size // hyper["minibatches"], seed=seed * 100_000, **settings)
     while model.num_timesteps < total:
         rate = hyper["learningRate"] * (1 - model.num_timesteps / total)

@@ -13,9 +13,9 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
-    rolloutLength: 64
-    epochs: 4                 # passes over each rollout, in 4 minibatches of 128 steps
-    minibatches: 4
+    stepsPerUpdate: 1536      # summed over all learners, whatever their number
+    epochs: 4                 # passes over those steps, in 12 minibatches of 128 steps
+    minibatches: 12
     clipRange: 0.2
     discount: 0.98
     gaeLambda: 0.9

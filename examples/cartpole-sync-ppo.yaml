@@ -13,8 +13,8 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
-    rolloutLength: 64
-    epochs: 4                 # passes over each rollout, in 4 minibatches of 128 steps per rank
+    stepsPerUpdate: 1024      # summed over all learners, whatever their number
+    epochs: 4                 # passes over those steps, in 4 minibatches of 256 steps
     minibatches: 4
     clipRange: 0.2
     discount: 0.98

@@ -14,9 +14,9 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
-    rolloutLength: 64         # steps of each simulator per update
+    stepsPerUpdate: 2048      # summed over all learners, whatever their number
     epochs: 4
-    minibatches: 4
+    minibatches: 8
     discount: 0.95
     entropyCoefficient: 0.01
   policy:

@@ -14,7 +14,7 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3
-    rolloutLength: 32         # steps of each simulator per update
+    stepsPerUpdate: 512       # summed over all learners, whatever their number
     clipRange: 0.2
   policy:
     normalizeObservations: false   # a position that was never seen would get a huge value

@@ -14,6 +14,8 @@ spec:
   learners: 2                 # processes; at most one for each core
   totalSteps: 30000           # environment steps, summed over all learners
   seed: 1
+  hyperparameters:
+    stepsPerUpdate: 1024      # summed over all learners, whatever their number
   worker:
     gpus: 0                   # per learner
   evaluation: {everySteps: 10000, episodes: 10}

@@ -13,9 +13,9 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3      # decays linearly to 0
-    rolloutLength: 256
-    epochs: 4                 # passes over each rollout, in 16 minibatches of 256 steps
-    minibatches: 16
+    stepsPerUpdate: 8192      # summed over all learners, whatever their number
+    epochs: 4                 # passes over those steps, in 32 minibatches of 256 steps
+    minibatches: 32
     clipRange: 0.2
     discount: 0.999           # landing pays off hundreds of steps later; with 0.995 and 0.95 the lander only hovers
     gaeLambda: 0.98

@@ -14,6 +14,7 @@ spec:
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
+    stepsPerUpdate: 2048      # summed over all learners, whatever their number
     recomputeAdvantages: true
   policy:
     initialLogStd: -0.5       # less action noise at the start

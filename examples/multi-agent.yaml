@@ -17,7 +17,7 @@ spec:
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
-    rolloutLength: 26
+    rolloutLength: 26         # a whole game, so it stays the same for any number of learners
     epochs: 4
     minibatches: 4
     clipRange: 0.2

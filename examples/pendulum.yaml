@@ -13,9 +13,9 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3      # decays linearly to 0
-    rolloutLength: 128
-    epochs: 10                # passes over each rollout, in 16 minibatches of 64 steps
-    minibatches: 16
+    stepsPerUpdate: 2048      # summed over all learners, whatever their number
+    epochs: 10                # passes over those steps, in 32 minibatches of 64 steps
+    minibatches: 32
     clipRange: 0.2
     discount: 0.9
     gaeLambda: 0.95

@@ -18,7 +18,7 @@ spec:
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
-    rolloutLength: 32
+    stepsPerUpdate: 512       # summed over all learners, whatever their number
     epochs: 6
     minibatches: 4
     clipRange: 0.2

@@ -17,7 +17,7 @@ spec:
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3
     learningRateSchedule: linear
-    rolloutLength: 32
+    stepsPerUpdate: 512       # summed over all learners, whatever their number
     discount: 0.9
     epochs: 8
     minibatches: 2

@@ -54,6 +54,7 @@ data:
       environment: {id: CartPole-v1, simulators: 8}
       learners: 3
       totalSteps: 100000
+      hyperparameters: {stepsPerUpdate: 2048}
       worker:
         gpus: 0
         resources:

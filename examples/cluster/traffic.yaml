@@ -18,10 +18,10 @@ spec:
   totalSteps: 20000
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
-    rolloutLength: 64
+    stepsPerUpdate: 512       # summed over all learners, whatever their number
     discount: 0.9
     epochs: 8
-    minibatches: 2
+    minibatches: 4
   checkpoint:
     volume: {size: 1Gi}
   evaluation:
