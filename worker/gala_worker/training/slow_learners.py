@@ -30,7 +30,7 @@ class SlowLearnerCheck:
         if slow := [rank for rank, gain in gains.items() if 0 < SLOWNESS * gain <= gains.get(self._rank, 0)]:
             self._notices.add(
                 f"spec.gossip.relay: learner {slow[0]} makes {gains[slow[0]] / gains[self._rank]:.0%} of the steps of "
-                f"learner {self._rank}, and holds the ring back so that its data keeps its weight; set it to true if "
-                "all learners' data are alike",
+                f"learner {self._rank}, and may hold the ring back so that its data keeps its weight; set it to true "
+                "if all learners' data are alike",
                 kind=NOTICE_KIND,
             )
