@@ -194,3 +194,6 @@
   GALA-A2C: {}
   GALA-PPO:
     train: [updateKl]
+'517683ff':  # none beyond those of dbe1425a
+  GALA-A2C: {}
+  GALA-PPO: {}

@@ -13,8 +13,10 @@ from safetensors.torch import load_file
 import gala
 from gala import report
 from gala.formats.conventions import UNWRAPPED
+from gala.formats.run_events import read_events
 from gala.plan import RunPlan
 from gala.report.read import read_run
+from gala.run_folder.logs import read_crashes
 from gala.storage import download_run
 from gala_worker.checkpointing import checkpoint
 from gala_worker.players import Player, evaluation_seed, load_newest, open_plan
@@ -25,6 +27,7 @@ RUNS = {
     "387e7f80": ("outer", "synchronous", "frozen", "stored"),
     "f0dba93f": ("window", "sde", "stored"),
     "dbe1425a": ("independent", "auxiliary"),
+    "517683ff": ("defaults", "crashed"),
 }
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
 STOPPED = ("f0dba93f", "window")
@@ -112,8 +115,12 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     total_steps = card["globalSteps"] + 400
     # The run in the storage has no local folder, and so is restored first.
     storage = {"storage": {"uri": f"file://{run.parent}"}} if name == "stored" else {}
+    # The user's own file leaves out the defaults that the stored one spells out.
+    file = (
+        Path(shutil.copy(HERE / f"runs-{release}/defaults.yaml", ".")) if name == "defaults" else run / "galarun.yaml"
+    )
 
-    gala.train(run / "galarun.yaml", total_steps=total_steps, progress=False, **storage)
+    gala.train(file, total_steps=total_steps, progress=False, **storage)
 
     assert read_records(run)[: len(records)] == records
     first_event = next(record for record in read_records(run)[len(records) :] if record["kind"] == "event")
@@ -132,7 +139,7 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
         assert latest.tensors["optimizer.outer_rule"].equal(tensors["optimizer.outer_rule"])
         # The callback counts its starts in its state.
         assert [record["measures"]["starts"] for record in read_records(run) if "measures" in record][-1] >= 2
-    if (release, name) == ("f0dba93f", "stored"):
+    if (release, name) in (("f0dba93f", "stored"), ("517683ff", "crashed")):
         assert open_plan(run).spec.environment.conventions == UNWRAPPED
     if name == "independent":
         assert "mode: rolling window, independent simulators" in (run / "learner-0/log.txt").read_text()
@@ -179,3 +186,16 @@ def test_a_stopped_ring_resumes_with_its_rolling_window_and_is_extended(run):
     assert first_event["globalSteps"] >= before.global_steps
     assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
     assert load_checkpoint(run, schema).tensors.keys() == before.tensors.keys() >= {"optimizer.rolling_window"}
+
+
+@pytest.mark.parametrize(("release", "name"), [("517683ff", "crashed")])
+def test_the_stored_faults_of_a_simulator_a_learner_and_the_run_are_read(run):
+    assert {(event.kind, event.rank) for event in read_events(run)} == {
+        ("crashed", 0),
+        ("given-up", 0),
+        ("failed", None),
+    }
+    (crash,) = read_crashes(run)
+    assert (crash.rank, "signal 9" in crash.cause) == (0, True)
+    assert any("simulator 0 was killed" in line for line in crash.lines)
+    assert "simulator-restart" in {record["event"] for record in read_run(run).learners[0].events}
