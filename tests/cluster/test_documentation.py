@@ -1,8 +1,8 @@
-"""Runs the commands of README.md's cluster section and every `bash` block of docs/admin/operator.md, in order.
+"""One walk through the cluster's manual: README.md, and the `bash` blocks of the guide's page and of the handbook.
 
-On the tests' node they start from an empty cluster, without the CRD, in the namespace `default`. The only deviation
-concerns images: README's `docker` lines are left out, and a wrapper around `helm` adds the values that select this
-checkout's images, as node/deploy.sh does.
+On the tests' node it starts from an empty cluster, without the CRD, in the namespace `default`. The README and the
+guide install the operator with the same command, which runs once. Their images are not built: a wrapper around `helm`
+adds the values that select this checkout's, as node/deploy.sh does.
 """
 
 import json
@@ -11,10 +11,13 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+import guide
+from live_cluster import Namespace
 from local_cluster import api_port
 
 PROJECT = Path(__file__).parents[2]
@@ -35,16 +38,29 @@ def blocks(document: str, language: str = "bash") -> list[str]:
 def run_block(block: str, environment: dict[str, str], folder: Path) -> str:
     """Run commands as at a prompt, but fail at the first one that fails. Return their output."""
     command = ["bash", "-euo", "pipefail", "-c", block]
-    done = subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, timeout=720)
+    done = subprocess.run(command, env=environment, cwd=folder, capture_output=True, text=True, timeout=850)
     assert done.returncode == 0, f"{block}\nexited with {done.returncode}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
-def make_checkout(folder: Path) -> Path:
+def split_installation(block: str) -> tuple[list[str], str]:
+    """Return the words of a block's `helm install`, as given in a checkout, and the commands after it."""
+    command, _, rest = block[block.index("helm install") :].replace("\\\n", "").partition("\n")
+    return command.replace("../gala-rl/", "").replace("$REGISTRY", "REGISTRY").split(), rest
+
+
+def shrink(text: str) -> str:
+    """Return a file whose run is short and has one pod: with two learners for the guide, and one for the example."""
+    text = guide.shorten(text).replace("learners: 3", "learners: 1")
+    return text.replace("learners: 8", "learners: 2").replace("learnersPerPod: 4", "learnersPerPod: 2")
+
+
+def make_checkout(folder: Path, edit: Callable[[str], str]) -> Path:
     """Create a folder with the files of a checkout that the commands use."""
     folder.mkdir()
-    for name in ("charts", "examples"):
-        (folder / name).symlink_to(PROJECT / name)
+    (folder / "charts").symlink_to(PROJECT / "charts")
+    example = shutil.copytree(PROJECT / "examples", folder / "examples") / "cluster/cartpole.yaml"
+    example.write_text(edit(example.read_text()))
     (folder / ".venv").symlink_to(sys.prefix)
     return folder
 
@@ -69,39 +85,79 @@ def environment(cluster, namespace, tmp_path, request):
     environment = cluster.environment | {
         "KUBECONFIG": str(kubeconfig),
         "PATH": f"{tools}:{Path(sys.executable).parent}:{cluster.environment['PATH']}",
+        "REGISTRY": "registry.example.com/you",
+        "XDG_CACHE_HOME": str(tmp_path / "cache"),
     }
+    environment.pop("PYTHONSAFEPATH", None)  # play.py imports its neighbour
+    if cluster.node:  # an earlier walk may have just deleted them
+        cluster.kubectl("delete", "namespace", "gala-system", "tutorial", "--ignore-not-found", "--timeout=200s")
+    else:
+        assert not cluster.kubectl("get", "namespace", "tutorial", "--ignore-not-found"), "the walk would delete it"
     run_block(f"kubectl config set-context --current --namespace={namespace.name}", environment, tmp_path)
     yield environment
     cluster.run(helm, "uninstall", "gala", "-n", "gala-system", "--ignore-not-found", "--wait", check=False)
-    cluster.kubectl("delete", "namespace", "gala-system", "--ignore-not-found", "--wait=false")
+    cluster.kubectl("delete", "namespace", "gala-system", "tutorial", "--ignore-not-found", "--wait=false")
 
 
-@pytest.mark.timeout(1500, func_only=True)
-@pytest.mark.parametrize("namespace", ["default"], indirect=True)
-def test_the_readme_and_the_handbook_lead_from_installation_to_a_fetched_model(environment, namespace, tmp_path):
-    folder = make_checkout(tmp_path / "readme")
-    (block,) = (block for block in blocks("README.md", ".*") if "helm install" in block)
-    run_block(re.sub(r"(?m)^docker .*\n", "", block), environment, folder)
-    status = namespace.status("cartpole")
-    assert status["state"] == "Succeeded"
-    assert status["finalModel"]["meanReturn"] >= 400
+def follow_guide(commands, environment, folder, cluster, is_whole):
+    learners, output = 8 if is_whole else 2, ""
+    for block in commands:
+        try:
+            output += run_block(block, environment, folder)
+        except AssertionError as error:
+            error.add_note(output + Namespace(cluster, "tutorial").report())
+            raise
+        if "gala submit" in block:
+            pods = cluster.kubectl("get", "pods", "-n", "tutorial", "-l", "gala.dev/rank", "-o", "name")
+            assert len(pods.split()) == (2 if is_whole else 1), output
+            logs = cluster.kubectl("logs", "-n", "tutorial", "-l", "gala.dev/rank", "--tail=-1")
+            assert f"[learner {learners - 1}]" in logs
+            assert "without a certificate" not in logs
+    run = folder / "runs/chase-8"
+    assert len(list(run.glob("learner-*/metrics.jsonl"))) == learners, output
+    assert (run / "report.html").is_file()
+    if is_whole:
+        assert json.loads((run / "final/card.json").read_text())["evaluation"]["greedy"]["meanReturn"] >= 0.5
+        assert re.search(r"^arrived after \d+ steps$", output, re.MULTILINE)
+
+
+def follow_readme(block, environment, folder, namespace):
+    run_block(block, environment, folder)
+    assert namespace.status("cartpole")["state"] == "Succeeded"
     if "gala fetch" not in block:
         (fetch,) = re.findall(r"`(\S*gala fetch cartpole[^`]*)`", (PROJECT / "README.md").read_text())
         run_block(fetch, environment, folder)
     assert list(folder.glob("*/cartpole/final/model.safetensors"))
 
-    # The handbook applies the same example. The finished run survives the uninstallation and need not train again.
-    run_block("helm uninstall gala --namespace gala-system --wait", environment, folder)
-    folder = make_checkout(tmp_path / "handbook")
-    outputs = {block: run_block(block, environment, folder) for block in blocks("docs/admin/operator.md")}
 
+def follow_handbook(commands, environment, folder, is_whole):
+    outputs = {block: run_block(block, environment, folder) for block in commands}
     assert any(re.search(r"Phase: +Succeeded", output) for block, output in outputs.items() if "helm test" in block)
     (output,) = (output for block, output in outputs.items() if "finalModel" in block)
     model = json.loads(output[output.index("{") :])
-    assert model["meanReturn"] >= 400
-    assert model["averaged"] == [0, 1, 2]
-    assert model["globalSteps"] >= 100_000
+    assert model["meanReturn"] >= (400 if is_whole else 1)
+    assert model["averaged"] == ([0, 1, 2] if is_whole else [0])
+    assert model["globalSteps"] >= (100_000 if is_whole else 2000)
     assert (folder / "runs/cartpole/final/model.safetensors").exists()
+
+
+@pytest.mark.timeout(1700, func_only=True)
+@pytest.mark.parametrize("is_whole", [False, True], ids=["short", "whole"])
+@pytest.mark.parametrize("namespace", ["default"], indirect=True)
+def test_the_manual_leads_from_an_empty_cluster_to_fetched_models(environment, namespace, tmp_path, is_whole):
+    edit = str if is_whole else shrink
+    installation, *tutorial = (block for _, block in guide.list_blocks("cluster", "bash"))
+    (readme,) = (block for block in blocks("README.md", ".*") if "helm install" in block)
+    words, readme = split_installation(readme)
+    assert split_installation(installation) == (words, "")
+
+    folder = guide.write_folder(tmp_path, edit)
+    run_block(installation, environment, folder)
+    follow_readme(readme, environment, make_checkout(tmp_path / "readme", edit), namespace)
+    follow_guide(tutorial, environment, folder, namespace.cluster, is_whole)
+    # The handbook applies the README's example. That run survives the guide's uninstallation and need not train again.
+    handbook = blocks("docs/admin/operator.md")
+    follow_handbook(handbook, environment, make_checkout(tmp_path / "handbook", edit), is_whole)
     namespace.wait_gone("cartpole")
 
 

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +17,14 @@ from gala import spec
 from gala.cli.init import find_templates
 from gala.run_folder.rundir import read_last_train_record
 from run_documents import lasting
+
+USE_FORK_SERVER = f"""
+import sys
+sys.path.append({str(guide.PROJECT / "tests/support")!r})
+import fork_server
+_forks = fork_server.ForkServer().installed()
+_forks.__enter__()
+"""
 
 
 def test_the_images_have_the_tag_that_the_chart_asks_for():
@@ -40,32 +49,55 @@ def test_the_readme_begins_with_the_guides_first_call():
 
 
 @pytest.fixture
-def follow(tmp_path, monkeypatch):
-    """A function that runs a page in the reader's shell and notebook, and returns what each block has printed."""
-    monkeypatch.chdir(folder := guide.write_folder(tmp_path))
+def follow(tmp_path, monkeypatch, request):
+    """A function that runs a page in the reader's shell and notebook, and returns what each block has printed.
+
+    With the parameter `short`, the runs are shortened and their processes are forks of the tests' server.
+    """
+    is_short = getattr(request, "param", None) == "short"
+    edit = guide.shorten if is_short else str
+    monkeypatch.chdir(folder := guide.write_folder(tmp_path, edit))
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.delenv("PYTHONSAFEPATH", raising=False)  # a script imports its neighbours
     for variable in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(variable, str(tmp_path / "jupyter"))
     manager, client = start_new_kernel(cwd=folder, startup_timeout=120)
 
+    def execute(*command):
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        return done.stdout
+
     def run(language, block):
         if language == "bash":
-            done = subprocess.run(["bash", "-ec", block], capture_output=True, text=True, check=False)
-            assert done.returncode == 0, f"{block}{done.stdout}{done.stderr}"
-            return done.stdout
+            if is_short and re.fullmatch(r"(gala [\w ./=-]+\n)+", block):  # a shell would not use the fork server
+                return "".join(execute(sys.executable, "-P", "-m", *shlex.split(line)) for line in block.splitlines())
+            return execute("bash", "-ec", block)
         messages = []
         reply = client.execute_interactive(block, output_hook=messages.append, timeout=600)["content"]
         assert reply["status"] == "ok", (block, reply)
         return "".join(each["content"].get("text", "") for each in messages if each["content"].get("name") == "stdout")
 
-    yield lambda page: [run(*block) for block in guide.list_blocks(page, "python", "bash")]
+    if is_short:
+        run("python", USE_FORK_SERVER)
+    yield lambda page: [run(language, edit(block)) for language, block in guide.list_blocks(page, "python", "bash")]
     client.stop_channels()
     manager.shutdown_kernel(now=True)
 
 
 def read_result(output):
     return output.splitlines()[-1]
+
+
+@pytest.mark.processes
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("follow", ["short"], indirect=True)
+def test_every_block_of_the_local_pages_works_with_short_runs(follow):
+    printed = {page: "".join(follow(page)) for page in guide.PAGES if page != "cluster"}
+    assert "my own exception" in printed["debug"]
+    assert re.search("SIGABRT|signal 6", printed["simulators"])
+    assert len(list(Path("runs/rates").glob("rates-*/final/card.json"))) == 4
+    assert Path("chase.onnx").is_file()
 
 
 @pytest.mark.processes

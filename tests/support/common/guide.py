@@ -4,6 +4,7 @@
 """
 
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 PROJECT = Path(__file__).parents[3]
@@ -21,10 +22,18 @@ def list_blocks(page: str, *languages: str) -> list[tuple[str, str]]:
     return [(kind, content) for name, kind, content in _BLOCK.findall(PAGES[page]) if kind in languages and not name]
 
 
-def write_folder(parent: Path) -> Path:
+def shorten(text: str) -> str:
+    """Return a file or a block whose runs make 2,000 steps and need no score."""
+    text = re.sub(r"(total_steps=|totalSteps[:=] ?)[\d_]+", r"\g<1>2000", text)
+    text = re.sub(r"minReturn: [-\d.]+", "minReturn: -1000000", text)
+    text = text.replace("gala run galarun.yaml", "gala run galarun.yaml --set spec.totalSteps=2000")
+    return text.replace("self.steps == 1000:", "self.steps == 200:")  # the simulator that crashes
+
+
+def write_folder(parent: Path, edit: Callable[[str], str] = str) -> Path:
     """Create the reader's folder with the files that the guide says to save, beside a checkout, and return it."""
     (parent / "gala-rl").symlink_to(PROJECT)
     (folder := parent / "chase").mkdir()
     for name, content in FILES.items():
-        (folder / name).write_text(content)
+        (folder / name).write_text(edit(content))
     return folder
