@@ -78,12 +78,20 @@ test-quick: $(VENV)/installed-dev ## run the quick tests and the smoke tests
 	@mkdir -p "$(TEST_HOME)"
 	$(IN_TEST_HOME) $(LOCAL_TESTS) --part=quick
 
-test-slow: $(VENV)/installed-integrations ## run the other tests that need no Kubernetes node
+test-slow: $(VENV)/installed-integrations ## run the other tests that need no Kubernetes node, except the long ones
 	$(LOCAL_TESTS) --part=slow
 
-test-rest: ## run all tests that test leaves out: test-slow and then test-cluster
+LONG_TESTS = $(BIN)/python tests/support/long_tests.py --jobs $(TEST_JOBS) --cluster-jobs $(CLUSTER_JOBS) $(LONG)
+
+test-long: $(VENV)/installed-integrations ## run the tests of studies, benchmarks and long recipes; LONG names groups of tests/long-tests.toml
+	$(LONG_TESTS)
+
+test-changed: $(VENV)/installed-integrations ## run the long tests whose subject has changed since they passed
+	$(LONG_TESTS) --changed
+
+test-rest: ## run all tests that test leaves out: test-slow, test-cluster and test-long
 	-@$(MAKE) --no-print-directory install-browser
-	@$(MAKE) --no-print-directory --jobs 1 --keep-going test-slow test-cluster
+	@$(MAKE) --no-print-directory --jobs 1 --keep-going test-slow test-cluster test-long
 
 test-all: test ## run test and then test-rest
 	$(MAKE) test-rest
@@ -153,10 +161,10 @@ images: | $(BIN)/python ## build both images and load them into that node, if it
 deploy: ## install the operator's chart with these images
 	@$(NODE)/deploy.sh
 
-test-cluster: $(VENV)/installed-integrations ## run the tests on real Kubernetes nodes, which are installed and started for them
-	GALA_CLUSTER_TESTS=1 $(PYTEST) --numprocesses $(CLUSTER_JOBS) --dist loadgroup tests/cluster
+test-cluster: $(VENV)/installed-integrations ## run the tests on real Kubernetes nodes, which are installed and started for them, except the long ones
+	GALA_CLUSTER_TESTS=1 $(PYTEST) --numprocesses $(CLUSTER_JOBS) --dist loadgroup --part=slow tests/cluster
 
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev install-integrations install-browser run paper test test-quick test-slow test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations install-browser run paper test test-quick test-slow test-long test-changed test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

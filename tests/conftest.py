@@ -14,9 +14,9 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 # Failed asserts in support modules then show their values, as those in test files do. Debian's Python has already
-# imported a sitecustomize of its own.
+# imported a sitecustomize of its own, and the plugin suite_parts has imported long_tests.
 pytest.register_assert_rewrite(
-    *{file.stem for file in Path(__file__).parent.glob("support/**/*.py")} - {"sitecustomize"}
+    *{file.stem for file in Path(__file__).parent.glob("support/**/*.py")} - {"sitecustomize", "long_tests"}
 )
 
 import conda_forge  # noqa: E402 -- only modules imported after the registration are rewritten

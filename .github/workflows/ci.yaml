@@ -19,7 +19,7 @@ defaults:
     shell: bash # with pipefail
 
 jobs:
-  # All tests but those of tests/cluster, whose node needs Debian with cgroup v1.
+  # All tests but those of tests/cluster, whose node needs Debian with cgroup v1. That includes the long ones.
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120

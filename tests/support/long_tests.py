@@ -1,0 +1,93 @@
+"""Runs the groups of tests/long-tests.toml, and records the content of the subjects with which each has passed."""
+
+import argparse
+import hashlib
+import json
+import os
+import subprocess
+import sys
+import tomllib
+from dataclasses import dataclass
+from pathlib import Path
+
+PROJECT = Path(__file__).parents[2]
+PASSED = PROJECT / "tests/long-tests-passed.json"
+
+
+@dataclass(frozen=True)
+class Group:
+    name: str
+    tests: list[str]
+    subjects: list[str]
+
+    @property
+    def needs_node(self) -> bool:
+        return any(test.startswith("tests/cluster/") for test in self.tests)
+
+    def has(self, test_id: str) -> bool:
+        """Whether the group names this test, its function, its file or a folder above it."""
+        return f"{test_id}[".startswith(tuple(test + end for test in self.tests for end in ("/", "::", "[")))
+
+    def compute_digest(self) -> str:
+        """Return a hash of the list of tests, and of the subjects and test files in the working tree."""
+        digest = hashlib.sha256(repr(self.tests).encode())
+        for name in list_files(*self.subjects, *(test.partition("::")[0] for test in self.tests)):
+            digest.update(name.encode() + hashlib.sha256((PROJECT / name).read_bytes()).digest())
+        return digest.hexdigest()[:16]
+
+
+GROUPS = [Group(name, **keys) for name, keys in tomllib.loads((PROJECT / "tests/long-tests.toml").read_text()).items()]
+
+
+def list_files(*pathspecs: str) -> list[str]:
+    """Return the matching files that git does not ignore."""
+    command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard", "--", *pathspecs]
+    names = subprocess.check_output(command, cwd=PROJECT, text=True).split("\0")
+    return sorted({name for name in names if (PROJECT / name).is_file()})
+
+
+def run_tests(groups: list[Group], jobs: int) -> bool:
+    """Run the groups' tests, and return whether they passed. No option of the caller's can leave a test out."""
+    variables = {"PYTEST_ADDOPTS": "", "GALA_REQUIRE_KUBERNETES": "1", "GALA_REQUIRE_BROWSER": "1"}
+    options = ["--verbose", "--timeout=900", "--no-loadscope-reorder", f"--numprocesses={jobs}"]
+    if groups[0].needs_node:
+        variables["GALA_CLUSTER_TESTS"] = "1"
+    options.append("--dist=loadgroup" if groups[0].needs_node else "--dist=loadfile")
+    # The plugin selects the tests, so that pytest collects folders and their conftest.py as in any other run.
+    options += [f"--long-group={group.name}" for group in groups]
+    options.append("tests/cluster" if groups[0].needs_node else "--ignore=tests/cluster")
+    return subprocess.call([sys.executable, "-m", "pytest", *options], cwd=PROJECT, env=os.environ | variables) == 0
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help="the groups; by default all")
+    parser.add_argument("--changed", action="store_true", help="only those that have not passed with these subjects")
+    parser.add_argument("--list", action="store_true", help="print their names and run nothing")
+    parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--cluster-jobs", type=int, default=2)
+    options = parser.parse_args(arguments)
+    digests = {group.name: group.compute_digest() for group in GROUPS}
+    if unknown := set(options.names) - digests.keys():
+        parser.error(f"there is no group {min(unknown)}; choose from {', '.join(digests)}")
+    passed = {name: digest for name, digest in json.loads(PASSED.read_text()).items() if name in digests}
+    chosen = [group for group in GROUPS if group.name in (options.names or digests)]
+    if options.changed:
+        chosen = [group for group in chosen if passed.get(group.name) != digests[group.name]]
+    print("long tests:", " ".join(group.name for group in chosen) or "no subject has changed", flush=True)  # noqa: T201
+    if options.list:
+        return 0
+    code = 0
+    for needs_node, jobs in ((False, options.jobs), (True, options.cluster_jobs)):
+        if not (groups := [group for group in chosen if group.needs_node == needs_node]):
+            continue
+        if run_tests(groups, jobs):
+            passed |= {group.name: digests[group.name] for group in groups}
+            PASSED.write_text(json.dumps(passed, indent=2, sort_keys=True) + "\n")
+        else:
+            code = 1
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
