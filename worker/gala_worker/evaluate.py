@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import json
 import math
 import sys
@@ -78,6 +79,7 @@ def _evaluate(options: argparse.Namespace) -> None:
     with exit_on_ctrl_c():
         from gala_worker.evaluation import video
         from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator, require_policy
+        from gala_worker.evaluation.scheduler import Occasion
         from gala_worker.players import (
             enter_code_folder,
             evaluation_seed,
@@ -103,7 +105,8 @@ def _evaluate(options: argparse.Namespace) -> None:
             require_policy(plan, option)
     episodes = options.episodes or EPISODES
     seed = evaluation_seed(plan) if options.seed is None else options.seed
-    with make_standalone_evaluator(plan.spec, episodes, endless_steps=find_endless_steps(run_dir, plan)) as evaluator:
+    endless_steps, occasion = find_endless_steps(run_dir, plan), Occasion(on_wait=functools.cache(_print_wait))
+    with make_standalone_evaluator(plan.spec, episodes, endless_steps=endless_steps, occasion=occasion) as evaluator:
         source = (load_best if options.best else load_newest)(evaluator, run_dir, plan).words
         with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
             on_progress = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))
@@ -129,6 +132,11 @@ def _evaluate(options: argparse.Namespace) -> None:
                 sys.stdout.write(json.dumps(_make_json(plan.run_name, source, seed, result, recording)) + "\n")
             elif recording is not None:
                 _print_video(recording)
+
+
+def _print_wait(awaited: str) -> None:
+    if awaited:
+        sys.stderr.write(f"{awaited}\n")
 
 
 def _find_run_dir(run: Path) -> Path:

@@ -167,12 +167,14 @@ def _add_scores(
             results[mode] = result
             card["evaluation"][mode] = result.document()
             notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
-    notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
-    notices += agreement.check_modes(results.get("greedy"), results.get("sampled"))
+    if not any(result.left_out for result in results.values()):  # scores on other tasks cannot be compared
+        notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
+        notices += agreement.check_modes(results.get("greedy"), results.get("sampled"))
     if best is not None and "greedy" in results:
         # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
         result = evaluate_model("best intermediate model", "greedy", best.tensors)
-        if result is not None and result.mean_return > results["greedy"].mean_return:
+        final = results["greedy"]
+        if result and result.left_out.keys() == final.left_out.keys() and result.mean_return > final.mean_return:
             card["best"] = {**best.record, "evaluation": result.document()}
     return notices
 

@@ -62,7 +62,9 @@ class Environment(Section):
         " and 1 for a batched environment, if independent is true; and otherwise none.",
     )
     threads_per_process: Annotated[Integer, Field(ge=1, le=1024)] | None = Field(
-        default=None, description="Compute threads of torch, BLAS and OpenMP in each worker process. Unset = 1."
+        default=None,
+        description="Compute threads of torch, BLAS and OpenMP in each worker process. Unset = as OMP_NUM_THREADS or a"
+        " BLAS library's variable says, if you have set one, and otherwise 1.",
     )
     preset: Literal["paper", "modern"] = Field(
         default="paper",

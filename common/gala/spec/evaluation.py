@@ -66,6 +66,12 @@ class Evaluation(Section):
         " those of the training, and only one learner evaluates. 0 = only the final model is evaluated, on the"
         " training's servers. Unset = evaluations take the training's indices.",
     )
+    parallel: Switch | None = Field(
+        default=None,
+        description="true = episodes are played side by side, in up to as many simulators as a learner has: their"
+        " instances share no server, and no episode depends on earlier ones. false = in turn. A batched environment"
+        " always plays its whole scene. Unset = side by side only for Atari, Gymnasium's tasks and tasks by index.",
+    )
     kwargs: Annotated[FreeObject | None, EMPTY_MEANS_UNSET] = Field(
         default=None,
         description="Keyword arguments for the environment in evaluations, such as other data than in training. Each"

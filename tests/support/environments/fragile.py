@@ -24,7 +24,7 @@ class Cue(gymnasium.Env):
     """Pays 1 for repeating a cue, `LENGTH` times. The observation ends with `level` and the episode's age.
 
     While the file `folder`/FAULT-INDEX exists, a step has that fault. It removes the file unless it reads "always".
-    The files "late-INDEX" and "stuck-INDEX" affect the constructor instead.
+    The files "late-INDEX", "broken-INDEX" and "stuck-INDEX" affect the constructor instead.
     """
 
     observation_space = spaces.Box(0, np.inf, (CUES + 2,), np.float32)
@@ -36,6 +36,8 @@ class Cue(gymnasium.Env):
         self.steps = 0
         if self.take("late"):
             raise ConnectionRefusedError(111, "Connection refused")
+        if self.take("broken"):
+            raise RuntimeError("no licence")
         if self.take("stuck"):
             time.sleep(600)  # hangs until it is killed
 
@@ -89,7 +91,7 @@ class Tracks(Cue):
     """Its rewards are multiplied by 1 + its dense index. No step ends until `together` tracks have been created."""
 
     def __init__(self, dense_simulator_index, folder, together=0):
-        super().__init__()
+        super().__init__(dense_simulator_index, folder)
         self.track, self.tracks, self.together = dense_simulator_index, Path(folder), together
         (self.tracks / f"track-{dense_simulator_index}").touch()
 
@@ -98,6 +100,31 @@ class Tracks(Cue):
             time.sleep(0.01)
         observation, reward, *rest = super().step(action)
         return observation, reward * (1 + self.track), *rest
+
+
+class Crowd(Tracks):
+    """Plays one task, but otherwise as `Tracks`."""
+
+    def __init__(self, simulator_index, folder, together=0):
+        super().__init__(simulator_index, folder, together)
+        self.track = 0
+
+
+class SoleClient(Cue):
+    """Pays nothing unless it is the latest client of its server, which is a file."""
+
+    def __init__(self, server=None):
+        super().__init__()
+        self.server = Path(server)
+        self.server.write_text(str(os.getpid()))
+
+    def step(self, action):
+        observation, _, *rest = super().step(action)
+        return observation, float(self.server.read_text() == str(os.getpid())), *rest
+
+
+def indexed_client(dense_simulator_index, server=None):
+    return SoleClient(server)
 
 
 class Playlist(Cue):
@@ -110,6 +137,13 @@ class Playlist(Cue):
     def step(self, action):
         observation, _, *rest = super().step(action)
         return observation, float(self.level), *rest
+
+
+class NoisyPlaylist(Playlist):
+    """Its observations have noise that no seed fixes."""
+
+    def observe(self):
+        return super().observe() + np.float32(np.random.default_rng().random())
 
 
 class Weekdays(Cue):

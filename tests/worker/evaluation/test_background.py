@@ -14,10 +14,10 @@ import torch
 
 from gala.spec import RunSpec
 from gala_worker.environments import Transition, make_simulators
-from gala_worker.evaluation import evaluators
+from gala_worker.evaluation import evaluators, slots
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, evaluate
-from gala_worker.evaluation.sequence import MAX_FAILURES_IN_A_ROW
+from gala_worker.evaluation.scheduler import MAX_FAILURES_IN_A_ROW
 from gala_worker.flat import FlatState
 from gala_worker.system.seeding import seed_global_rngs
 from scripted_simulators import Scripted, policy_for, spec
@@ -129,7 +129,7 @@ def test_closing_interrupts_a_long_evaluation(make_background, monkeypatch) -> N
         return step(actions)
 
     endless.step = watched_step
-    monkeypatch.setattr(evaluators, "make_evaluation_simulators", lambda spec, episodes: endless)
+    monkeypatch.setattr(slots, "make_evaluation_simulators", lambda spec, episodes, **_: endless)
     policy = policy_for(endless)
     wanted = FlatState(policy, policy.gossiped_buffers())
     evaluator = make_background(schema_hash=wanted.schema.hash)
@@ -153,13 +153,13 @@ def test_a_failed_evaluation_does_not_affect_the_next(make_background, monkeypat
     made: list[Any] = []
     outcomes: queue.SimpleQueue[int | str] = queue.SimpleQueue()
 
-    def simulators(spec: RunSpec, episodes: int) -> Any:
+    def simulators(spec: RunSpec, episodes: int, **_: Any) -> Any:
         made.append(make_simulators(spec.environment, episodes, for_evaluation=True))
         if len(made) <= MAX_FAILURES_IN_A_ROW:
             monkeypatch.setattr(made[-1], "step", lambda actions: [][1])
         return made[-1]
 
-    monkeypatch.setattr(evaluators, "make_evaluation_simulators", simulators)
+    monkeypatch.setattr(slots, "make_evaluation_simulators", simulators)
     evaluator = make_background(on_result=lambda result, steps, _: outcomes.put(steps), on_failure=outcomes.put)
     vector = flat().vector
     evaluator.submit(vector, global_steps=1)

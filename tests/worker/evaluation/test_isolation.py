@@ -16,7 +16,7 @@ from gala.formats.notices import read_notices
 from gala.spec import Environment
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
-from gala_worker.evaluation import episodes, evaluators, process
+from gala_worker.evaluation import episodes, evaluators, process, scheduler
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.players import MIN_ENDLESS_STEPS, Player, evaluation_seed
 from gala_worker.worker import Worker
@@ -127,6 +127,18 @@ def test_the_model_and_the_card_are_written_when_no_episode_succeeds(tmp_path, m
     assert (
         model_file.load_model(tmp_path / "final/model.safetensors", run.flat.schema).schema_hash == run.flat.schema.hash
     )
+
+
+def test_the_card_and_the_command_name_a_task_whose_server_is_gone(tmp_path, monkeypatch, capsys):
+    monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
+    monkeypatch.setattr(scheduler, "ABSENT_SECONDS", 0.0)
+    ended_run(tmp_path, {"id": "fragile:Tracks", "simulators": 2, "processes": 1, "kwargs": {"folder": str(tmp_path)}})
+    (tmp_path / "late-1").write_text("always")
+    card = finalize.finalize(tmp_path)
+    assert [each["episodes"] for each in card["evaluation"].values()] == [2, 2]
+    assert "dense_simulator_index 1;" in dict(read_notices(card))["TasksLeftOut"]
+    assert evaluate.main([str(tmp_path)]) == 0
+    assert "dense_simulator_index 1;" in capsys.readouterr().err
 
 
 def test_the_model_is_written_before_the_evaluation_begins(tmp_path):

@@ -19,6 +19,7 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
+from gala_worker.environments.creation import readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation import batch_dependence
@@ -40,6 +41,9 @@ MAX_EPISODE_STEPS: Final = 27_000
 """The step limit of an episode (Atari's 108,000 frames), unless the environment declares a longer one."""
 ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
 MAX_LISTED_FAILURES: Final = 10
+MAX_LISTED_TASKS: Final = 32
+SLOW_SECONDS: Final = 60.0
+"""The time of an evaluation in turn above which a notice names the faster way."""
 MAX_LISTED_RETURNS: Final = 10_000
 """The most returns in a JSON document, whose readers limit its size. Only the largest scenes play more episodes."""
 CACHE_STEPS: Final = 16
@@ -72,6 +76,10 @@ class EvaluationResult:
     """A sentence that says why the score covers only a part of a batched environment, if it does."""
     batch_problem: str = ""
     """`BatchCheck.problem`."""
+    left_out: Mapping[int, str] = field(default_factory=dict, hash=False)
+    """The tasks that have not played all their episodes, each with its last error."""
+    seconds_in_turn: float = field(default=0.0, compare=False)
+    """The time that it took, if `spec.evaluation.parallel` could have shortened it."""
 
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
@@ -136,6 +144,18 @@ class EvaluationResult:
         problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
         if self.batch_problem:
             problems[batch_dependence.KIND] = self.batch_problem
+        if tasks := list(map(str, self.left_out)):
+            more = f" and {len(tasks) - MAX_LISTED_TASKS:,} more" if len(tasks) > MAX_LISTED_TASKS else ""
+            problems["TasksLeftOut"] = (
+                f"the score lacks episodes of tasks with dense_simulator_index {', '.join(tasks[:MAX_LISTED_TASKS])}"
+                f"{more}; check their simulators, or raise {readiness.FIELD} for a late server; the error was: "
+                f"{next(filter(None, self.left_out.values()), 'a timeout')}"
+            )
+        if self.seconds_in_turn > SLOW_SECONDS:
+            problems["EvaluationInTurn"] = (
+                f"the {self.mode} evaluation took {self.seconds_in_turn:,.0f} s in one simulator; if instances share "
+                "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
+            )
         if self.failures:
             first = self.failures[0]
             problems["failed episodes"] = (
@@ -334,7 +354,7 @@ class _EpisodeTracker:
             episode = replace(
                 details.get(i, Episode(0.0, 0)), return_=float(self._returns[i]), steps=int(self._lengths[i])
             )
-            self.played[i].append(PlayedEpisode(episode, is_cut=not over[i], is_stuck=bool(stuck[i])))
+            self.played[i].append(PlayedEpisode(episode, is_cut=not over[i], is_stuck=bool(stuck[i]), row=int(i)))
             self._returns[i] = self._lengths[i] = 0
             self.done[i] = len(self.played[i]) == self._quotas[i]
             if on_episode is not None:

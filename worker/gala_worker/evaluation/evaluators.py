@@ -7,15 +7,16 @@ child process (`process`); `evaluate` and `export` create one in their own proce
 from __future__ import annotations
 
 import contextlib
-import logging
+import math
 import sys
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Any, ClassVar, Final, NamedTuple, Self
+from typing import ClassVar, Final, Self
 
 import torch
 from torch import Tensor
@@ -26,10 +27,9 @@ from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
-from gala_worker.environments.creation.readiness import OnWait
-from gala_worker.environments.creation.registry import DENSE_INDEX, has_vector_entry, takes_dense_index
+from gala_worker.environments.creation.registry import has_vector_entry, takes_dense_index
 from gala_worker.environments.factory import is_native_atari
-from gala_worker.environments.vector import VectorSimulators
+from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.batch_dependence import BatchCheck
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
@@ -39,30 +39,23 @@ from gala_worker.evaluation.episodes import (
     count_rows,
     evaluate,
     make_evaluation_policy,
-    make_evaluation_simulators,
 )
-from gala_worker.evaluation.isolation import has_independent_instances
-from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, describe_error, require_score
+from gala_worker.evaluation.isolation import are_apart_in_processes, has_independent_instances
+from gala_worker.evaluation.outcomes import (
+    Attempt,
+    FailedEpisode,
+    Outcome,
+    PlayedEpisode,
+    require_score,
+)
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
-from gala_worker.evaluation.sequence import EpisodeBatch, next_batch
-from gala_worker.evaluation.side_by_side import SideBySide
+from gala_worker.evaluation.scheduler import Occasion, Row, Scheduler
+from gala_worker.evaluation.slots import LocalSlot, Slot, is_batched, make_remote_slots
 from gala_worker.flat import FlatState, Schema
 from gala_worker.system.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 
-log = logging.getLogger(__name__)
-
 CPU: Final = torch.device("cpu")
-
-
-class Occasion(NamedTuple):
-    """The circumstances of an evaluation."""
-
-    is_beside_training: bool = False
-    """Whether it must keep to `spec.evaluation.servers`."""
-    on_wait: OnWait = lambda awaited: None
-    waits: bool = False
-    """Whether a server that is not ready at the start is waited for."""
 
 
 ON_REQUEST: Final = Occasion()
@@ -119,19 +112,17 @@ class Evaluator(ABC):
         """Release the evaluator's resources."""
 
 
-class _Endless(Exception):
+class _Endless(EvaluationInterrupted):
     """The first episode has confirmed that episodes never end."""
 
 
 class Player(Evaluator):
     """Evaluates a policy on complete episodes, on the CPU.
 
-    Instances of an environment may share process-wide state, so one simulator plays the episodes in turn (`sequence`).
-    They are played side by side only if they are known not to (`isolation`), or come from a vector entry point
-    that training uses for at least as many. A batched environment is played as a whole scene, of the size that it has
-    in training, because it may assign terrain and objects by index. For the same reason, an environment that takes
-    `dense_simulator_index` is created with each index of the training in turn, and all play equally often.
-    An environment that trains in worker processes plays the same episodes in such processes (`side_by_side`).
+    One simulator plays the rows of the `scheduler` in turn, unless the instances are known to be apart (`isolation`),
+    or come from a vector entry point that training uses for at least as many. A batched environment is played as a
+    whole scene, of the size that it has in training, because it may assign terrain and objects by index. For the same
+    reason, an environment that takes `dense_simulator_index` plays each index of the training equally often.
     """
 
     def __init__(
@@ -154,37 +145,34 @@ class Player(Evaluator):
             SimulatorError: the environment cannot be made.
         """
         self._spec, self._episodes, self._endless_steps = spec, episodes, endless_steps
-        self._rows = count_rows(episodes)
-        environment = spec.evaluation_environment
-        is_independent = has_independent_instances(environment)
+        environment, parallel, rows = spec.evaluation_environment, spec.evaluation.parallel, count_rows(episodes)
+        size, is_independent = environment.simulators, has_independent_instances(environment)
         may_be_batched = not is_independent and has_vector_entry(environment, spec.seed)
-        self._is_parallel = is_independent or (may_be_batched and environment.simulators >= self._rows)
-        self._scene_size, self._scene_problem = environment.simulators, ""
-        self._tasks = range(0)
-        """The values of `dense_simulator_index` to play, one for each instance; empty if it is not taken."""
-        self._num_opened = 0
-        self._opened_task: int | None = None
-        self._simulators: Simulators | None = None
-        self._pool: SideBySide | None = None
-        has_tasks = not is_native_atari(environment) and takes_dense_index(environment)
         servers = spec.evaluation.servers if occasion.is_beside_training else None
-        first_task = spec.learners * spec.environment.simulators if has_tasks and servers else 0
-        self._opened_task = first_task if has_tasks else None
-        has_processes = opens_scene and spec.environment.num_processes > 0 and endless_steps is None
-        has_processes &= sys.platform != "win32"  # it cannot fork
+        tasks = _list_tasks(spec, servers)
+        is_vector = is_independent or (may_be_batched and (size >= rows or parallel))
+        num = rows if is_vector and parallel is not False else 1
+        self._local = LocalSlot(spec)
+        self._remote: list[RemoteSimulator] = []
+        self._could_be_parallel = False
+        if opens_scene and endless_steps is None and not (is_independent or may_be_batched):
+            most = min(len(tasks) or rows, servers or sys.maxsize)
+            is_apart = are_apart_in_processes(spec, has_tasks=bool(tasks), has_own_servers=bool(servers))
+            self._remote = make_remote_slots(spec, most if is_apart else 1)
+            is_undecided = parallel is None and not occasion.is_beside_training
+            self._could_be_parallel = is_undecided and len(self._remote) < 2 <= min(
+                most, environment.num_processes or size
+            )
+        self._scheduler = Scheduler(spec, self._remote or [self._local], occasion)
+        open_local = partial(self._local.open_scene if may_be_batched and opens_scene else self._local.open, num=num)
         try:
-            simulators: Simulators
-            if has_processes and not (is_independent or may_be_batched):
-                self._is_scene = False
-                self._plan_tasks(has_tasks, first_task, servers)
-                self._pool = SideBySide(spec, self._episodes, self._tasks, servers=servers, waits=occasion.waits)
-                simulators = self._pool.open_first(occasion.on_wait)
-            else:
-                num = self._rows if self._is_parallel else 1
-                is_whole = may_be_batched and opens_scene
-                simulators = self._open_first_scene(num) if is_whole else self._open(num, self._opened_task)
-                self._is_scene = _is_batched(simulators)
-                self._plan_tasks(has_tasks, first_task, servers)
+            candidates = tasks[:: size if may_be_batched else 1] or [None]
+            simulators = self._scheduler.open_any(candidates, self._remote[0].open if self._remote else open_local)
+            self._is_scene = is_batched(simulators)
+            self._tasks = tasks[::size] if self._is_scene else tasks
+            self._width = self._local.scene_size if self._is_scene else 1 if tasks else num
+            """The simulators that step together."""
+            self._has_batches = self._width > 1 or getattr(simulators, "num_agents", 1) > 1
             self.policy = make_evaluation_policy(spec, simulators)
             self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
@@ -192,20 +180,10 @@ class Player(Evaluator):
             self.close()
             raise
 
-    def _plan_tasks(self, has_tasks: bool, first_task: int, servers: int | None) -> None:
-        if not has_tasks:
-            return
-        spec, size = self._spec, self._spec.environment.simulators
-        idle = spec.learners - ALGORITHMS[spec.algorithm].count_acting_ranks(spec.learners)
-        bounds = (first_task, first_task + servers) if servers else (idle * size, spec.learners * size)
-        self._tasks, self._is_parallel = range(*bounds, size if self._is_scene else 1), False
-        if not self._is_scene:
-            self._episodes += -self._episodes % len(self._tasks)
-
     @property
     def simulators(self) -> Simulators:
         """One simulator for each episode, up to `MAX_PARALLEL_EPISODES`, for the caller to step. Made on first use."""
-        return self._open(self._rows)
+        return self._local.open(None, count_rows(self._episodes))
 
     def evaluate(
         self,
@@ -215,13 +193,13 @@ class Player(Evaluator):
         stop: threading.Event | None = None,
         on_progress: ProgressCallback | None = None,
         earlier: Sequence[Outcome] = (),
-        on_outcome: Callable[[Outcome], None] = lambda outcome: None,
+        on_outcome: Callable[[Outcome | Attempt], None] = lambda outcome: None,
     ) -> EvaluationResult:
         """Score the loaded parameters. After a failed episode, a new simulator continues with another seed.
 
         Args:
             earlier: the episodes of this evaluation that another process has played.
-            on_outcome: called with every further episode, unless they are played side by side.
+            on_outcome: called with every attempt and failure, and with each episode of a single simulator.
         Raises:
             EvaluationFailed: no episode has succeeded.
             EvaluationInterrupted: `stop` was set.
@@ -230,9 +208,8 @@ class Player(Evaluator):
         if (check := self._batch_check) is None:
             return play(earlier, on_outcome)
         result, acted_singly = play(earlier, on_outcome), check.acts_singly
-        has_batches = self._pool is None and (self._simulators is None or self._simulators.num_simulators > 1)
         check.run()
-        if check.acts_singly and not acted_singly and has_batches:
+        if check.acts_singly and not acted_singly and self._has_batches:
             result = play((), lambda outcome: None)
         return replace(result, batch_problem=check.problem)
 
@@ -243,138 +220,90 @@ class Player(Evaluator):
         stop: threading.Event | None,
         on_progress: ProgressCallback | None,
         earlier: Sequence[Outcome],
-        on_outcome: Callable[[Outcome], None],
+        on_outcome: Callable[[Outcome | Attempt], None],
     ) -> EvaluationResult:
-        environment_id = self._spec.environment.id
-        outcomes = list(earlier)
-        options: dict[str, Any] = {"environment_id": environment_id, "mode": mode, "stop": stop, "with_info": True}
-        play_episodes: Callable[..., EvaluationResult] = partial(
-            evaluate, self.policy, batch_check=self._batch_check, **options
-        )
-        if self._pool is not None:
+        environment_id, rows, began = self._spec.environment.id, self._plan_rows(seed), time.monotonic()
+        for outcome in earlier:
+            rows[outcome.row].outcomes.append(outcome)
+        progress = EvaluationProgress(0, sum(row.quota for row in rows))
 
-            def play_row(simulator: Simulators, batch: EpisodeBatch, add: Any, report: ProgressCallback) -> None:
-                options = {"episodes": batch.episodes, "seed": batch.seed - batch.row, "row": (batch.row, self._rows)}
-                play_episodes(simulator, on_episode=add, on_progress=report, **options)
-
-            outcomes += self._pool.play(play_row, seed, stop, on_progress)
-            require_score(outcomes)
-            return EvaluationResult.from_outcomes(environment_id, mode, outcomes)
-        of_scene: list[Outcome] = []
-        progress = EvaluationProgress(0, self._episodes)
-
-        def add(outcome: Outcome) -> None:
-            outcomes.append(outcome)
-            on_outcome(outcome)
-            is_cut = [each.is_cut for each in outcomes if isinstance(each, PlayedEpisode)]
-            if self._endless_steps is not None and is_cut == [True]:
-                raise _Endless
-
-        def play(batch: EpisodeBatch, num: int) -> EvaluationResult | None:
-            before, has_stepped, is_in_turn = progress, False, num == 1 and not self._is_scene
+        def play(slot: Slot, row: Row, seed: int) -> None:
+            # A vector of simulators plays all rows at once. If that fails, one simulator plays them in turn.
+            is_vector = not self._is_scene and self._width > 1 and not rows[0].outcomes
+            is_single, last = not (is_vector or self._is_scene), EvaluationProgress(0)
+            place = row.index if seed == row.seed and not self._tasks else 0
+            batch: list[PlayedEpisode] = []
 
             def report(update: EvaluationProgress) -> None:
-                nonlocal progress, has_stepped
-                has_stepped = True
-                progress = EvaluationProgress(
-                    update.ended if self._is_scene else before.ended + update.ended,
-                    update.episodes if self._is_scene else self._episodes,
-                    before.steps + update.steps,
-                    before.score + update.score,
-                )
+                nonlocal progress, last
+                self._scheduler.check_stop()
+                row.has_started, progress, last = True, progress.advance(last, update), update
                 if on_progress is not None:
                     on_progress(progress)
 
-            try:
-                return play_episodes(
-                    self._open(num, self._tasks[batch.task] if self._tasks else None),
-                    episodes=batch.episodes,
-                    seed=batch.seed - batch.row,
-                    on_progress=report,
-                    max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
-                    on_episode=add if is_in_turn else of_scene.append,
-                    row=(batch.row, self._rows) if is_in_turn else None,
-                    as_scene=self._is_scene,
-                )
-            except (EvaluationInterrupted, _Endless):
-                raise
-            except (Exception, SystemExit) as error:  # a custom environment can raise anything
-                reason = describe_error(error)
-                log.info("the evaluation episode with seed %d failed", batch.seed, exc_info=True)
-                self._close_own()  # the simulator may be broken
-                add(FailedEpisode(batch.seed, reason, has_stepped))
-                return None
+            def add(episode: PlayedEpisode) -> None:
+                is_endless = self._endless_steps and episode.is_cut and all(each.missing == each.quota for each in rows)
+                row.outcomes.append(episode._replace(row=row.index))
+                on_outcome(row.outcomes[-1])
+                if is_endless:
+                    raise _Endless
 
-        of_scenes: list[Outcome] = []
-        task = 0
-        while self._is_scene and (batch := next_batch(outcomes, self._episodes, seed)) is not None:
-            of_scene.clear()
-            if (result := play(batch._replace(episodes=self._episodes, task=task), self._scene_size)) is None:
-                continue
-            of_scenes, task = of_scenes + of_scene, task + 1
-            if task >= len(self._tasks):
-                result = result if task == 1 else EvaluationResult.from_outcomes(environment_id, mode, of_scenes)
-                failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode))
-                return replace(result, failures=failures, scene_problem=self._scene_problem)
-        if self._is_parallel and self._rows > 1 and not outcomes:
-            result = play(EpisodeBatch(seed, 0, self._episodes), self._rows)
-            if result is not None:
-                return result
+            on_outcome(Attempt(seed, row.index))
+            evaluate(
+                self.policy,
+                slot.open(row.task) if is_single else self._local.open(row.task, self._width),
+                environment_id=environment_id,
+                episodes=self._episodes if is_vector else row.missing,
+                mode=mode,
+                seed=seed - place,
+                stop=stop,
+                on_progress=report,
+                max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
+                on_episode=add if is_single else batch.append,
+                row=(place, count_rows(self._episodes)) if is_single else None,
+                with_info=True,
+                as_scene=self._is_scene,
+                batch_check=self._batch_check,
+            )
+            for episode in sorted(batch, key=lambda each: each.row):
+                (rows[episode.row] if is_vector else row).outcomes.append(episode)
+
+        left_out: dict[int, str] = {}
         with contextlib.suppress(_Endless):
-            while (batch := next_batch(outcomes, self._episodes, seed, len(self._tasks))) is not None:
-                play(batch, 1)
-        outcomes += of_scenes  # if a later scene has failed
-        require_score(outcomes)
-        return EvaluationResult.from_outcomes(environment_id, mode, outcomes)
+            self._scheduler.run(rows, play, stop, on_outcome)
+            left_out = {row.task: row.error for row in rows if row.task is not None and row.missing}
+        outcomes = [outcome for row in rows for outcome in row.outcomes]
+        require_score(outcomes or [FailedEpisode(row.seed, row.error, False) for row in rows])
+        result = EvaluationResult.from_outcomes(environment_id, mode, outcomes)
+        seconds = time.monotonic() - began if self._could_be_parallel and not (left_out or result.failures) else 0.0
+        return replace(result, scene_problem=self._local.scene_problem, left_out=left_out, seconds_in_turn=seconds)
+
+    def _plan_rows(self, seed: int) -> list[Row]:
+        episodes, tasks = self._episodes, self._tasks
+        if self._is_scene:
+            quota = episodes + -episodes % self._width
+            return [Row(i, tasks[i] if tasks else None, seed, quota) for i in range(len(tasks) or 1)]
+        if tasks:
+            return [Row(i, task, seed + i, math.ceil(episodes / len(tasks))) for i, task in enumerate(tasks)]
+        num = count_rows(episodes)
+        return [Row(i, None, seed + i, episodes // num + (i < episodes % num)) for i in range(num)]
 
     def close(self) -> None:
         """Close the simulators. The policy stays usable."""
-        if self._pool is not None:
-            self._pool.close()
-        self._close_own()
-
-    def _close_own(self) -> None:
-        simulators, self._simulators = self._simulators, None
-        if simulators is not None:
-            simulators.close()
-
-    def _open(self, num: int, task: int | None = None) -> Simulators:
-        """Return `num` simulators, with `task` as their dense index if it is given. Others are closed first."""
-        if self._simulators is None or (self._num_opened, self._opened_task) != (num, task):
-            self._close_own()
-            spec, self._opened_task = self._choose_task(task), task
-            options = {"batch_size": num} if num > self._rows else {}  # only a scene has more
-            self._simulators, self._num_opened = make_evaluation_simulators(spec, num, **options), num
-        return self._simulators
-
-    def _choose_task(self, task: int | None) -> RunSpec:
-        if task is None:
-            return self._spec
-        evaluation = self._spec.evaluation
-        kwargs = {**(evaluation.kwargs or {}), DENSE_INDEX: task}
-        return self._spec.model_copy(update={"evaluation": evaluation.model_copy(update={"kwargs": kwargs})})
-
-    def _open_first_scene(self, num: int) -> Simulators:
-        """Return the whole scene; or `num` simulators if the environment is not batched, or that is too large."""
-        try:
-            self._simulators = make_evaluation_simulators(
-                self._choose_task(self._opened_task), num, batch_size=self._scene_size
-            )
-        except SimulatorError as error:
-            if self._scene_size <= num:
-                raise
-            self._scene_problem = (
-                f"the score covers only {num} of the scene's {self._scene_size:,} simulators, and so perhaps only some "
-                f"of its tasks, because the whole scene could not be created: {describe_error(error)}"
-            )
-            self._scene_size = num
-            return self._open(num, self._opened_task)
-        self._num_opened = self._scene_size if _is_batched(self._simulators) else num
-        return self._simulators
+        for slot in self._remote:
+            slot.supervisor.begin_close()
+        for slot in self._remote:
+            slot.close()
+        self._local.stop()
 
 
-def _is_batched(simulators: Simulators) -> bool:
-    return isinstance(simulators, VectorSimulators) and simulators.is_batched
+def _list_tasks(spec: RunSpec, servers: int | None) -> range:
+    """Return the values of `dense_simulator_index` to play; none if the environment does not take it."""
+    environment, end = spec.evaluation_environment, spec.learners * spec.environment.simulators
+    if is_native_atari(environment) or not takes_dense_index(environment):
+        return range(0)
+    acting = ALGORITHMS[spec.algorithm].count_acting_ranks(spec.learners)
+    return range(end, end + servers) if servers else range(end - acting * environment.simulators, end)
 
 
 class TrainerEvaluator(Evaluator):

@@ -1,4 +1,4 @@
-"""The environments that can be evaluated in a learner's process, with several instances at once."""
+"""The environments whose instances are known to be apart, so that several can be evaluated at once."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 import gymnasium
 
-from gala.spec import Environment
+from gala.spec import Environment, RunSpec
 from gala_worker.environments.factory import is_native_atari
 
 _PACKAGES: Final = ("gymnasium.envs.classic_control.", "gymnasium.envs.toy_text.", "gymnasium.envs.box2d.lunar_lander:")
@@ -17,9 +17,23 @@ _SHARING_KWARGS: Final = frozenset({"render_mode", "vectorization_mode"})
 
 def has_independent_instances(environment: Environment) -> bool:
     """Return whether instances of the environment are known to share no state and no RNG within a process."""
-    if is_native_atari(environment):
-        return True
-    registered = gymnasium.registry.get(environment.id)
-    if registered is None or environment.wrappers or not _SHARING_KWARGS.isdisjoint(environment.kwargs):
-        return False
-    return isinstance(registered.entry_point, str) and registered.entry_point.startswith(_PACKAGES)
+    return is_native_atari(environment) or (
+        _SHARING_KWARGS.isdisjoint(environment.kwargs) and _find_entry_point(environment).startswith(_PACKAGES)
+    )
+
+
+def are_apart_in_processes(spec: RunSpec, *, has_tasks: bool, has_own_servers: bool) -> bool:
+    """Return whether instances in separate processes are known or declared to play the episodes of one in turn."""
+    if spec.evaluation.parallel is not None:
+        return spec.evaluation.parallel
+    environment = spec.evaluation_environment
+    # Tasks run at once in the training. Other kwargs may send them all to one server.
+    if has_tasks:
+        return has_own_servers or environment.kwargs == spec.environment.kwargs
+    return _find_entry_point(environment).startswith("gymnasium.envs.")
+
+
+def _find_entry_point(environment: Environment) -> str:
+    """Return the registered entry point if it is a name and no wrapper changes the environment; else ""."""
+    entry_point = getattr(gymnasium.registry.get(environment.id), "entry_point", None)
+    return entry_point if isinstance(entry_point, str) and not environment.wrappers else ""

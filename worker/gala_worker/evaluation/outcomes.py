@@ -22,6 +22,8 @@ class PlayedEpisode(NamedTuple):
     """Whether the evaluation's step limit ended it."""
     is_stuck: bool = False
     """Whether it was ended because it was stuck in a loop; see `loops`."""
+    row: int = 0
+    """The simulator that played it, or its row in the `scheduler`."""
 
 
 class FailedEpisode(NamedTuple):
@@ -31,6 +33,14 @@ class FailedEpisode(NamedTuple):
     error: str
     has_stepped: bool = True
     """False if the simulator could not be made or reset."""
+    row: int = 0
+
+
+class Attempt(NamedTuple):
+    """The announcement of episodes that follow one seeded reset, in case they kill their process."""
+
+    seed: int
+    row: int
 
 
 Outcome = PlayedEpisode | FailedEpisode

@@ -4,7 +4,7 @@
     start()     -- _Setup -->                 make the evaluator
                 <-- Schema | _Error --
     evaluate()  -- _Request -->               load the parameters and evaluate them
-                <-- EvaluationProgress, PlayedEpisode, FailedEpisode ... --
+                <-- EvaluationProgress, Attempt, PlayedEpisode, FailedEpisode ... --
                 <-- EvaluationResult | _Error --
     (any time)  <-- None --                   it waits for a simulator, within a timeout of its own
     close()     closes the connection         close the simulator and exit
@@ -37,11 +37,12 @@ from torch import Tensor
 
 from gala.errors import CheckpointError, GalaError
 from gala.processes import descendants
-from gala.spec import RunSpec, Supervision
+from gala.spec import RunSpec
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, Mode
-from gala_worker.evaluation.evaluators import Evaluator, Occasion, Player, make_standalone_evaluator
+from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
 from gala_worker.evaluation.outcomes import (
+    Attempt,
     EvaluationFailed,
     FailedEpisode,
     Outcome,
@@ -50,8 +51,8 @@ from gala_worker.evaluation.outcomes import (
     require_score,
 )
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
-from gala_worker.evaluation.sequence import next_batch
-from gala_worker.evaluation.side_by_side import TIMEOUT_SECONDS
+from gala_worker.evaluation.scheduler import Occasion, Scheduler
+from gala_worker.evaluation.slots import find_start_seconds
 from gala_worker.flat import Schema
 from gala_worker.system import stop_signals, user_program
 from gala_worker.system.slow_imports import exit_now
@@ -182,26 +183,26 @@ class EvaluationProcess:
         """
         spec = self._setup.spec
         outcomes: list[Outcome] = []
-        deaths, episodes = 0, spec.evaluation.episodes
+        deaths, attempt = 0, Attempt(seed, 0)
         while deaths < MAX_DEATHS:
             self.start(stop)
             try:
                 self._send(_Request(parameters, mode, seed, outcomes))
                 while not isinstance(message := self._receive(stop), EvaluationResult):
                     if isinstance(message, EvaluationProgress):
-                        episodes = message.episodes or episodes  # the child may round them up
                         if on_progress is not None:
                             on_progress(message)
+                    elif isinstance(message, Attempt):
+                        attempt = message
                     else:
                         outcomes.append(message)
                         deaths = 0 if isinstance(message, PlayedEpisode) else deaths
                 return message
             except _ChildDied as error:
-                batch = next_batch(outcomes, episodes, seed)
-                if spec.trainer is not None or batch is None:
+                if spec.trainer is not None:
                     raise
-                log.warning("the evaluation episode with seed %d failed: %s", batch.seed, error)
-                outcomes.append(FailedEpisode(batch.seed, str(error)))
+                log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
+                outcomes.append(FailedEpisode(attempt.seed, str(error), row=attempt.row))
                 deaths += 1
         require_score(outcomes)
         return EvaluationResult.from_outcomes(spec.environment.id, mode, outcomes)
@@ -297,7 +298,7 @@ def _serve(connection: Connection, parent: int, parents_end: Connection | None =
     """Run the child until the connection is closed."""
     if parents_end is not None:
         parents_end.close()
-    logging.getLogger(Player.__module__).setLevel(logging.INFO)  # the tracebacks of failed episodes
+    logging.getLogger(Scheduler.__module__).setLevel(logging.INFO)  # the tracebacks of failed episodes
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     signal.signal(signal.SIGINT, lambda number, frame: None)  # the caller handles Ctrl-C
     if sys.platform == "linux":
@@ -338,8 +339,8 @@ def _answer_requests(connection: Connection, stack: contextlib.ExitStack) -> Non
             log.warning("%s", awaited)
 
     waits = not setup.is_beside_training or bool(spec.evaluation.servers)
-    seconds = (spec.supervision or Supervision()).start_timeout_seconds or TIMEOUT_SECONDS
-    stack.enter_context(allow_waiting(seconds if waits else 0.0, on_wait))
+    if waits and spec.trainer is not None:  # it has no scheduler
+        stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
     try:
         evaluator = make_standalone_evaluator(
             spec,

@@ -23,6 +23,11 @@ class EvaluationProgress(NamedTuple):
     score: float = 0.0
     """The sum of their raw rewards."""
 
+    def advance(self, before: EvaluationProgress, after: EvaluationProgress) -> EvaluationProgress:
+        """Return this progress plus that which a part of the evaluation has made."""
+        ended, steps, score = after.ended - before.ended, after.steps - before.steps, after.score - before.score
+        return EvaluationProgress(self.ended + ended, self.episodes, self.steps + steps, self.score + score)
+
     @property
     def description(self) -> str:
         """A one-line summary for the user."""

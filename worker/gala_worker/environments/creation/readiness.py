@@ -102,7 +102,13 @@ def wait_until_ready(name: str, action: Callable[[], T], retry: Callable[[], T])
             if patience is not None and attempts:
                 patience.on_wait("")
             return result
-        attempts, due = attempts + 1, time.monotonic() + choose_delay(attempts)
-        while (left := due - time.monotonic()) > 0:
-            patience.on_wait(describe_wait(name, patience.seconds, cause))
-            time.sleep(min(left, POLL_SECONDS))  # the server sends no notification
+        pause(attempts, patience.on_wait, describe_wait(name, patience.seconds, cause))
+        attempts += 1
+
+
+def pause(attempts: int, on_wait: OnWait, awaited: str) -> None:
+    """Sleep until the next attempt to start a simulator is due."""
+    due = time.monotonic() + choose_delay(attempts)
+    while (left := due - time.monotonic()) > 0:
+        on_wait(awaited)
+        time.sleep(min(left, POLL_SECONDS))  # the server sends no notification

@@ -48,8 +48,8 @@ class Limits:
     start_seconds: float
     max_restarts: int
     """With 0, a failure is raised, and the next request starts a new process."""
-    waits_at_first: bool = True
-    """Whether an outage is waited out before the simulator has ever started."""
+    waits: bool = True
+    """Whether an outage during a start is waited out. Otherwise it is raised, as an error that `is_outage`."""
 
 
 class Request(NamedTuple):
@@ -318,9 +318,10 @@ class SimulatorProcess:
             if self._starting_seconds > limits.start_seconds:
                 message = readiness.describe_expiry(self.name, limits.start_seconds, self._describe_obstacle())
                 raise SimulatorError(message) if self._failure and not has_started else TimeoutError(message)
+            if failure.kind == "outage" and not limits.waits:
+                raise failure.error or self._describe_end(failure) from ConnectionError(failure.cause)
             # A simulator that has worked is waited for whatever its error: many clients have their own for an outage.
-            is_outage = failure.kind == "outage" and (has_started or limits.waits_at_first)
-            if is_outage or (has_started and limits.max_restarts):
+            if failure.kind == "outage" or (has_started and limits.max_restarts):
                 self._attempts += 1
                 return readiness.choose_delay(self._attempts)
             self._restarts += 1

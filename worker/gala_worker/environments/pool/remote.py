@@ -6,19 +6,18 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Self
 
 import gymnasium
 import numpy.typing as npt
 
 from gala.spec import Environment
 from gala_worker.environments.base import Episode, Flags, Observations, Transition, WithoutAttributes
+from gala_worker.environments.creation.registry import DENSE_INDEX
 from gala_worker.environments.pool.process import Limits, Request
 from gala_worker.environments.pool.supervisor import Supervisor
 from gala_worker.environments.pool.worker import encode
 from gala_worker.environments.vector import VectorSimulators
-
-T = TypeVar("T")
 
 
 class RemoteSimulator(WithoutAttributes):
@@ -34,17 +33,15 @@ class RemoteSimulator(WithoutAttributes):
         self.waiting: Callable[[], AbstractContextManager[object]] = nullcontext
         """Returns the context in which it waits for its process."""
 
-    @property
-    def has_started(self) -> bool:
-        """Whether a reset has ever succeeded."""
-        return self._process.first is not None
-
-    def open(self, environment: Environment) -> None:
-        """Create the simulator, unless there is one of this environment already."""
+    def open(self, task: int | None) -> Self:
+        """Create the simulator, with `task` as its dense index if it is given, unless it exists already."""
+        environment = self._environment if task is None else self._environment.with_kwargs(**{DENSE_INDEX: task})
         if environment != self._environment:
             self.stop()
             self._environment = environment
             self._process.set_maker(partial(self._make, environment.in_sync_mode()))
+        if task is not None:
+            self._process.simulators = range(task, task + 1)  # its name in messages
         self._process.start()
         self._wait()
         description = self._process.description
@@ -54,6 +51,7 @@ class RemoteSimulator(WithoutAttributes):
         self.environment_action_space = description.environment_action_space
         self.num_simulators, self.num_agents = description.num_simulators, description.num_agents
         self.max_episode_steps = description.max_episode_steps
+        return self
 
     def reset(self, seed: int) -> Observations:
         """See `Simulators.reset`."""
@@ -64,14 +62,9 @@ class RemoteSimulator(WithoutAttributes):
 
     def may_use_torch_seed(self, seed: int) -> bool:
         """See `VectorSimulators.may_use_torch_seed`."""
-        return self.apply(VectorSimulators.may_use_torch_seed, seed)
-
-    def apply(self, function: Callable[[VectorSimulators, int], T], seed: int) -> T:
-        """Return the result of a function of the simulator in its process."""
-        self._process.submit(Request("apply", encode("apply", function, seed)))
+        self._process.submit(Request("apply", encode("apply", VectorSimulators.may_use_torch_seed, seed)))
         self._wait()
-        result: T = self._process.result
-        return result
+        return bool(self._process.result)
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """See `Simulators.step`."""

@@ -1,0 +1,95 @@
+"""The places in which an evaluation has its simulators: its own process, or one worker process each."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from gala.errors import SimulatorError
+from gala.plan import EVALUATION_INDICES
+from gala.spec import RunSpec, Supervision
+from gala.spec.environment import MAX_DEFAULT_PROCESSES
+from gala_worker.environments import Simulators
+from gala_worker.environments.creation.readiness import is_outage
+from gala_worker.environments.creation.registry import DENSE_INDEX, find_evaluation_index, list_offered
+from gala_worker.environments.pool.process import Limits
+from gala_worker.environments.pool.remote import RemoteSimulator
+from gala_worker.environments.vector import VectorSimulators
+from gala_worker.evaluation.episodes import make_evaluation_simulators
+from gala_worker.evaluation.outcomes import describe_error
+
+TIMEOUT_SECONDS: Final = 300.0
+"""The default of both timeouts of `spec.supervision` in evaluations."""
+
+
+class LocalSlot:
+    """Simulators in this process."""
+
+    def __init__(self, spec: RunSpec) -> None:
+        self._spec = spec
+        self._simulators: Simulators | None = None
+        self._opened: tuple[int | None, int] | None = None
+        self.scene_size, self.scene_problem = spec.environment.simulators, ""
+
+    def open(self, task: int | None, num: int = 1, *, batch_size: int | None = None) -> Simulators:
+        """Return `num` simulators, with `task` as their dense index if it is given. Others are closed first."""
+        if self._simulators is None or self._opened != (task, num):
+            self.stop()
+            spec, size = self._spec, batch_size or num
+            if task is not None:
+                spec = spec.model_copy(update={"environment": spec.environment.with_kwargs(**{DENSE_INDEX: task})})
+            self._simulators = make_evaluation_simulators(spec, num, batch_size=size)
+            self._opened = task, size if is_batched(self._simulators) else num
+        return self._simulators
+
+    def open_scene(self, task: int | None, num: int) -> Simulators:
+        """Return the whole scene; or `num` simulators if the environment is not batched, or that is too large."""
+        try:
+            return self.open(task, num, batch_size=self.scene_size)
+        except SimulatorError as error:
+            if self.scene_size <= num or is_outage(error):
+                raise
+            problem = (
+                f"the score covers only {num} of the scene's {self.scene_size:,} simulators, and so perhaps only some "
+                f"of its tasks, because the whole scene could not be created: {describe_error(error)}"
+            )
+        simulators = self.open(task, num)
+        self.scene_size, self.scene_problem = num, problem
+        return simulators
+
+    def stop(self) -> None:
+        """Close the simulators. `open` makes new ones."""
+        simulators, self._simulators = self._simulators, None
+        if simulators is not None:
+            simulators.close()
+
+
+Slot = LocalSlot | RemoteSimulator
+
+
+def is_batched(simulators: Simulators) -> bool:
+    """Return whether one instance holds all the simulators."""
+    return isinstance(simulators, VectorSimulators) and simulators.is_batched
+
+
+def find_start_seconds(spec: RunSpec, default: float = TIMEOUT_SECONDS) -> float:
+    """Return the time that an evaluation's simulator has to start."""
+    return (spec.supervision or Supervision()).start_timeout_seconds or default
+
+
+def make_remote_slots(spec: RunSpec, most: int) -> list[RemoteSimulator]:
+    """Return up to `most` slots, if the run asks for worker processes. The calling thread must outlive them."""
+    environment, num = spec.evaluation_environment, spec.environment.num_processes
+    if spec.evaluation.parallel:
+        num = num or min(environment.simulators, MAX_DEFAULT_PROCESSES)
+    if not num or sys.platform == "win32":  # it cannot fork
+        return []
+    step_seconds = (spec.supervision or Supervision()).step_timeout_seconds or TIMEOUT_SECONDS
+    limits = Limits(step_seconds=step_seconds, start_seconds=find_start_seconds(spec), max_restarts=0, waits=False)
+    offered, first, raw = list_offered(environment), find_evaluation_index(environment), spec.policy.raw_observations
+    # With one `simulator_seed`, instances of the same task might all play the same episodes.
+    stride = "simulator_seed" in offered and DENSE_INDEX not in offered
+    return [
+        RemoteSimulator(environment, limits, seed=spec.seed + n * stride, index=first + n, raw=bool(raw))
+        for n in range(min(num, most, EVALUATION_INDICES if "simulator_index" in offered else most))
+    ]
