@@ -15,7 +15,7 @@ def epoch(learner: dict[str, Any]) -> int:
 
 
 def scale_and_edit(namespace, until):
-    """Neither scaling nor an invalid change restarts a learner."""
+    """Neither scaling nor an invalid change restarts a learner, and the run keeps its batch."""
     started = namespace.incarnations(RUN)
 
     def scaled(learners: int) -> None:
@@ -43,6 +43,12 @@ def scale_and_edit(namespace, until):
         until("no other pods", lambda: set(namespace.pods(RUN)) == names)
         lives = namespace.incarnations(RUN)
         assert {name: lives[name] for name in started} == started
+        length = {2: 24, 3: 16}[learners]
+        until(
+            f"all learners have rollouts of {length}",
+            lambda: {namespace.worker_status(name).get("mode", {}).get("rolloutLength") for name in names} == {length},
+        )
+        until("the status shows them", lambda: f"rollouts of {length} " in namespace.status(RUN).get("mode", ""))
 
     scaled(3)
     wait_all_training(3)
@@ -111,7 +117,8 @@ def suspend_and_resume(namespace, until):
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(800, func_only=True)
 def test_a_ring_is_suspended_scaled_and_edited_and_rejects_invalid_changes(namespace, slow_pole, until):
-    namespace.apply(slow_pole(RUN, checkpoint={"volume": {"size": "1Gi"}}))
+    hyper = {"stepsPerUpdate": 96, "epochs": 1}
+    namespace.apply(slow_pole(RUN, algorithm="GALA-PPO", hyperparameters=hyper, checkpoint={"volume": {"size": "1Gi"}}))
     for change in (suspend_and_resume, scale_and_edit):
         namespace.wait_condition(RUN, "RingFormed", "Formed")
         change(namespace, until)
