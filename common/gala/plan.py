@@ -60,6 +60,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "gossip.relay": FEATURES_FORMAT,
     "environment.threadsPerProcess": FEATURES_FORMAT,
     "evaluation.servers": FEATURES_FORMAT,
+    "evaluation.parallel": FEATURES_FORMAT,
     "supervision": FEATURES_FORMAT,
     # Only pods are built from these, but an older worker would report a variable or a volume without a source.
     "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,

@@ -200,10 +200,6 @@ class Algorithm(ABC):
     def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
         """Bring the counters up to date with the other ranks' steps, also during a rollout."""
 
-    def peek_update(self) -> UpdateResult | None:
-        """Return the result so far of an update that learns while its simulators step; else None."""
-        return None
-
     def on_saved(self) -> None:  # noqa: B027 an optional hook
         """React to the last checkpoint and, at the end of the run, the final model being on disk.
 

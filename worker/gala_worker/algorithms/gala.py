@@ -59,9 +59,6 @@ class Gala(GossipAlgorithm):
         ring.exchange()  # send x to the out-peers; if all in-peers have sent theirs, x <- the average
         return update
 
-    def peek_update(self) -> UpdateResult | None:
-        return None if self._rolling is None else self._rolling.peek()
-
     @property
     def records(self) -> bool:
         return isinstance(self._learner, PPO)

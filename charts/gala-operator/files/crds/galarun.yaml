@@ -340,7 +340,8 @@ spec:
                     minimum: 1
                     maximum: 65536
                   threadsPerProcess:
-                    description: Compute threads of torch, BLAS and OpenMP in each worker process. Unset = 1.
+                    description: Compute threads of torch, BLAS and OpenMP in each worker process. Unset = as OMP_NUM_THREADS
+                      or a BLAS library's variable says, if you have set one, and otherwise 1.
                     type: integer
                     minimum: 1
                     maximum: 1024
@@ -2755,6 +2756,11 @@ spec:
                     type: integer
                     minimum: 0
                     maximum: 1024
+                  parallel:
+                    description: 'true = episodes are played side by side, in up to as many simulators as a learner has: their
+                      instances share no server, and no episode depends on earlier ones. false = in turn. A batched environment
+                      always plays its whole scene. Unset = side by side only for Atari, Gymnasium''s tasks and tasks by index.'
+                    type: boolean
                   kwargs:
                     description: Keyword arguments for the environment in evaluations, such as other data than in training.
                       Each replaces the one of the same name in environment.kwargs. The spaces must stay the same.

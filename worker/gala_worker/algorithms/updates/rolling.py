@@ -111,7 +111,6 @@ class RollingUpdate:
         self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches)
         self._variance = math.nan
         """That of the loaded advantages; NaN in lockstep, which has no use for it."""
-        self._state: UpdateState | None = None
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
         self._unearned_steps, self._rows_left = 0.0, 0
@@ -129,7 +128,7 @@ class RollingUpdate:
         The simulators step in lockstep unless they are `independent`. The update also ends with the run.
         """
         ppo, hyper, collector = self._ppo, self._hyper, self._collector
-        state = self._state = ppo.begin_update(progress, keep_parameters=measure_update)
+        state = ppo.begin_update(progress, keep_parameters=measure_update)
         state.is_on_policy = False
         state.adaptation_factor = ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches))
         correction = max(1.0, self._factor / self._nominal)
@@ -146,8 +145,8 @@ class RollingUpdate:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
             self._scales.add_segment(segment.lengths)
             self._load(self._window.append(segment), independent=independent)
-        update = self.peek()
-        assert update is not None
+        state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
+        update = ppo.end_update(state, measure_update=measure_update)
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
         self._nominal = choose_nominal_factor(ring.num_contributors, min(tally.mixes, tally.made_steps))
@@ -156,13 +155,6 @@ class RollingUpdate:
         collector.after_rollout()
         ring.end_update()
         return update
-
-    def peek(self) -> Update | None:
-        """Return the result so far of the present update; None before its first minibatch."""
-        if (state := self._state) is None or not state.terms:
-            return None
-        state.details |= {"explainedVariance": self._ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
-        return self._ppo.end_update(state, measure_update=True)
 
     def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> bool:
         """Make the optimiser steps that `rows` new rows have earned, of which `steps` are valid, and then exchange.
