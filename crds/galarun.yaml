@@ -245,7 +245,8 @@ spec:
             - rule: '!(self.algorithm in [''GALA-PPO'', ''PPO'']) || !has(self.environment) || !has(self.hyperparameters.rolloutLength)
                 || !has(self.hyperparameters.minibatches) || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength
                 * self.environment.simulators'
-              message: 'must be at most rolloutLength x simulators; lower it: a minibatch needs at least one step'
+              message: 'must be at most rolloutLength x simulators, or stepsPerUpdate; lower it: a minibatch needs at least
+                one step'
               fieldPath: .hyperparameters.minibatches
             - rule: '!has(self.hyperparameters.targetKl) || self.algorithm in [''GALA-PPO'', ''PPO'']'
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms make one step

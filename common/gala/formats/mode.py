@@ -16,6 +16,8 @@ class Batch(NamedTuple):
     """Those of one learner, in each epoch."""
     steps: int
     """The steps of an update, summed over all learners."""
+    rate_weight: float = 1.0
+    """The factor on the learning rate that makes up for the rounding of `minibatches`."""
 
     def __str__(self) -> str:
         return (
@@ -48,7 +50,7 @@ class Mode:
         """Return the value of `mode` in /status."""
         fields: dict[str, Any] = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
         if self.batch:
-            fields |= zip(("rolloutLength", "minibatches", "stepsPerUpdate"), self.batch, strict=True)
+            fields |= zip(("rolloutLength", "minibatches", "stepsPerUpdate"), self.batch[:3], strict=True)
         return {**fields, "relay": self.relay and self.mixing is not None, "description": str(self)}
 
     def __str__(self) -> str:

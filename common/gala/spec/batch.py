@@ -27,11 +27,16 @@ def derive_batch(spec: RunSpec, rows: int, *, has_window: bool = False) -> Batch
     if (steps := hyper.steps_per_update) is None or not spec.derives_rollout:
         return None
     length = derive_rollout_length(steps, spec.learners * rows)
-    if has_window:
-        minibatches = divide_rounded(hyper.minibatches * length * rows, steps)
-    else:
-        minibatches = min(hyper.minibatches, length * rows // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1))
-    return Batch(length, max(1, min(minibatches, length * rows)), length * rows * spec.learners)
+    size = length * rows
+    if not has_window:
+        most = size // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1)
+        return Batch(length, min(hyper.minibatches, most), size * spec.learners)
+    # Where a bound on the rollout changes the batch, a minibatch keeps its size.
+    share = hyper.minibatches / spec.learners
+    if length != divide_rounded(steps, spec.learners * rows):
+        share = min(hyper.minibatches * size / steps, size)
+    minibatches = min(max(1, round(share)), size)
+    return Batch(length, minibatches, size * spec.learners, share / minibatches)
 
 
 def describe_unmet_batch(spec: RunSpec, rows: int, batch: Batch | None) -> str:
@@ -44,9 +49,10 @@ def describe_unmet_batch(spec: RunSpec, rows: int, batch: Batch | None) -> str:
         return f"{FIELD}: has no effect, because hyperparameters.rolloutLength is set; remove one of the two"
     if (wanted := divide_rounded(steps, spec.learners * rows)) == batch.rollout_length:
         return ""
-    bound, change = ("least", "fewer") if wanted < batch.rollout_length else ("most", "more")
+    is_short = wanted < batch.rollout_length
+    bound, count, size = ("least", "fewer", "larger") if is_short else ("most", "more", "smaller")
     return (
-        f"{FIELD}: an update has {batch.steps:,} steps instead of {steps:,}, because a rollout has at {bound}"
-        f" {batch.rollout_length:,} steps of each simulator; set it to {batch.steps}, or use {change} learners or"
-        " simulators"
+        f"{FIELD}: an update has {batch.steps:,} steps instead of {steps:,} with learners: {spec.learners}, because a"
+        f" rollout has at {bound} {batch.rollout_length:,} steps of each simulator; use {count} simulators or learners,"
+        f" or a {size} batch"
     )

@@ -376,7 +376,7 @@ class RunSpec(Section):
             cel=f"!(self.algorithm in {_WITH_PPO}) || !has(self.environment)"
             " || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)"
             " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators",
-            message="must be at most rolloutLength x simulators",
+            message="must be at most rolloutLength x simulators, or stepsPerUpdate",
             remedy="lower it: a minibatch needs at least one step",
         ),
         Rule(

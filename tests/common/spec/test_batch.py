@@ -5,6 +5,7 @@ import json
 import pytest
 
 from gala import spec
+from gala.formats.mode import Batch
 from gala.placement import memory
 from gala.plan import RunPlan, plan
 from gala.spec.checks.changes import changed_common_fields
@@ -28,12 +29,12 @@ def find_mode(run, began=None, **traits):
     ("fields", "batch", "warning"),
     [
         ({"learners": 1}, (128, 32, 2048), ""),
-        ({"learners": 3}, (43, 11, 2064), ""),
+        ({"learners": 3}, (43, 11, 2064, 32 / 3 / 11), ""),
         ({"learners": 8}, (16, 4, 2048), ""),
         ({"simulators": 2}, (256, 8, 2048), ""),
         ({"simulators": 2, "stepsPerUpdate": 512}, (64, 2, 512), ""),
         ({"minibatches": 8}, (32, 2, 2048), ""),
-        ({"minibatches": 1}, (32, 1, 2048), ""),
+        ({"minibatches": 1}, (32, 1, 2048, 0.25), ""),
         ({"rollingWindow": False}, (32, 32, 2048), ""),
         ({"algorithm": "PPO"}, (32, 32, 2048), ""),
         ({"algorithm": "PPO", "simulators": 1, "learners": 64}, (32, 4, 2048), ""),
@@ -50,7 +51,7 @@ def test_each_learner_gets_its_part_or_the_run_says_why_not(fields, batch, warni
     run = parse(**fields)
     for each in (run, spec.parse(run.document()), RunPlan.from_json(plan(run).to_json())):
         assert each.spec == run.spec
-        assert find_mode(each).batch == batch
+        assert find_mode(each).batch == (batch and Batch(*batch))
     assert [line.startswith(FIELD) and warning in line for line in spec.list_warnings(run)] == [True] * bool(warning)
 
 
@@ -61,7 +62,7 @@ def test_the_mode_shows_the_derived_values():
 
 
 def test_the_steps_of_all_agents_in_a_game_count():
-    assert find_mode(parse(), rows=32).batch == (16, 8, 2048)
+    assert find_mode(parse(), rows=32).batch == Batch(16, 8, 2048)
 
 
 def test_images_get_the_window_unless_the_run_began_without():

@@ -40,6 +40,8 @@ def test_the_remedies_of_a_file_give_the_same_settings():
         ({"hyperparameters": {"n_steps": 64}}, "hyperparameters={'rollout_length': 64}"),
         ({"algorithm": "GALA-PPO", "n_steps": 1024}, "hyperparameters={'steps_per_update': 1024}"),
         ({"algorithm": "GALA-PPO", "n_steps": 8}, "hyperparameters={'rollout_length': 8}"),
+        ({"train_batch_size": 4000}, "hyperparameters={'steps_per_update': 4000}"),
+        ({"sgd_minibatch_size": 128}, "hyperparameters={'minibatches': 16}"),
         ({"batch_size": 256}, "hyperparameters={'minibatches': 8}"),
         ({"total_timesteps": 1e5}, "total_steps=100000"),
         ({"env": "Pendulum-v1"}, "environment={'id': 'Pendulum-v1'}"),

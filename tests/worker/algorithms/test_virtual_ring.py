@@ -59,13 +59,15 @@ def count_optimiser_steps(run):
     return sum(int(learner.algorithm.optimizer_state[STEPS]) for learner in run.learners)
 
 
-def measure_drift(make_run, learners, *, slowness=1, kl=0.0, **options):
+def measure_drift(make_run, learners, *, slowness=1, kl=0.0, hyper=(), **options):
     """Return the ring's distance under a constant gradient over one learner's, and the last learner's share in it.
 
     Adam then moves a parameter by the learning rate at every step.
     """
     environments = [[Clock(slowness if rank == learners - 1 else 1)] for rank in range(learners)]
-    with make_run(environments, {"rolloutLength": LENGTH, "epochs": 4, "minibatches": 4}, **options) as run:
+    with make_run(
+        environments, {"rolloutLength": LENGTH, "epochs": 4, "minibatches": 4, **dict(hyper)}, **options
+    ) as run:
         for rank, learner in enumerate(run.learners):
             learner.agent.flat.gradient[: 1 + (rank == learners - 1)] = -0.1
             terms = Terms(0.0, 0.0, 0.0, 0.0, kl, 0.0, 1)
@@ -103,6 +105,11 @@ def test_under_a_constant_gradient_a_ring_moves_as_far_as_one_learner_with_all_i
 @pytest.mark.parametrize("mixing", ["plain-average", "push-sum"])
 def test_so_does_a_ring_with_another_mixing_rule(make_run, mixing):
     assert measure_drift(make_run, 3, gossip={"mixing": mixing})[0] == pytest.approx(1, rel=0.1)
+
+
+def test_four_learners_that_share_one_minibatch_each_make_a_quarter_of_its_step(make_run):
+    hyper = {"stepsPerUpdate": 4 * LENGTH, "rolloutLength": None, "minibatches": 1}
+    assert measure_drift(make_run, 4, hyper=hyper)[0] == pytest.approx(1 / 4, rel=0.1)
 
 
 def test_a_high_kl_takes_the_correction_back(make_run):

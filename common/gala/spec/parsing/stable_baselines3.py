@@ -12,6 +12,7 @@ from gala.support.safe_json import count, mapping
 
 _FIELDS: Final = {
     "nsteps": "hyperparameters.rolloutLength",
+    "trainbatchsize": "hyperparameters.stepsPerUpdate",  # RLlib's
     "nepochs": "hyperparameters.epochs",
     "gamma": "hyperparameters.discount",
     "gaelambda": "hyperparameters.gaeLambda",
@@ -47,7 +48,7 @@ _UNNEEDED: Final = {
 }
 _NOTES: Final = {
     "environment.simulators": ", which counts for each learner",
-    "hyperparameters.stepsPerUpdate": ", which is n_steps times n_envs, and counts for all learners together",
+    "hyperparameters.stepsPerUpdate": ", which is n_steps times the environments of all learners (1 if not given)",
     "hyperparameters.minibatches": ", which is the steps of an update, divided by the batch size",
 }
 _OWN_PLACES: Final = (("spec",), ("spec", "hyperparameters"), ("spec", "policy"), ("spec", "environment"))
@@ -76,11 +77,11 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         yield "hyperparameters.stepsPerUpdate", steps
     elif name in _FIELDS:
         yield _FIELDS[name], _show(value)
-    elif name == "batchsize":
+    elif name in ("batchsize", "minibatchsize", "sgdminibatchsize"):
         length = _find(spec, "nsteps", "rolloutlength") or ALGORITHMS[GALA_PPO].defaults["rollout_length"]
         steps = (
             _convert_steps(spec)
-            or _find(spec, "stepsperupdate")
+            or _find(spec, "stepsperupdate", "trainbatchsize")
             or length * (_find(spec, "nenvs", "simulators") or DEFAULT_SIMULATORS)
         )
         size = count(value) or 0
@@ -110,9 +111,9 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
 def _convert_steps(spec: Mapping[str, Any]) -> int | None:
     """Return the `stepsPerUpdate` for `n_steps`, or None if only `rolloutLength` can stand for it."""
     length = _find(spec, "nsteps") or 0
-    if spec.get("algorithm") not in (GALA_PPO, PPO) or length < MIN_DERIVED_ROLLOUT:
+    if spec.get("algorithm") not in (GALA_PPO, PPO) or length < MIN_DERIVED_ROLLOUT or _find(spec, "rolloutlength"):
         return None
-    return length * (_find(spec, "nenvs", "simulators") or 1)  # Stable-Baselines3 has one environment by default
+    return length * (_find(spec, "nenvs") or (_find(spec, "simulators") or 0) * (count(spec, "learners") or 1) or 1)
 
 
 def _show(value: Any) -> Any:

@@ -89,7 +89,8 @@ class PPO:
         """Create the optimiser. `compute_type` is the precision of the trunks; `seed` seeds the minibatch order."""
         self._policy = policy
         self._flat = flat
-        self._hyper = hyperparameters
+        self._hyper, self._base_rate = hyperparameters, hyperparameters.learning_rate
+        self._batch: Batch | None = None
         self._compute_type = compute_type
         self.generator = torch.Generator().manual_seed(seed)
         """The source of the minibatches' order."""
@@ -106,17 +107,16 @@ class PPO:
 
     @property
     def hyperparameters(self) -> Hyperparameters:
-        """The run's, with this learner's rollout and minibatches."""
+        """The run's, with this learner's part of the batch."""
         return self._hyper
 
     def set_batch(self, batch: Batch | None, collector: Collector) -> bool:
         """Take the sizes of a `batch`, if any, between two updates. Return whether they have changed."""
-        hyper = self._hyper
-        if batch is None or (batch.rollout_length, batch.minibatches) == (hyper.rollout_length, hyper.minibatches):
+        if batch is None or batch == self._batch:
             return False
-        self._hyper = hyper.model_copy(
-            update={"rollout_length": batch.rollout_length, "minibatches": batch.minibatches}
-        )
+        rate = self._base_rate * batch.rate_weight
+        changes = {"rollout_length": batch.rollout_length, "minibatches": batch.minibatches, "learning_rate": rate}
+        self._batch, self._hyper = batch, self._hyper.model_copy(update=changes)
         collector.set_rollout_length(batch.rollout_length)
         return True
 
