@@ -34,6 +34,7 @@ IMAGE = spaces.Box(0, 3, (1, 2, 3), np.uint8)
 NO_RING = SimpleNamespace(
     num_contributors=1,
     retention=1.0,
+    slowness=1.0,
     is_complete=False,
     add_steps=lambda steps, update_steps, rate_factor: None,
     end_update=lambda: None,

@@ -34,7 +34,7 @@ class Roller(Learner):
         self.steps = self.exchanges = self.due = 0
         self.on_exchange = lambda: False
 
-    is_complete, retention = False, 1.0
+    is_complete, retention, slowness = False, 1.0, 1.0
 
     def add_steps(self, steps, update_steps, rate_factor):
         self.steps += steps

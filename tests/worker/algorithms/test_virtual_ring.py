@@ -59,7 +59,7 @@ def count_optimiser_steps(run):
     return sum(int(learner.algorithm.optimizer_state[STEPS]) for learner in run.learners)
 
 
-def measure_drift(make_run, learners, *, slowness=1, kl=0.0, hyper=(), **options):
+def measure_drift(make_run, learners, *, slowness=1, kls=(), hyper=(), **options):
     """Return the ring's distance under a constant gradient over one learner's, and the last learner's share in it.
 
     Adam then moves a parameter by the learning rate at every step.
@@ -70,7 +70,7 @@ def measure_drift(make_run, learners, *, slowness=1, kl=0.0, hyper=(), **options
     ) as run:
         for rank, learner in enumerate(run.learners):
             learner.agent.flat.gradient[: 1 + (rank == learners - 1)] = -0.1
-            terms = Terms(0.0, 0.0, 0.0, 0.0, kl, 0.0, 1)
+            terms = Terms(0.0, 0.0, 0.0, 0.0, dict(kls).get(rank, 0.0), 0.0, 1)
             learner.algorithm._learner.gradient.differentiate = lambda chosen, objective, terms=terms: terms
         run.network.advance(6 * slowness * LENGTH * STEP_SECONDS)  # until the slowest learner's rate has settled
         before, steps = run.average(), count_optimiser_steps(run)
@@ -113,7 +113,7 @@ def test_four_learners_that_share_one_minibatch_each_make_a_quarter_of_its_step(
 
 
 def test_a_high_kl_takes_the_correction_back(make_run):
-    assert measure_drift(make_run, 2, kl=1.0)[0] == pytest.approx(2 / 3 / 2, rel=0.1)
+    assert measure_drift(make_run, 2, kls={0: 1.0, 1: 1.0})[0] == pytest.approx(2 / 3 / 2, rel=0.1)
 
 
 def test_without_the_relay_a_slow_learner_keeps_its_share_and_the_others_their_pace(make_run, monkeypatch):
@@ -124,6 +124,13 @@ def test_without_the_relay_a_slow_learner_keeps_its_share_and_the_others_their_p
     assert (pace > 0.9, uncorrected_pace < 0.55) == (True, True), (pace, uncorrected_pace)
     assert share == pytest.approx(uncorrected_share, rel=0.1)
     assert share > 2 / 13, "twice its share of the steps"
+
+
+def test_it_keeps_most_of_its_share_when_its_kl_alone_is_above_the_limit(make_run, monkeypatch):
+    settings = {"learners": 3, "slowness": 3, "gossip": {"relay": False}, "kls": {2: 1.0}}
+    _, share = measure_drift(make_run, **settings)
+    monkeypatch.setattr(rolling, "MAX_CORRECTED_FACTOR", 1)
+    assert share > 0.8 * measure_drift(make_run, **settings)[1]
 
 
 @pytest.mark.parametrize("policy", [{}, {"activation": "elu"}], ids=["numpy", "torch"])

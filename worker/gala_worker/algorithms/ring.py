@@ -57,6 +57,11 @@ class Ring:
         return min(max(MIN_CONTRIBUTORS, learners - self._absent), learners)
 
     @property
+    def slowness(self) -> float:
+        """The mean speed of the learners whose steps this one has mixed in, in units of its own; from 1 to 2."""
+        return max(1.0, 1 - self._absent / self._peer.plan.spec.learners)
+
+    @property
     def retention(self) -> float:
         """The share of the ring's recent steps that would be in the parameters at the nominal rate factors."""
         return self.progress.history.retention if self._peer.plan.spec.learners > 1 else 1.0

@@ -55,6 +55,8 @@ class Ring(Protocol):
     @property
     def num_contributors(self) -> float: ...
     @property
+    def slowness(self) -> float: ...
+    @property
     def retention(self) -> float: ...
     @property
     def is_complete(self) -> bool: ...
@@ -72,15 +74,21 @@ def choose_nominal_factor(contributors: float, mixes: float) -> float:
     return min(contributors, max(mixes, MIN_CONTRIBUTORS), MAX_RATE_FACTOR)
 
 
-def adapt_rate_factor(factor: float, kl: float, limit: float, *, nominal: float, retention: float) -> float:
+def adapt_rate_factor(
+    factor: float, kl: float, limit: float, *, nominal: float, retention: float, slowness: float = 1.0
+) -> float:
     """Return the factor on the learning rate for the next update, from the last one's `factor` and mean KL.
 
     It is the `nominal` one, divided by the share of the steps that mixing retains. It is smaller while the KL is above
     its limit, so that a rate that is already high stays as it is, but never below 1. The KL grows with its square.
+
+    A slow learner's KL comes from the others' steps, which the correction has lengthened. Its own correction is
+    therefore exempt from the limit, up to its `slowness`. Its data would otherwise lose their share.
     """
-    change = math.sqrt(limit / kl) if kl > 0 else 2.0 if kl == 0 else 0.5  # NaN lowers it
-    highest = nominal / min(1.0, max(retention, nominal / MAX_CORRECTED_FACTOR))
-    return max(1.0, min(factor * min(2.0, max(0.5, change)), highest))
+    correction = 1 / min(1.0, max(retention, nominal / MAX_CORRECTED_FACTOR))
+    exempt = min(correction, slowness)
+    change = exempt * math.sqrt(limit / kl) if kl > 0 else 2.0 if kl == 0 else 0.5  # NaN lowers it
+    return max(exempt, min(factor * min(2.0, max(0.5, change)), nominal * correction))
 
 
 @dataclass(slots=True)
@@ -150,7 +158,9 @@ class RollingUpdate:
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
         self._nominal = choose_nominal_factor(ring.num_contributors, min(tally.mixes, tally.made_steps))
-        self._factor = adapt_rate_factor(self._factor, kl, limit, nominal=self._nominal, retention=ring.retention)
+        self._factor = adapt_rate_factor(
+            self._factor, kl, limit, nominal=self._nominal, retention=ring.retention, slowness=ring.slowness
+        )
         time_shares.switch(time_shares.OTHER)
         collector.after_rollout()
         ring.end_update()
