@@ -1,10 +1,10 @@
 """Train six public tasks with the defaults of GALA-PPO and of Stable-Baselines3's PPO, for equal numbers of steps.
 
-    python benchmarks/defaults.py [--rows FILE] [--tasks ...] [--contenders ...] [--seeds 1 2 3]
+    python benchmarks/defaults.py [--rows FILE] [--tasks ...] [--contenders ...] [--seeds 1 2 3] [--steps N]
 
 Each run appends a line of JSON to the file, and runs that it has already are skipped. The table at the end is made from
 all its rows. One evaluator plays the same episodes with every model, and with random actions. Requires
-`pip install -e '.[benchmark]' 'gymnasium[box2d,mujoco]' minigrid`, and under two CPU hours.
+`pip install -e '.[benchmark]' 'gymnasium[box2d,mujoco]' minigrid minatar`, and under two CPU hours.
 """
 
 from __future__ import annotations
@@ -34,10 +34,19 @@ TASKS: Final = (
     "LunarLander-v3",  # Box2D
     "Hopper-v5",  # MuJoCo
 )
+HELD_OUT: Final = ("InvertedPendulum-v5", "minatar_breakout:MinAtar-Breakout-v0")
+"""Further tasks for `more_learners.py`, which had no part in any tuning. The second has images."""
+ROWS: Final = Path(__file__).parent / "results/defaults.jsonl"
 STEPS: Final = 100_000
 STABLE_BASELINES3, RANDOM = "Stable-Baselines3", "random"
-LEARNERS: Final = {"GALA-1": 1, "GALA-4": 4}
-CONTENDERS: Final = (RANDOM, STABLE_BASELINES3, *LEARNERS)
+ONE_BATCH: Final = {"stepsPerUpdate": 2048}
+"""The batch that one learner has by default."""
+SETTINGS: Final[dict[str, dict[str, Any]]] = {
+    "GALA-1": {"learners": 1},
+    "GALA-4": {"learners": 4},
+    "GALA-4, one batch": {"learners": 4, "hyperparameters": ONE_BATCH},
+}
+CONTENDERS: Final = (RANDOM, STABLE_BASELINES3, *SETTINGS)
 TEST_SEEDS: Final = range(10_000, 10_030)
 
 Policy = Callable[[Any, bool], Any]
@@ -52,8 +61,8 @@ def make_environment(task: str, contender: str) -> gymnasium.Env[Any, Any]:
     return env
 
 
-def train(contender: str, task: str, seed: int, env: gymnasium.Env[Any, Any]) -> Policy:
-    """Train with nothing but the task, the steps and the seed set."""
+def train(contender: str, task: str, seed: int, steps: int, env: gymnasium.Env[Any, Any]) -> Policy:
+    """Train with nothing but the task, the steps, the seed and the contender's `SETTINGS`."""
     if contender == RANDOM:
         env.action_space.seed(seed)
         return lambda observation, greedy: env.action_space.sample()
@@ -61,17 +70,17 @@ def train(contender: str, task: str, seed: int, env: gymnasium.Env[Any, Any]) ->
     if contender == STABLE_BASELINES3:
         from stable_baselines3 import PPO
 
-        model = PPO("MlpPolicy", make_environment(task, contender), seed=seed, device="cpu").learn(STEPS)
+        model = PPO("MlpPolicy", make_environment(task, contender), seed=seed, device="cpu").learn(steps)
     else:
         with tempfile.TemporaryDirectory() as folder:
             run = gala.train(
                 algorithm="GALA-PPO",
                 environment=task,
-                learners=LEARNERS[contender],
-                total_steps=STEPS,
+                total_steps=steps,
                 seed=seed,
                 output=folder,
                 progress=False,
+                **SETTINGS[contender],
             )
             model = gala.load(run.path, env)
     return lambda observation, greedy: model.predict(observation, deterministic=greedy)[0]
@@ -90,14 +99,19 @@ def score(policy: Policy, env: gymnasium.Env[Any, Any], *, greedy: bool) -> floa
     return round(total / len(TEST_SEEDS), 3)
 
 
-def measure(contender: str, task: str, seed: int) -> dict[str, Any]:
+def measure(contender: str, task: str, seed: int, steps: int) -> dict[str, Any]:
     """Train and evaluate one model. The CPU time includes GALA's start and its own evaluations."""
     with make_environment(task, contender) as env:
         before = sum(os.times()[:4])
-        policy = train(contender, task, seed, env)
+        policy = train(contender, task, seed, steps, env)
         seconds = round(sum(os.times()[:4]) - before)
         scores = {"greedy": score(policy, env, greedy=True), "sampled": score(policy, env, greedy=False)}
-    return {"task": task, "contender": contender, "seed": seed, "steps": STEPS, "cpuSeconds": seconds, **scores}
+    return {"task": task, "contender": contender, "seed": seed, "steps": steps, "cpuSeconds": seconds, **scores}
+
+
+def read_rows(file: Path) -> list[dict[str, Any]]:
+    """Return the rows of a file, which may not exist yet."""
+    return [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
 
 
 def format_table(rows: list[dict[str, Any]], key: str) -> str:
@@ -118,24 +132,24 @@ def format_table(rows: list[dict[str, Any]], key: str) -> str:
 def main() -> None:
     """Make the missing runs, and print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--rows", type=Path, default=Path(__file__).parent / "results/defaults.jsonl")
-    parser.add_argument("--tasks", nargs="+", choices=TASKS, default=TASKS)
+    parser.add_argument("--rows", type=Path, default=ROWS)
+    parser.add_argument("--tasks", nargs="+", choices=TASKS + HELD_OUT, default=TASKS)
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS)
     parser.add_argument("--seeds", nargs="*", type=int, default=[1, 2, 3])
+    parser.add_argument("--steps", type=int, default=STEPS)
     options = parser.parse_args()
     torch.set_num_threads(1)
-    options.rows.touch()
 
-    def read_rows() -> list[dict[str, Any]]:
-        return [json.loads(line) for line in options.rows.read_text().splitlines()]
+    def select_rows() -> list[dict[str, Any]]:
+        return [row for row in read_rows(options.rows) if row["steps"] == options.steps]
 
     for seed, task, contender in itertools.product(options.seeds, options.tasks, options.contenders):
-        if all((row["seed"], row["task"], row["contender"]) != (seed, task, contender) for row in read_rows()):
-            line = json.dumps(measure(contender, task, seed))
+        if all((row["seed"], row["task"], row["contender"]) != (seed, task, contender) for row in select_rows()):
+            line = json.dumps(measure(contender, task, seed, options.steps))
             print(line, flush=True)
             with options.rows.open("a") as file:
                 print(line, file=file)
-    print(*(format_table(read_rows(), key) for key in ("greedy", "sampled", "cpuSeconds")), sep="\n\n")
+    print(*(format_table(select_rows(), key) for key in ("greedy", "sampled", "cpuSeconds")), sep="\n\n")
 
 
 if __name__ == "__main__":

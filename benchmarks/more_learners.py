@@ -1,0 +1,132 @@
+"""Measure how much sooner 2, 4 and 8 learners reach one learner's score, in steps per learner and in virtual time.
+
+    python benchmarks/more_learners.py [--rows FILE] [--tasks ...] [--algorithms ...] [--learners ...] [--seeds 1 2 3]
+
+All runs have the same file but for `learners`: the defaults, with one learner's batch as `stepsPerUpdate`. The goal is
+nine tenths of the way from random actions to one learner's sampled score in `defaults.py`, whose requirements apply.
+Synchronous PPO is computed as one learner with all its simulators, which makes the same updates except that it
+normalises the advantages of all ranks together. Runs that have a row are skipped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import math
+import statistics
+import time
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+import defaults
+import torch
+from ppo_contenders import print_result
+from virtual_run import VirtualRun
+
+from gala.algorithms import GALA_PPO, PPO
+from gala.spec.defaults import DEFAULT_SIMULATORS
+from gala_worker.evaluation.episodes import evaluate, make_evaluation_policy, make_evaluation_simulators
+from gala_worker.flat import FlatState
+
+ROWS: Final = Path(__file__).parent / "results/ppo/more-learners.jsonl"
+TASKS: Final = (*defaults.TASKS, *defaults.HELD_OUT)
+LEARNERS: Final = (1, 2, 4, 8)
+TOTAL_STEPS: Final = 3 * defaults.STEPS
+GOAL_SHARE: Final = 0.9
+"""The whole way would be a matter of luck on the tasks whose score has levelled off."""
+CHECKS: Final = tuple(round(TOTAL_STEPS / 1.1**power) for power in reversed(range(40)))
+"""The steps at which the mean of the learners is scored."""
+EPISODES: Final = (5, 20)
+"""It has reached the goal if the mean of a few episodes has, and then that of more."""
+
+
+def find_goal(task: str) -> float:
+    """Return the score to reach."""
+    rows = [row for row in defaults.read_rows(defaults.ROWS) if (row["task"], row["steps"]) == (task, defaults.STEPS)]
+    low, high = (
+        statistics.mean(row["sampled"] for row in rows if row["contender"] == name)
+        for name in (defaults.RANDOM, "GALA-1")
+    )
+    return round(float(low + GOAL_SHARE * (high - low)), 3)
+
+
+def make_scorer(run: VirtualRun, episodes: int) -> Callable[[], float]:
+    """Return a function that plays new episodes with the mean of the learners, and returns their sampled score."""
+    spec = run.plan.spec
+    simulators = run.enter_context(closing(make_evaluation_simulators(spec, episodes)))
+    policy = make_evaluation_policy(spec, simulators)
+    flat = FlatState(policy, policy.gossiped_buffers())
+
+    def score() -> float:
+        flat.vector.copy_(run.average())
+        options: dict[str, Any] = {"episodes": episodes, "mode": "sampled", "seed": run.steps + episodes}
+        return evaluate(policy, simulators, environment_id=spec.environment.id, **options).mean_return
+
+    return score
+
+
+def measure(task: str, algorithm: str, learners: int, seed: int) -> dict[str, Any]:
+    """Return the goal, and the steps of all learners until they reach it; None if they do not."""
+    ring, goal, began = learners if algorithm == GALA_PPO else 1, find_goal(task), time.process_time()
+    spec = {
+        "algorithm": GALA_PPO,
+        "environment": {"id": task, "simulators": DEFAULT_SIMULATORS * learners // ring},
+        "learners": ring,
+        "totalSteps": TOTAL_STEPS,
+        "seed": seed,
+        "hyperparameters": defaults.ONE_BATCH,
+    }
+    with VirtualRun(spec) as run:
+        scorers, reached = [make_scorer(run, episodes) for episodes in EPISODES], None
+        for steps in CHECKS:
+            if steps <= run.steps:  # a whole rollout has passed this check too
+                continue
+            run.train(steps)
+            if all(score() >= goal for score in scorers):
+                reached = run.steps
+                break
+    return {"goal": goal, "steps": reached, "cpuSeconds": round(time.process_time() - began)}
+
+
+def compute_speedup(rows: list[dict[str, Any]], task: str, algorithm: str, learners: int) -> float:
+    """Return one learner's median steps over the median steps per learner of these; 0 if they fail, NaN if not run."""
+
+    def find_median(*contender: object) -> float:
+        found = [row for row in rows if (row["task"], row["algorithm"], row["learners"]) == (task, *contender)]
+        return float(statistics.median(row["steps"] or math.inf for row in found)) if found else math.nan
+
+    return learners * find_median(GALA_PPO, 1) / find_median(algorithm if learners > 1 else GALA_PPO, learners)
+
+
+def format_table(rows: list[dict[str, Any]]) -> str:
+    """Return a Markdown table of the speed-ups."""
+    columns = list(itertools.product((GALA_PPO, PPO), LEARNERS[1:]))
+    lines = [["times sooner", *(f"{name}, {count}" for name, count in columns)], ["---"] * (1 + len(columns))]
+    for task in TASKS:
+        speedups = (compute_speedup(rows, task, *column) for column in columns)
+        cells = ("" if math.isnan(each) else f"{each:.1f}" if each else "not reached" for each in speedups)
+        lines.append([task.rpartition(":")[2], *cells])
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def main() -> None:
+    """Make the missing runs, and print the table."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--rows", type=Path, default=ROWS)
+    parser.add_argument("--tasks", nargs="+", choices=TASKS, default=TASKS)
+    parser.add_argument("--algorithms", nargs="+", choices=(GALA_PPO, PPO), default=(GALA_PPO, PPO))
+    parser.add_argument("--learners", nargs="+", type=int, choices=LEARNERS, default=LEARNERS)
+    parser.add_argument("--seeds", nargs="*", type=int, default=[1, 2, 3])
+    options = parser.parse_args()
+    torch.set_num_threads(1)
+    for values in itertools.product(options.tasks, options.seeds, options.algorithms, options.learners):
+        name = dict(zip(("task", "seed", "algorithm", "learners"), values, strict=True))
+        if values[2:] != (PPO, 1) and not any(name.items() <= row.items() for row in defaults.read_rows(options.rows)):
+            print_result(name | measure(**name), options.rows)
+    print(format_table(defaults.read_rows(options.rows)))
+
+
+if __name__ == "__main__":
+    main()
