@@ -38,7 +38,7 @@ class Task(NamedTuple):
     discount: float
     initial_log_std: float
     single_rate: float
-    """That of one learner. GALA-PPO has it with any number of learners, and multiplies it by up to 8."""
+    """That of one learner. GALA-PPO has it with any number of learners, and multiplies it by up to 16."""
     synchronous_rate: float
     """For eight learners or more."""
     sample_factory_rate: float = 1e-2
