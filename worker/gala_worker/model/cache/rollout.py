@@ -94,7 +94,7 @@ class ActivationCache:
         With `replays=False`, `only` (int64 [K]) may select the rows that matter; the other rows' images are skipped.
         """
         index = self._step % self._num_slots
-        self._starts[index] = starts
+        self._starts[self._step % self._length] = starts  # a recorded rollout may have become longer
         self._step += 1
         policy = self._policy
         if (mask := policy.extract_mask(observations)) is not None:
