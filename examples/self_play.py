@@ -56,5 +56,5 @@ class League:
     def on_update(self, learner):
         if learner.updates % self.every_updates == 0:
             self.models = [*self.models, learner.snapshot()][-self.size :]
-            learner.call("set_opponents", self.models)
+            learner.call("set_opponents", self.models, repeat_on_restart="opponents")
             learner.log("opponents", len(self.models))

@@ -50,11 +50,11 @@ class Junction(gymnasium.Env[Observation, np.int64]):
     observation_space = spaces.Box(0, np.inf, (3 * len(ARMS) + 1,), np.float32)
     action_space = spaces.Discrete(2)
 
-    def __init__(self, ports: list[int] | None = None, dense_simulator_index: int = 0) -> None:
-        """Start a server of its own, or connect to one of the `ports`, which has one for each simulator."""
+    def __init__(self, ports: list[int] | None = None, local_simulator_index: int = 0) -> None:
+        """Start a server of its own, or connect to one of the `ports`, which has one for each simulator of a pod."""
         self._server: subprocess.Popen[bytes] | None = None
         if ports:
-            self.sumo = connect(ports[dense_simulator_index % len(ports)])
+            self.sumo = connect(ports[local_simulator_index])
         else:
             self._server, self.sumo = start_server()
         self._options = ["--net-file", self.sumo.simulation.getOption("net-file"), "--no-step-log", "--no-warnings"]
@@ -115,11 +115,8 @@ class Junction(gymnasium.Env[Observation, np.int64]):
 
 
 def connect(port: int) -> Any:
-    """Return a connection to the server on this port. GALA waits for one that raises ConnectionError."""
-    try:
-        return traci.connect(port, numRetries=0, host="127.0.0.1")
-    except traci.FatalTraCIError as error:
-        raise ConnectionError(f"no SUMO listens on port {port}") from error
+    """Return a connection to the server on this port. GALA waits for one that is late."""
+    return traci.connect(port, numRetries=0, host="127.0.0.1")
 
 
 def start_server() -> tuple[subprocess.Popen[bytes], Any]:
@@ -142,7 +139,7 @@ def start_server() -> tuple[subprocess.Popen[bytes], Any]:
         while True:
             try:
                 return server, connect(port)
-            except ConnectionError:
+            except traci.FatalTraCIError:
                 if server.poll() is not None:
                     raise
                 time.sleep(0.02)

@@ -62,6 +62,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "evaluation.servers": FEATURES_FORMAT,
     "evaluation.parallel": FEATURES_FORMAT,
     "supervision": FEATURES_FORMAT,
+    "supervision.failurePenalty": FEATURES_FORMAT,
     # Only pods are built from these, but an older worker would report a variable or a volume without a source.
     "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,
     "worker.podTemplate.spec.volumes.nfs": FEATURES_FORMAT,

@@ -11,7 +11,7 @@ spec:
     id: "examples.traffic:Junction"
     simulators: 4
     independent: true
-    kwargs: {ports: [8813, 8814, 8815, 8816]}   # one server for each simulator of a pod
+    kwargs: {ports: [8813, 8814, 8815, 8816]}   # a pod needs simulators x learnersPerPod servers
   code:
     requirements: [traci]
   learners: 2

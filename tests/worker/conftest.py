@@ -25,6 +25,7 @@ from ended_run import Run, make_plan
 from gala import names
 from gala.spec import Environment
 from gala_worker.environments import Simulators, make_simulators
+from gala_worker.environments.creation import connections, registry
 from gala_worker.gossip import peer_state
 from gala_worker.system import fork_safety
 from gala_worker.system.loop_thread import LoopThread
@@ -298,3 +299,12 @@ def hub_group(loop_thread: LoopThread, assert_loop_is_clean: None) -> Iterator[C
     """Return a factory of hubs with actors. They are closed after the test."""
     with contextlib.ExitStack() as stack:
         yield lambda *arguments, **options: HubGroup(loop_thread, stack, *arguments, **options)
+
+
+@pytest.fixture(autouse=True)
+def _forgets_servers():
+    """Undo what a worker in this process has recorded for the rest of its life."""
+    yield
+    connections._servers.clear()
+    connections._networked.clear()
+    os.environ.pop(registry.POD_VARIABLE, None)

@@ -27,6 +27,8 @@ from gala.formats.worker_status import FinishRequest
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, Simulators
+from gala_worker.environments.pool.calls import DECLARATION
+from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model.transitions import Transitions as Transitions
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.prediction import Predictor
@@ -112,9 +114,21 @@ class Context:
         update = self._parts.telemetry.update
         return {} if update is None else update.record()
 
-    def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
-        """Call a method of each of this learner's simulators, through their wrappers, and return the results."""
-        simulators = self._get_simulators()
+    def call(
+        self, name: str, *args: Any, repeat_on_restart: bool | str | None = None, **kwargs: Any
+    ) -> tuple[Any, ...]:
+        """Call a method of each of this learner's simulators, through their wrappers, and return the results.
+
+        Args:
+            repeat_on_restart: whether a restarted simulator gets the call too. A string names a setting, of which only
+                the latest call is repeated.
+        Raises:
+            ValueError: `repeat_on_restart` is neither.
+        """
+        if not isinstance(repeat_on_restart, bool | str | None):
+            raise ValueError(f"call: {DECLARATION} must be True, False or a name, got {repeat_on_restart!r:.80}")
+        if isinstance(simulators := self._get_simulators(), PooledSimulators):
+            kwargs[DECLARATION] = repeat_on_restart
         self._parts.telemetry.is_task_changed = True
         return () if simulators is None else simulators.call(name, *args, **kwargs)
 

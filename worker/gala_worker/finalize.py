@@ -28,9 +28,27 @@ from torch import Tensor
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
-from gala.formats import model_card, worker_status
-from gala.formats.notices import GENERAL, MAX_NOTICES, Notice, parse_notice, select_notices, write_notices
+from gala.formats import model_card, simulator_restarts, worker_status
+from gala.formats.notices import (
+    GENERAL,
+    MAX_KEPT_NOTICES,
+    MAX_NOTICES,
+    Notice,
+    parse_notice,
+    select_notices,
+    write_notices,
+)
+from gala.formats.simulator_restarts import (
+    LARGE_SHARE,
+    REMEDY,
+    RISE_KIND,
+    SHARE_KIND,
+    RestartTally,
+    describe_rise,
+    split_training,
+)
 from gala.plan import RunPlan
+from gala.run_folder.rundir import read_last_train_record
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
@@ -45,7 +63,8 @@ from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, ca
 from gala_worker.evaluation.progress import throttle
 from gala_worker.flat import ModelDescription, Schema
 from gala_worker.gossip import history
-from gala_worker.observability.metrics import read_notices
+from gala_worker.observability import servers
+from gala_worker.observability.metrics import read_notices, read_records
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, find_endless_steps, open_plan
 from gala_worker.system import user_program
@@ -58,10 +77,11 @@ early, restarted from an old state near the end, or trained apart from the other
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-CARD_FORMAT: Final = 5
+MIN_RISE_ERRORS: Final = 2.0
+CARD_FORMAT: Final = 6
 """A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
-`code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, and format 5
-`noticeKinds`."""
+`code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, format 5
+`noticeKinds`, and format 6 `simulatorFailures` and an evaluation's interrupted episodes."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
@@ -87,10 +107,12 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     card = make_card(plan, models, schema.hash, {})
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
-    folders = [run_dir / names.learner_directory(rank) for rank in plan.ranks]
-    notices = [notice for folder in folders for notice in read_notices(folder / names.METRICS_FILE)]
-    notices = select_notices(notices, MAX_NOTICES // 2)
-    card |= write_notices(notices)
+    files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
+    of_training = [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
+    of_training += servers.check_learners(read_records(file, "event") for file in files)
+    # A status has room for only the first of the card's notices, which must include those of the final evaluation.
+    notices = select_notices(of_training, MAX_NOTICES // 2)
+    card |= write_notices([*notices, *of_training], MAX_KEPT_NOTICES)
 
     final = run_dir / names.FINAL_DIRECTORY
     record = {key: card[key] for key in ("run", "uid", "globalSteps", "finishedAt")}
@@ -107,14 +129,28 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
         EvaluationProcess(plan.spec, threads=threads, endless_steps=endless_steps, fork=can_fork())
     ) as process:
         notices += _add_scores(card, process, run_dir, plan, tensors, best, progress)
-        card |= write_notices(notices)
+        card |= write_notices([*notices, *of_training], MAX_KEPT_NOTICES)
         _write_card(final, card)
     # After the evaluation has closed its simulator, which may hold the only licence.
     if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
-        card |= write_notices([*notices, *found])
+        card |= write_notices([*notices, *found, *of_training], MAX_KEPT_NOTICES)
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
+
+
+def _add_restarts(card: dict[str, Any], files: Sequence[Path]) -> list[Notice]:
+    """Add the simulators' restarts in the learners' metrics files to `card`, and return their notice, if any."""
+    tally = RestartTally.total(RestartTally.read(read_last_train_record(file)) for file in files)
+    card |= tally.to_json()
+    if not tally.cut_episodes:
+        return []
+    histories = [[RestartTally(), *map(RestartTally.read, read_records(file, "train"))] for file in files]
+    card[simulator_restarts.KEY][simulator_restarts.LATE_SHARE] = split_training(histories, 0.5)[1].share
+    if rise := describe_rise(histories, MIN_RISE_ERRORS):
+        return [Notice(RISE_KIND, rise)]
+    message = f"{tally.describe()}, and no score counts them; {REMEDY}"
+    return [Notice(SHARE_KIND, message)] if tally.share >= LARGE_SHARE else []
 
 
 def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:
@@ -167,6 +203,8 @@ def _add_scores(
             results[mode] = result
             card["evaluation"][mode] = result.document()
             notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
+            shared = filter(result.servers.get, result.servers)
+            notices += (Notice(servers.KIND, servers.describe_shared(server)) for server in shared)
     if not any(result.left_out for result in results.values()):  # scores on other tasks cannot be compared
         notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
         notices += agreement.check_modes(results.get("greedy"), results.get("sampled"))

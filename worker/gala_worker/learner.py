@@ -13,19 +13,22 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 import torch
 from torch import Tensor
 
-from gala.errors import CheckpointError
-from gala.formats import worker_status
+from gala.errors import CheckpointError, SimulatorError
+from gala.formats import notices, worker_status
 from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
 from gala.plan import RunPlan
-from gala.spec.checks.advice import describe_defaults_on_images
+from gala.processes.restarts import REFUSAL
+from gala.spec.checks.advice import describe_defaults_on_images, list_training_advice
 from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
@@ -170,7 +173,7 @@ class Learner:
                 self._start_training(training, generator_state)
             except RolloutInterrupted:  # during the simulators' first reset
                 return False
-            with suppress(RolloutInterrupted):
+            with suppress(RolloutInterrupted), self._marking_refusals():
                 self._train()
             self._algorithm.refresh_progress()  # the run may have reached its total steps during a stopped rollout
             self._finish()
@@ -180,6 +183,16 @@ class Learner:
     def is_complete(self) -> bool:
         """Whether the run has reached its total steps."""
         return self._algorithm.is_run_complete(self._counters)
+
+    @contextmanager
+    def _marking_refusals(self) -> Iterator[None]:
+        """Tell the launcher not to restart after an error in the run's first update, though it may have seen steps."""
+        try:
+            yield
+        except SimulatorError as error:
+            if self._counters.updates > 1 or REFUSAL in str(error):
+                raise
+            raise SimulatorError(f"{error}{REFUSAL}") from error
 
     def _open_and_restore(self, training: ExitStack) -> Tensor | None:
         """Accept connections from other ranks, and restore the most advanced state; without any, initialise.
@@ -301,6 +314,9 @@ class Learner:
                 kind=ENVIRONMENT_ON_GPU,
             )
         self._warnings.publish(self.monitor.notices)
+        of_launcher = os.environ.get(notices.VARIABLE, "").splitlines()
+        for notice in list_training_advice(self._plan.spec) if self._is_in_cluster else of_launcher:
+            self.monitor.notices.add(notice)
 
     def _between_steps(self) -> None:
         """Record a sign of life. With slow simulators, a rollout can outlast the hang and stop timeouts."""
@@ -387,6 +403,7 @@ class Learner:
         for event in self._algorithm.events():
             self.monitor.metrics.event(**event)
         self._warnings.publish(self.monitor.notices)
+        self.monitor.check_simulators()
         if self._endless:
             self._endless.check(self._counters)
         if self._waiting and not pending_steps:

@@ -24,7 +24,9 @@ from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
+from gala_worker.environments.creation.connections import expect_other_connections
 from gala_worker.environments.creation.readiness import allow_waiting
+from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner import Learner
 from gala_worker.observability.notices import collect_warnings
@@ -72,6 +74,7 @@ class Worker:
         files.make_directory(config.learner_dir)
         spec = self._plan_file.plan.spec
         if config.is_in_cluster:  # on one machine, the launcher has checked the environment
+            count_within_pod(spec)
             check_in_subprocess(spec, config.rank)
         gpus = spec.worker.gpus if pods.uses_gpu(spec, config.rank) else 0
         self._device = choose_device(config.rank, gpus, is_reserved=config.is_in_cluster)
@@ -95,6 +98,7 @@ class Worker:
                 services.enter_context(self._watch_for_replacement())
             storage = None
             if config.is_in_cluster and self._plan_file.plan.spec.storage is not None:
+                expect_other_connections()
                 storage, self._plan_file.plan = services.enter_context(use_storage(config, self._plan_file.plan, stop))
             start_directory = Path.cwd()
             plan = self._plan_file.plan
@@ -107,6 +111,7 @@ class Worker:
                 return False
             # The agent is closed after the peers are notified, because simulators may be slow to close.
             with closing(agent):
+                expect_other_connections()
                 loop = LoopThread()
                 services.callback(loop.stop)
                 learner = self.learner = Learner(

@@ -14,7 +14,7 @@ from gala.display.bottleneck import find_bottleneck
 from gala.formats.run_events import RunEvent
 from gala.report import comparison, metrics
 from gala.report.events import RunEvents
-from gala.report.facts import average_usage, evaluation_records, read_notices
+from gala.report.facts import average_usage, count_simulator_restarts, evaluation_records, read_notices
 from gala.report.metrics import Point
 from gala.report.read import Run, get_number
 
@@ -78,6 +78,8 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
         metrics=_list_metrics([run]),
         time_shares=bottleneck.shares.to_json() if bottleneck else {},
         bottleneck=str(bottleneck or ""),
+        simulator_restarts=(tally := count_simulator_restarts(run)).restarts,
+        cut_share=tally.share,
     )
 
 

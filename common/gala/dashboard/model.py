@@ -137,6 +137,9 @@ class History:
     time_shares: Mapping[str, float] = field(default_factory=dict)
     """The means over the learners and the run, each 0 to 1."""
     bottleneck: str = ""
+    simulator_restarts: int = 0
+    cut_share: float = 0.0
+    """The share of the training episodes that those have cut off."""
     results: Mapping[str, str] = field(default_factory=dict)
     """See `list_results`."""
     video_command: str = ""

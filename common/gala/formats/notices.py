@@ -27,6 +27,10 @@ WAITS_FOR_SIMULATORS: Final = "LearnerWaitsForSimulators"
 MLP_IN_TORCH: Final = "MlpRunsInTorch"
 SAMPLED_IS_BETTER: Final = "SampledScoreIsHigher"
 MAX_NOTICES: Final = 16
+MAX_KEPT_NOTICES: Final = 64
+"""The limit in a card and a report, which cover the whole run."""
+VARIABLE: Final = "GALA_NOTICES"
+"""The launcher's own notices, one a line, which a worker records as its own."""
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64
 _KIND: Final = re.compile(rf"[A-Z][A-Za-z0-9]{{0,{MAX_KIND_LENGTH - 1}}}")
@@ -52,11 +56,11 @@ def parse_notice(kind: object, message: object) -> Notice | None:
     return Notice(kind if isinstance(kind, str) and _KIND.fullmatch(kind) else GENERAL, message[:MAX_MESSAGE_LENGTH])
 
 
-def read_notices(document: Mapping[str, Any]) -> tuple[Notice, ...]:
+def read_notices(document: Mapping[str, Any], limit: int = MAX_NOTICES) -> tuple[Notice, ...]:
     """Return the notices of a /status response, a model card or a GalaRun's status."""
     messages, kinds = (found if isinstance(found := at(document, key), list) else [] for key in (MESSAGES, KINDS))
     pairs = zip(kinds if len(kinds) == len(messages) else itertools.repeat(GENERAL), messages, strict=False)
-    return tuple(filter(None, itertools.starmap(parse_notice, itertools.islice(pairs, MAX_NOTICES))))
+    return tuple(filter(None, itertools.starmap(parse_notice, itertools.islice(pairs, limit))))
 
 
 def read_event(record: Mapping[str, Any]) -> Notice | None:
@@ -73,9 +77,9 @@ def select_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> list[
     return [notice for notice in distinct.values() if notice in kept]
 
 
-def write_notices(notices: Iterable[Notice]) -> dict[str, list[str]]:
+def write_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> dict[str, list[str]]:
     """Return the keys of a document that holds the notices which `select_notices` keeps."""
-    kept = select_notices(notices)
+    kept = select_notices(notices, limit)
     kinds = [notice.kind for notice in kept]
     messages = [notice.message[:MAX_MESSAGE_LENGTH] for notice in kept]
     return {MESSAGES: messages, **({KINDS: kinds} if set(kinds) - {GENERAL} else {})}

@@ -21,6 +21,7 @@ from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
 from gala.errors import GalaError, RunError, UsageError, describe_io_error, require_training, translate_read_errors
+from gala.formats.notices import MAX_MESSAGE_LENGTH
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
@@ -175,7 +176,8 @@ class Launcher(LaunchOptions):
                 return session.interrupts.exit_code
             try:
                 preparation.announce_start(session)
-                session.monitor.show_remarks(map(remarks.format_notice, [*self.advice, *warnings]))
+                session.notices = [" ".join(each.split())[:MAX_MESSAGE_LENGTH] for each in (*self.advice, *warnings)]
+                session.monitor.show_remarks(map(remarks.format_notice, session.notices))
                 return completion.conclude(session, WatchLoop(session).run())
             except OSError as error:
                 completion.shut_down(session)

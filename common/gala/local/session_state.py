@@ -14,6 +14,7 @@ from gala import names
 from gala.display.console import Display
 from gala.display.table import RunSnapshot
 from gala.errors import RunError
+from gala.formats import notices
 from gala.formats.run_events import record_crash, record_event
 from gala.local import status
 from gala.local.admission import Admission
@@ -101,6 +102,7 @@ class Session:
         self.record = options.admission.record
         self.record.is_ending = False
         self.ends_at: int | None = None
+        self.notices: list[str] = []
         self.note = ""
         self.failure = ""
         """The reason why the launcher itself has stopped the workers; see `fail`."""
@@ -222,6 +224,7 @@ class Session:
         return {
             **self.options.environment,
             **build_worker_environment(rank, threads, self._incarnation),
+            notices.VARIABLE: "\n".join(self.notices[: notices.MAX_NOTICES]),
             names.ENV_PLAN_FILE: str(self.directory.plan_file),
             names.ENV_OUTPUT_DIR: str(self.directory.path),
         }

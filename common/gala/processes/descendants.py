@@ -46,14 +46,3 @@ def send_signal(processes: Iterable[psutil.Process], number: int | None = None) 
     for process in processes:
         with contextlib.suppress(psutil.Error):
             process.kill() if number is None else process.send_signal(number)
-
-
-def list_servers(processes: Iterable[psutil.Process]) -> set[tuple[str, int]]:
-    """Return the addresses and ports at the other end of the processes' TCP connections."""
-    import psutil
-
-    found: set[tuple[str, int]] = set()
-    for process in processes:
-        with contextlib.suppress(psutil.Error, OSError):
-            found.update((each.raddr.ip, each.raddr.port) for each in process.net_connections("tcp") if each.raddr)
-    return found

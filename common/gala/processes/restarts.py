@@ -6,6 +6,8 @@ from typing import Final, NamedTuple
 
 EXIT_USAGE_ERROR: Final = 2
 """A worker's exit code for a configuration error."""
+REFUSAL: Final = "; a restart would not help"
+"""The end of the message of a configuration error that shows only in training. Every launcher reads that line."""
 
 
 class Failures(NamedTuple):
@@ -20,7 +22,9 @@ class Failures(NamedTuple):
         return self.is_misconfigured or self.number > limit
 
 
-def count_failure(earlier: int, exit_code: int | None, *, was_healthy: bool, has_trained: bool) -> Failures:
+def count_failure(
+    earlier: int, exit_code: int | None, *, was_healthy: bool, has_trained: bool, message: str = ""
+) -> Failures:
     """Return a learner's failures after one more.
 
     Args:
@@ -29,5 +33,7 @@ def count_failure(earlier: int, exit_code: int | None, *, was_healthy: bool, has
         was_healthy: the process ran for `names.HEALTHY_SECONDS`, which clears the earlier failures.
         has_trained: a learner of the run has trained, so the configuration works. Exit code 2 may then come from a
             passing outage, say of a data server or a package index, and counts like any other.
+        message: the process's last line.
     """
-    return Failures(1 if was_healthy else earlier + 1, exit_code == EXIT_USAGE_ERROR and not has_trained)
+    is_misconfigured = exit_code == EXIT_USAGE_ERROR and (not has_trained or REFUSAL in message)
+    return Failures(1 if was_healthy else earlier + 1, is_misconfigured)

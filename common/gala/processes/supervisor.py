@@ -54,6 +54,8 @@ class SupervisedLearner:
     restarts: int = 0
     """Restarts that count towards the backoff limit; see `SupervisorTimeouts.healthy`."""
     total_restarts: int = 0
+    last_line: str = ""
+    """The `logged_cause` of its last exit."""
     terminated_at: float | None = None
     """The time at which SIGTERM was sent to the current process."""
     leaving_since: float = 0.0
@@ -91,6 +93,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
             if learner.process is not None:
                 code = learner.process.exit_code()
                 if code is not None:
+                    learner.last_line = logged_cause(learner.process, code)
                     self._on_exit(learner, learner.process, code, now)
                 else:
                     self._enforce_timeouts(learner, now)
@@ -154,7 +157,9 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
 
     def _count_failure(self, learner: _Learner, code: int | None, now: float) -> Failures:
         was_healthy = code is not None and now - learner.started >= self.timeouts.healthy
-        return count_failure(learner.restarts, code, was_healthy=was_healthy, has_trained=self.has_trained)
+        return count_failure(
+            learner.restarts, code, was_healthy=was_healthy, has_trained=self.has_trained, message=learner.last_line
+        )
 
     def _on_failure(self, learner: _Learner, code: int | None, cause: str, now: float) -> None:
         """Schedule a restart, or give the learner up. `code` is None for a process that could not be started."""

@@ -12,6 +12,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from gala.formats import notices, worker_status
+from gala.formats.simulator_restarts import RestartTally
 from gala.formats.worker_status import TimeShares, read_fraction
 from gala.report.metrics import RETURN, STEPS, combine_learners
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
@@ -156,7 +157,13 @@ def get_notices(run: Run) -> list[str]:
 def read_notices(run: Run) -> list[notices.Notice]:
     """Return the distinct notices of the learners and of the final evaluation."""
     of_learners = filter(None, (notices.read_event(event) for one in run.learners for event in one.events))
-    return notices.select_notices((*of_learners, *notices.read_notices(run.card)))
+    limit = notices.MAX_KEPT_NOTICES
+    return notices.select_notices((*of_learners, *notices.read_notices(run.card, limit)), limit)
+
+
+def count_simulator_restarts(run: Run) -> RestartTally:
+    """Return the sum over the learners' last records."""
+    return RestartTally.total(RestartTally.read(learner.last) for learner in run.learners)
 
 
 def get_evaluation_error(run: Run) -> str:

@@ -13,6 +13,7 @@ from gala.report.disagreement_bound import DisagreementBound, compute_disagreeme
 from gala.report.facts import (
     RunFacts,
     compute_run_facts,
+    count_simulator_restarts,
     get_evaluation_error,
     get_frames_per_step,
     get_info_keys,
@@ -159,6 +160,9 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
             yield render_tile(f"Failed episodes, {mode}", format_count(failed), "retried with other seeds")
     if not facts.scores:
         yield render_tile("Training return", format_score(facts.mean_return), "the run's last 100 episodes")
+    if (tally := count_simulator_restarts(run)).restarts:
+        restarts = format_plural(tally.restarts, "simulator restart")
+        yield render_tile("Episodes cut off", f"{tally.share:.1%}", f"in training, by {restarts}")
     yield from _render_episode_tiles(run, facts)
     frames = get_frames_per_step(run)
     detail = [f"of {format_compact(facts.total_steps)}"] if facts.total_steps else []

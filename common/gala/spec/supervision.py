@@ -32,3 +32,9 @@ class Supervision(Section):
         description="Restarts of one worker process that its later episodes and steps have not made up for. The next"
         " failure ends the learner. 0 = no restarts.",
     )
+    failure_penalty: Annotated[Number, Field(ge=0, le=1e9)] | None = Field(
+        default=None,
+        description="For engines that the agent can crash: a step in which a worker process fails ends its episode"
+        " with minus this reward, in training and in evaluations. Unset = the episode is cut off, and counts in no"
+        " score.",
+    )

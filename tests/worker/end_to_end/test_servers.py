@@ -40,9 +40,9 @@ def test_a_run_waits_for_its_servers_survives_their_crashes_and_evaluates_on_its
     assert run.card()["evaluation"]["greedy"]["meanReturn"] == LENGTH
     assert [world.most_clients for world in worlds] == [1, 1, 1]
     restart = run.events(0, "simulator-restart")[0]
-    assert (restart["format"], restart["simulators"], restart["failure"]) == (7, [1], "outage")
+    assert (restart["format"], restart["simulators"], restart["failure"]) == (8, [1], "outage")
     assert len(run.events(0, "started")) == 1
-    assert "SimulatorRaised" in run.card()["noticeKinds"]
+    assert {"SimulatorRaised", "SimulatorsShareServer"} & {*run.card()["noticeKinds"]} == {"SimulatorRaised"}
 
 
 def test_evaluations_on_the_trainings_servers_are_told(live_run, make_worlds):
@@ -51,6 +51,7 @@ def test_evaluations_on_the_trainings_servers_are_told(live_run, make_worlds):
     run = live_run(make_run("shared", "fragile:Client", worlds))
     run.until(lambda: (run.directory / "plan.json").exists(), "it has a plan")
     run.until(lambda: "EvaluationBelowTraining" in run.status(0).get("noticeKinds", ()), "the score is told", 400)
+    run.until(lambda: "SimulatorsShareServer" in run.status(0).get("noticeKinds", ()), "so is the server")
     shared = [text for text in run.status(0)["notices"] if "127.0.0.1" in text]
     assert ["spec.evaluation.servers" in text for text in shared] == [True]
     assert run.stop() == 130

@@ -89,7 +89,7 @@ def test_a_failed_simulator_is_restarted_alone_with_its_settings_and_its_episode
     for _ in range(5):
         step = simulators.step(repeat_cues(step.observations))
     assert [each.return_ for each in simulators.pop_episodes() if each.simulator == 1] == [5]
-    [(name, _, failure)] = simulators.restarts
+    [(name, _, failure, *_)] = simulators.restarts
     assert (name, failure.kind, CAUSES[fault] in failure.cause) == ("simulator 1", fault, True)
     assert ("fragile.py" in failure.traceback) == (fault in ("exception", "outage"))
 
@@ -129,13 +129,9 @@ def test_a_simulator_that_never_works_ends_with_its_cause(start, tmp_path, caplo
 @pytest.mark.parametrize(
     ("kind", "steps", "episodes", "is_tolerated"),
     [
-        ("signal", HEALTHY_STEPS, 0, True),
-        ("outage", 20, 1, True),
-        ("timeout", 20, 0, False),
-        ("exception", 20, 1, True),
-        ("exception", 10 * HEALTHY_STEPS, 0, False),
-        ("bug", HEALTHY_STEPS, 1, True),
-        ("bug", 20, 2, False),
+        *((kind, HEALTHY_STEPS, 0, True) for kind in CAUSES),
+        *((kind, 20, 1, True) for kind in CAUSES),
+        *((kind, steps, 0, False) for kind in CAUSES for steps in (0, 20)),
     ],
 )
 def test_the_rate_of_restarts_is_limited_by_the_progress_between_them(kind, steps, episodes, is_tolerated):
@@ -146,7 +142,17 @@ def test_the_rate_of_restarts_is_limited_by_the_progress_between_them(kind, step
         for step in range(steps):
             budget.add_step(ends_episode=step < episodes)
     assert (len(delays) == 30) == is_tolerated
-    assert (max(delays) > 1) == (not is_tolerated and kind != "bug")
+    assert (max(delays) > 1) == (not steps)
+
+
+@pytest.mark.parametrize(("kind", "restarts"), [("exception", 10), ("outage", 30), ("signal", 30)])
+def test_an_exception_at_the_end_of_every_long_episode_is_not_tolerated_for_ever(kind, restarts):
+    budget, delays = RestartBudget(10), []
+    for _ in range(30):
+        for _ in range(HEALTHY_STEPS + 50):
+            budget.add_step(ends_episode=False)
+        delays.append(budget.add_failure(kind))
+    assert delays.count(0.0) == restarts
 
 
 @pytest.mark.parametrize("has_processes", [False, pytest.param(True, marks=pytest.mark.slow)])

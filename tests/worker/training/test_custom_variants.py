@@ -168,7 +168,7 @@ def test_a_torch_error_is_reported_with_the_line_of_user_code(train) -> None:
         def update(self, progress: float) -> Any:
             return self.model(torch.rand(8, 2))
 
-    with pytest.raises(SimulatorError, match=r"RuntimeError: .*mat1 and mat2 .* \(\S*test_custom_variants.py:\d+\)$"):
+    with pytest.raises(SimulatorError, match=r"RuntimeError: .*mat1 and mat2 .* \(\S*test_custom_variants.py:\d+\);"):
         train(Misshapen)
 
 

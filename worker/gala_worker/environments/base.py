@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import gymnasium
 import numpy as np
@@ -76,6 +76,20 @@ class Episode:
     """The finite numbers that `environment.infoKeys`, `infoSums` and `infoMeans` name, if it had them (`infos`)."""
     simulator: int | None = field(default=None, compare=False, repr=False)
     """The index of the simulator or game that played it; None for a custom trainer's."""
+    is_failed: bool = field(default=False, repr=False)
+    """Whether a failure of the simulator ended it, under `spec.supervision.failurePenalty`."""
+
+
+class FinishedStep(NamedTuple):
+    """The result of one row's step."""
+
+    reward: float
+    terminated: bool
+    truncated: bool
+    observation: Any
+    is_converted: bool
+    """Whether the observation is a policy's row. Otherwise it is in the environment's space."""
+    episode: Episode | None
 
 
 class Simulators(Protocol):
@@ -184,6 +198,14 @@ class EpisodeLog:
             self._finished.append(Episode(return_, steps, success, info, i))
         self._returns[rows] = 0.0
         self._steps[rows] = self._first_count
+
+    def preview(self, row: int, reward: float) -> tuple[float, int]:
+        """Return the return and the steps that a row's episode has after one more step."""
+        return float(self._returns[row] + reward), int(self._steps[row]) + 1
+
+    def peek(self) -> list[Episode]:
+        """Return what `pop` would, and keep it."""
+        return self._finished
 
     def pop(self) -> list[Episode]:
         """Return the episodes that ended since the last call."""

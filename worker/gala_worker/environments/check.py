@@ -27,10 +27,9 @@ from gala_worker.environments.atari.atari_ids import is_atari
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.creation.registry import (
-    DENSE_INDEX,
     has_vector_entry,
     prepare_start_method,
-    takes_dense_index,
+    with_task,
 )
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
@@ -63,9 +62,7 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
         return
     if rank and not is_atari(spec.environment.id):
         seed_global_rngs(spec.seed)  # the user's module may draw numbers when it is imported
-        if takes_dense_index(spec.environment):
-            own = spec.environment.with_kwargs(**{DENSE_INDEX: rank * spec.environment.simulators})
-            spec = spec.model_copy(update={"environment": own})
+        spec = with_task(spec, rank * spec.environment.simulators)
     check_environment(spec.environment, spec.seed)
     if spec.evaluation.kwargs:
         try:

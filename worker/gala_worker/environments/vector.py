@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -23,7 +23,7 @@ from gymnasium.vector import VectorEnv
 from gala.errors import SimulatorError
 from gala.spec import Environment
 from gala_worker.environments.attributes import call_instances, iter_layers, set_instances
-from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition
+from gala_worker.environments.base import Episode, EpisodeLog, FinishedStep, Flags, Observations, Transition
 from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
 from gala_worker.environments.creation.native import NativeEnv
@@ -124,6 +124,23 @@ class VectorSimulators:
         self._none: Flags = np.zeros(num, np.bool_)
         self._all: Flags = np.ones(num, np.bool_)
         self._resetting = self._none
+        self._journal: Callable[[int, FinishedStep | None], None] | None = None
+
+    def keep_journal(self, add: Callable[[int, FinishedStep | None], None]) -> None:
+        """Pass on each row's step or reset after which `step` calls the user's code again; see `pool.journal`."""
+
+        def on_result(row: int, result: Any) -> None:
+            if result is None:
+                return add(row, None)
+            (observation, reward, terminated, truncated, info), episode = result, None
+            if terminated or truncated:
+                numbers = self._split_success(dict(info.get(NUMBERS_KEY, ())))
+                episode = Episode(*self._log.preview(row, reward), *numbers, row)
+            return add(row, FinishedStep(reward, terminated, truncated, observation, False, episode))
+
+        self._journal = add
+        if isinstance(self._env, SerialVectorEnv):
+            self._env.on_result = on_result
 
     def _make_adapter(self, env: VectorEnv[Any, Any, Any], conventions: int, seed: int) -> SpaceAdapter:
         spaces = env.single_observation_space, env.single_action_space
@@ -163,6 +180,11 @@ class VectorSimulators:
             return step
         terminated, truncated, rows = step.terminated.copy(), step.truncated.copy(), step.observations
         final = rows[upload(np.flatnonzero(truncated), device) if (device := find_device(rows)) else truncated]
+        if self._journal is not None:
+            ended, last = {each.simulator: each for each in self._log.peek()}, step.last_observations or {}
+            for row in np.flatnonzero(step.valid).tolist():
+                result = step.rewards[row], terminated[row], truncated[row], last.get(row, rows[row])
+                self._journal(row, FinishedStep(*result, True, ended.pop(row // self.num_agents, None)))
         first = self._step_once(actions).observations
         flags = terminated, truncated, step.valid, self._all
         return Transition(first, step.rewards, *flags, True, final, last_observations=step.last_observations)
@@ -314,6 +336,9 @@ class VectorSimulators:
         numbers = dict(pairs) if pairs else {}
         if self._unseen_keys:
             self._report_unseen_keys(numbers)
+        return self._split_success(numbers)
+
+    def _split_success(self, numbers: dict[str, float]) -> tuple[bool | None, dict[str, float]]:
         success, other = (
             numbers.get(key) if key in self._info_keys else numbers.pop(key, None) for key in SUCCESS_KEYS
         )

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import math
-import os
 import queue
 import threading
 import time
@@ -23,14 +21,13 @@ import torch
 from torch import Tensor
 
 from gala.errors import GalaError, RunError, describe_exception
-from gala.processes import descendants
 from gala.spec import RunSpec
+from gala_worker.environments.creation import connections
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult
 from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, make_evaluator
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess
-from gala_worker.evaluation.progress import ProgressCallback
 from gala_worker.flat import Schema
 from gala_worker.system import debugging
 from gala_worker.system.seeding import disable_global_seeding
@@ -41,9 +38,6 @@ CLOSE_SECONDS: Final = 3.0
 """Time for the child process to close its simulator before it is killed."""
 FREE_SECONDS: Final = 30.0
 """Evaluation time that a learner always has, so that short runs keep all of their evaluations."""
-SERVER_CHECK_SECONDS: Final = 1.0
-HTTPS_PORT: Final = 443
-"""Its servers, such as a model hub, are made for many clients."""
 
 
 class BackgroundEvaluator:
@@ -180,36 +174,12 @@ class BackgroundEvaluator:
             evaluate = self._evaluator.evaluate
         else:
             self._check_schema(self._process.start(self._stop))
-            evaluate = partial(self._process.evaluate, vector, on_progress=self._watch_servers())
+            evaluate = partial(self._process.evaluate, vector)
         for mode in evaluation_modes(self._spec):
             result = evaluate(mode=mode, seed=self._seed, stop=self._stop)
             self._has_succeeded = True
+            connections.add_servers(result.servers)
             self._on_result(result, global_steps, vector)
-
-    def _watch_servers(self) -> ProgressCallback | None:
-        """Return a callback that looks for a server in common with the training, during the first evaluation."""
-        process, spec = self._process, self._spec
-        if process is None or self._has_succeeded or spec.trainer or spec.evaluation.servers is not None:
-            return None
-        due = 0.0
-
-        def look(progress: object) -> None:
-            nonlocal due
-            if time.monotonic() < due:
-                return
-            own = process.list_processes()
-            used = {server for server in descendants.list_servers(own) if server[1] != HTTPS_PORT}
-            others = set(descendants.list_tree(os.getpid())).difference(own) if used else ()
-            shared = used & descendants.list_servers(others)
-            due = math.inf if shared else time.monotonic() + SERVER_CHECK_SECONDS
-            if shared:
-                self._on_notice(
-                    "periodic evaluations are connected to {}:{}, as the training is; unless each client has its own "
-                    "world there, they spoil each other's episodes and scores; set spec.evaluation.servers to the "
-                    "number of further servers, or to 0".format(*min(shared))
-                )
-
-        return look
 
     def _check_schema(self, schema: Schema) -> None:
         if schema.hash != self._schema_hash:

@@ -19,7 +19,7 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
-from gala_worker.environments.creation import readiness
+from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation import batch_dependence
@@ -80,18 +80,21 @@ class EvaluationResult:
     """The tasks that have not played all their episodes, each with its last error."""
     seconds_in_turn: float = field(default=0.0, compare=False)
     """The time that it took, if `spec.evaluation.parallel` could have shortened it."""
+    servers: Mapping[str, bool] = field(default_factory=connections.list_servers, compare=False)
 
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
         """Return the result of these episodes."""
         played = [outcome for outcome in outcomes if isinstance(outcome, PlayedEpisode)]
+        failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode) and not each.is_scored)
+        interrupted = sum(each.earned is not None for each in failures)
         return cls(
             environment_id=environment_id,
             mode=mode,
             returns=tuple(each.episode.return_ for each in played),
             episode_steps=tuple(each.episode.steps for each in played),
-            info_summary=summarise_info(each.episode for each in played),
-            failures=tuple(outcome for outcome in outcomes if isinstance(outcome, FailedEpisode)),
+            info_summary=summarise_info((each.episode for each in played), interrupted),
+            failures=failures,
             cut_episodes=sum(each.is_cut for each in played),
             stuck_episodes=sum(each.is_stuck for each in played),
         )
@@ -135,6 +138,8 @@ class EvaluationResult:
             document["failedEpisodes"] = len(self.failures)
             listed = self.failures[:MAX_LISTED_FAILURES]
             document["failures"] = [{"seed": failure.seed, "error": failure.error} for failure in listed]
+        if earned := [each.earned for each in self.failures if each.earned is not None]:
+            document |= {"interruptedEpisodes": len(earned), "interruptedReturn": number(float(np.mean(earned)))}
         if cut := self.cut_episodes + self.stuck_episodes:
             document["cutEpisodes"] = cut
         return document

@@ -26,7 +26,7 @@ from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
-from gala_worker.environments import Simulators
+from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.creation.registry import has_vector_entry, takes_dense_index
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.pool.remote import RemoteSimulator
@@ -173,6 +173,8 @@ class Player(Evaluator):
             self._width = self._local.scene_size if self._is_scene else 1 if tasks else num
             """The simulators that step together."""
             self._has_batches = self._width > 1 or getattr(simulators, "num_agents", 1) > 1
+            if spec.supervision and spec.environment.num_processes and not self._has_batches:
+                self._scheduler.penalty = spec.supervision.failure_penalty
             self.policy = make_evaluation_policy(spec, simulators)
             self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
@@ -237,6 +239,8 @@ class Player(Evaluator):
             def report(update: EvaluationProgress) -> None:
                 nonlocal progress, last
                 self._scheduler.check_stop()
+                if is_single:
+                    row.unfinished = _continue_episode(row.unfinished, last, update)
                 row.has_started, progress, last = True, progress.advance(last, update), update
                 if on_progress is not None:
                     on_progress(progress)
@@ -295,6 +299,13 @@ class Player(Evaluator):
         for slot in self._remote:
             slot.close()
         self._local.stop()
+
+
+def _continue_episode(episode: Episode | None, before: EvaluationProgress, after: EvaluationProgress) -> Episode | None:
+    """Return a single simulator's episode after a step or a reset; None if it has ended, so that a reset follows."""
+    earned, steps = (episode.return_, episode.steps) if episode else (0.0, 0)
+    is_over = after.ended > before.ended
+    return None if is_over else Episode(earned + after.score - before.score, steps + after.steps - before.steps)
 
 
 def _list_tasks(spec: RunSpec, servers: int | None) -> range:

@@ -34,6 +34,10 @@ class FailedEpisode(NamedTuple):
     has_stepped: bool = True
     """False if the simulator could not be made or reset."""
     row: int = 0
+    earned: float | None = None
+    """Its return so far, if it is known to have failed in a step."""
+    is_scored: bool = False
+    """Whether it is also a `PlayedEpisode`, which ends with `spec.supervision.failurePenalty`."""
 
 
 class Attempt(NamedTuple):
@@ -71,18 +75,22 @@ def require_score(outcomes: Sequence[Outcome]) -> None:
         )
 
 
-def summarise_info(episodes: Iterable[Episode]) -> dict[str, Any]:
-    """Return `successRate` and `info` as JSON. Each mean is over the episodes that report the value, if any do."""
+def summarise_info(episodes: Iterable[Episode], interrupted: int = 0) -> dict[str, Any]:
+    """Return `successRate` and `info` as JSON. Each mean is over the episodes that report the value, if any do.
+
+    Episodes that a failure has ended or `interrupted` are no successes.
+    """
     successes: list[bool] = []
     values: dict[str, list[float]] = defaultdict(list)
     for episode in episodes:
+        interrupted += episode.is_failed
         if episode.success is not None:
             successes.append(episode.success)
         for key, value in episode.info.items():
             values[key].append(value)
     summary: dict[str, Any] = {}
     if successes:
-        summary[worker_status.SUCCESS_RATE] = sum(successes) / len(successes)
+        summary[worker_status.SUCCESS_RATE] = sum(successes) / (len(successes) + interrupted)
     if values:
         summary[worker_status.INFO] = {key: number(sum(each) / len(each)) for key, each in values.items()}
     return summary

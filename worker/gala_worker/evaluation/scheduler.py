@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from gala.spec import RunSpec
-from gala_worker.environments import Simulators
+from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.creation import readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationInterrupted
@@ -58,6 +58,8 @@ class Row:
     """Whether the present attempt has reset its simulator."""
     error: str = ""
     """That of the last attempt."""
+    unfinished: Episode | None = None
+    """The attempt's episode so far, while a single simulator is in one."""
     is_given_up: bool = False
 
     @property
@@ -87,6 +89,8 @@ class Scheduler:
 
     def __init__(self, spec: RunSpec, slots: Sequence[Slot], occasion: Occasion) -> None:
         self._spec, self._slots, self._occasion = spec, slots, occasion
+        self.penalty: float | None = None
+        """`spec.supervision.failurePenalty`, where it applies."""
         self._answered: set[int | None] = set()
         self._lost: dict[int | None, str] = {}
         """The tasks that have been waited for in vain, with their errors."""
@@ -127,7 +131,7 @@ class Scheduler:
             return readiness.wait_until_ready(self._spec.environment.id, try_some, try_some)
 
     def run(
-        self, rows: Sequence[Row], play: Play, stop: threading.Event | None, on_failure: Callable[[FailedEpisode], None]
+        self, rows: Sequence[Row], play: Play, stop: threading.Event | None, on_failure: Callable[[Outcome], None]
     ) -> None:
         """Play the rows until each is complete or has been given up.
 
@@ -185,6 +189,7 @@ class Scheduler:
             is_retry = bool(row.outcomes) and isinstance(row.outcomes[-1], FailedEpisode)
             seed = next(lane.retry_seeds) if is_retry else row.seed
             row.has_started, row.error, is_timeout, is_outage = False, "", False, False
+            row.unfinished = None
             try:
                 self._play(slot, row, seed)
             except EvaluationInterrupted:
@@ -215,7 +220,15 @@ class Scheduler:
                 self._count_failure(lane, row, seed, is_timeout=is_timeout)
 
     def _count_failure(self, lane: _Lane, row: Row, seed: int, *, is_timeout: bool) -> None:
-        row.outcomes.append(failure := FailedEpisode(seed, row.error, row.has_started, row.index))
+        episode = row.unfinished
+        failure = FailedEpisode(seed, row.error, row.has_started, row.index, episode.return_ if episode else None)
+        if episode and self.penalty is not None:
+            ended = Episode(episode.return_ - self.penalty, episode.steps + 1, is_failed=True)
+            for outcome in (PlayedEpisode(ended, row=row.index), failure._replace(is_scored=True)):
+                row.outcomes.append(outcome)
+                self._on_failure(outcome)
+            return
+        row.outcomes.append(failure)
         self._on_failure(failure)
         lane.failures, lane.timeouts = lane.failures + 1, lane.timeouts + is_timeout
         is_spent = lane.failures >= MAX_FAILURES_IN_A_ROW or lane.timeouts >= MAX_TIMEOUTS_IN_A_ROW

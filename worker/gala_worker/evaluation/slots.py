@@ -11,7 +11,7 @@ from gala.spec import RunSpec, Supervision
 from gala.spec.environment import MAX_DEFAULT_PROCESSES
 from gala_worker.environments import Simulators
 from gala_worker.environments.creation.readiness import is_outage
-from gala_worker.environments.creation.registry import DENSE_INDEX, find_evaluation_index, list_offered
+from gala_worker.environments.creation.registry import find_evaluation_index, list_offered, takes_dense_index, with_task
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
@@ -37,7 +37,7 @@ class LocalSlot:
             self.stop()
             spec, size = self._spec, batch_size or num
             if task is not None:
-                spec = spec.model_copy(update={"environment": spec.environment.with_kwargs(**{DENSE_INDEX: task})})
+                spec = with_task(spec, task)
             self._simulators = make_evaluation_simulators(spec, num, batch_size=size)
             self._opened = task, size if is_batched(self._simulators) else num
         return self._simulators
@@ -86,10 +86,10 @@ def make_remote_slots(spec: RunSpec, most: int) -> list[RemoteSimulator]:
         return []
     step_seconds = (spec.supervision or Supervision()).step_timeout_seconds or TIMEOUT_SECONDS
     limits = Limits(step_seconds=step_seconds, start_seconds=find_start_seconds(spec), max_restarts=0, waits=False)
-    offered, first, raw = list_offered(environment), find_evaluation_index(environment), spec.policy.raw_observations
+    offered, first = list_offered(environment), find_evaluation_index(environment)
     # With one `simulator_seed`, instances of the same task might all play the same episodes.
-    stride = "simulator_seed" in offered and DENSE_INDEX not in offered
+    stride = "simulator_seed" in offered and not takes_dense_index(environment)
     return [
-        RemoteSimulator(environment, limits, seed=spec.seed + n * stride, index=first + n, raw=bool(raw))
+        RemoteSimulator(spec, limits, seed=spec.seed + n * stride, index=first + n)
         for n in range(min(num, most, EVALUATION_INDICES if "simulator_index" in offered else most))
     ]

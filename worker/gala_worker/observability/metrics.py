@@ -27,10 +27,11 @@ import numpy as np
 import torch
 
 from gala import names
-from gala.formats import worker_status
+from gala.formats import simulator_restarts, worker_status
 from gala.formats.complaints import CONTINUES
 from gala.formats.notices import EVENT_KIND, Notice, read_event
 from gala.support import safe_json
+from gala_worker.observability import servers
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
 
@@ -58,8 +59,9 @@ NOTICE_KIND_FORMAT: Final = 5
 LAST_EPISODES_FORMAT: Final = 6
 """The `format` of a record that has `lastEpisodes`. It may also have the keys of formats 2 to 4."""
 RESTART_EVENT: Final = "simulator-restart"
-RESTART_FORMAT: Final = 7
-"""The `format` of that event."""
+FAILURES_FORMAT: Final = 8
+"""The `format` of that event, of `server` events, and of a record that has one of `FAILURE_KEYS`."""
+FAILURE_KEYS: Final = frozenset({simulator_restarts.KEY, "interruptedEpisodes"})
 
 
 class MetricsWriter:
@@ -158,8 +160,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
-        elif record.get("event") == RESTART_EVENT:
-            stamped["format"] = RESTART_FORMAT
+        elif record.get("event") in (RESTART_EVENT, servers.EVENT) or not FAILURE_KEYS.isdisjoint(record):
+            stamped["format"] = FAILURES_FORMAT
         elif "lastEpisodes" in record:
             stamped["format"] = LAST_EPISODES_FORMAT
         elif not PPO_KEYS.isdisjoint(record):
@@ -264,17 +266,25 @@ class _GuardedSink:
                 log.debug("closing the %s: %s", self._name, error)
 
 
-def read_notices(path: Path) -> list[Notice]:
-    """Return the notices in a metrics.jsonl since the learner's last start; none if the file is unreadable."""
-    notices: list[Notice] = []
-    incarnation = None
+def read_records(path: Path, kind: str) -> Iterator[dict[str, Any]]:
+    """Yield the records of one kind in a metrics.jsonl; none if the file is unreadable."""
+    word = json.dumps(kind).encode()
     with contextlib.suppress(OSError), path.open("rb") as file:
-        for record in (safe_json.json_object(line) or {} for line in file if b'"event"' in line):
-            if record.get("incarnation", incarnation) != incarnation:
-                notices, incarnation = [], record["incarnation"]
-            if notice := read_event(record):
-                notices.append(notice)
-    return notices
+        records = (safe_json.json_object(line) or {} for line in file if word in line)
+        yield from (record for record in records if record.get("kind") == kind)
+
+
+def read_notices(path: Path) -> list[Notice]:
+    """Return the notices in a metrics.jsonl. Of a finished run that trained on, only those since then."""
+    notices: list[Notice] = []
+    finished, outdated = 0, 0
+    for record in read_records(path, "event"):
+        notices += filter(None, [read_event(record)])
+        if record.get("event") == "finished":
+            finished = len(notices)
+        elif record.get("event") == "started":
+            outdated = finished
+    return notices[outdated:]
 
 
 def to_json(value: Any) -> Any:

@@ -7,12 +7,17 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
+from gala import names
 from gala.formats import worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
+from gala.formats.simulator_restarts import RISE_KIND, RestartTally, describe_rise
 from gala.plan import RunPlan
+from gala.run_folder.rundir import read_last_train_record
 from gala_worker.config import WorkerConfig
+from gala_worker.environments.creation import connections
+from gala_worker.observability import servers
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, StallWatch, exit_on_hang
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
@@ -20,6 +25,12 @@ from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system import debugging
 from gala_worker.system.loop_thread import LoopThread
+
+MAX_SERVERS: Final = 1024
+TALLY_GROWTH: Final = 1.1
+"""The growth of the episodes after which the share of cut ones is checked again."""
+MIN_RISE_ERRORS: Final = 3.5
+"""More than at the end of the run, since every learner checks many times."""
 
 
 class Monitor:
@@ -47,6 +58,9 @@ class Monitor:
             num_acting=plan.num_acting,
             num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
+        self.telemetry.tally = RestartTally.read(read_last_train_record(config.learner_dir / names.METRICS_FILE))
+        self._tallies: list[RestartTally] = []
+        self._servers: set[str] = set()
         # Waiting for peers because of the staleness bound is not a hang.
         hung_seconds = HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds
         self.heartbeat = LearnerHeartbeat(math.inf if debugging.is_active() else hung_seconds)
@@ -72,6 +86,18 @@ class Monitor:
                 yield
             finally:
                 loop.run(self.server.stop(), timeout_seconds=5.0)
+
+    def check_simulators(self) -> None:
+        """Record their new servers, and give the notices on shared ones and on a rising share of cut episodes."""
+        for server, is_shared in connections.list_servers().items():
+            if server not in self._servers and len(self._servers) < MAX_SERVERS:
+                self._servers.add(server)
+                self.metrics.event(servers.EVENT, address=server)
+            if is_shared:
+                self.notices.add(servers.describe_shared(server), kind=servers.KIND)
+        if not self._tallies or self.telemetry.tally.episodes > TALLY_GROWTH * self._tallies[-1].episodes:
+            self._tallies.append(self.telemetry.tally)
+            self.notices.add(describe_rise([self._tallies], MIN_RISE_ERRORS), kind=RISE_KIND)
 
     def status(self) -> dict[str, Any]:
         """Return the body of /status. Runs on the asyncio thread."""

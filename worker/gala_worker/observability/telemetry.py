@@ -18,6 +18,7 @@ from gala.formats import worker_status
 from gala.formats.complaints import write_complaints
 from gala.formats.mode import Mode
 from gala.formats.notices import Notice, write_notices
+from gala.formats.simulator_restarts import RestartTally
 from gala.formats.worker_status import FinishRequest, Score, Start, TimeShares
 from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
@@ -123,6 +124,9 @@ class Telemetry:
         self.mode: Mode | None = None
         self.simulator_restarts, self.last_simulator_failure = 0, ""
         """The number of simulator restarts since this process started, and the cause of the last."""
+        self.tally = RestartTally()
+        self._cut_after: deque[int] = deque(maxlen=100 * EPISODES_IN_MEAN)
+        """For each of the last episodes that were cut off, the number of those that had ended."""
         self.notices: tuple[Notice, ...] = ()
         """Set by `Notices`."""
 
@@ -133,8 +137,20 @@ class Telemetry:
             if update.update_norm is not None:
                 self._update_norm = update.update_norm
         counters.episodes += len(episodes)
+        if episodes:
+            self.tally = self.tally._replace(ended_episodes=self.tally.ended_episodes + len(episodes))
         self.window.extend(episodes, counters.returns)
         self._ended_at.extend([counters.global_steps] * len(episodes))
+
+    def on_restart(self, cause: str, cut_episodes: int) -> None:
+        """Count the restart of a simulator's process."""
+        self.simulator_restarts, self.last_simulator_failure = self.simulator_restarts + 1, cause
+        self.tally = RestartTally.total([self.tally, RestartTally(1, cut_episodes)])
+        self._cut_after.extend([self.tally.ended_episodes] * cut_episodes)
+
+    def _summarise_info(self) -> dict[str, Any]:
+        first = self.tally.ended_episodes - len(episodes := self.window.episodes)
+        return summarise_info(episodes, sum(ended >= first for ended in self._cut_after))
 
     def set_complaint(self, kind: str, message: str) -> None:
         """Show `message` in /status in place of the last of its kind. An empty one ends the complaint. Thread-safe."""
@@ -173,7 +189,7 @@ class Telemetry:
             "sentBytesPerSecond": round(self._traffic.value or 0) if self._sent_total else None,
             worker_status.MEAN_RETURN: _mean(returns),
             "recentReturns": [[steps, number(value)] for steps, value in recent],
-            **summarise_info(self.window.episodes),
+            **self._summarise_info(),
             "episodes": counters.episodes,
             worker_status.STALENESS_UPDATES: stats.staleness_updates,
             "stalenessMaxUpdates": stats.staleness_max_updates,
@@ -238,7 +254,8 @@ class Telemetry:
             "episodes": counters.episodes,
             # A custom trainer reports only returns.
             "meanEpisodeSteps": _mean([episode.steps for episode in self.window.episodes if episode.steps > 0]),
-            **summarise_info(self.window.episodes),
+            **self._summarise_info(),
+            **self.tally.to_json(),
             "updateNorm": self._update_norm,
             "parameterNorm": float(parameters.norm()),
             "cpuSeconds": time.process_time(),

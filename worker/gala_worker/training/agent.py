@@ -27,7 +27,7 @@ from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, is_atari, make_simulators
 from gala_worker.environments.creation.normalisers import report_normalisers
-from gala_worker.environments.creation.registry import list_indices
+from gala_worker.environments.creation.registry import list_indices, list_offered
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
@@ -42,6 +42,7 @@ from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
 from gala_worker.system import debugging
 from gala_worker.system.device import choose_compute_type, choose_threads
+from gala_worker.system.seeding import seed_global_rngs
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.fresh_policy import Blueprint
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
@@ -73,9 +74,13 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), bool(spec.policy.raw_observations)
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
     options |= {"resets_at_once": ALGORITHMS[spec.algorithm].update == "PPO", "keeps_last": _shows_transitions(spec)}
+    if watch and not is_atari(environment.id) and (starts := watch.count_earlier_starts()):
+        seed_global_rngs(seed)  # the user's module may draw numbers when it is imported
+        if "simulator_seed" in list_offered(environment):  # its engine would play the same levels again
+            options["seed"] = int(np.random.SeedSequence(seed, spawn_key=(starts,)).generate_state(1)[0] >> 2)
     if environment.num_processes and not is_native_atari(environment):
         options |= {"on_wait": watch.on_wait, "on_restart": watch.on_restart} if watch else {}
-        return PooledSimulators(environment, choose_limits(spec), **options)
+        return PooledSimulators(environment, choose_limits(spec), import_seed=seed, **options)
     return make_simulators(environment, num, threads=threads, **options)
 
 

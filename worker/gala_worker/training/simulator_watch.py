@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
+from gala import names
 from gala.formats import worker_status
 from gala.formats.complaints import SIMULATOR_NOT_READY, write_complaints
 from gala.plan import RunPlan
@@ -15,9 +16,9 @@ from gala.spec import RunSpec, Supervision
 from gala.spec.supervision import DEFAULT_START_SECONDS
 from gala_worker.config import WorkerConfig
 from gala_worker.environments.pool.process import Limits
-from gala_worker.environments.pool.supervisor import Restart
+from gala_worker.environments.pool.simulators import Restart
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat
-from gala_worker.observability.metrics import RESTART_EVENT
+from gala_worker.observability.metrics import RESTART_EVENT, read_records
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.server import StatusServer
 from gala_worker.rollout import RolloutInterrupted
@@ -40,6 +41,7 @@ def choose_limits(spec: RunSpec) -> Limits:
         step_seconds=given.step_timeout_seconds or HUNG_SECONDS + spec.gossip.peer_timeout_seconds,
         start_seconds=given.start_timeout_seconds or DEFAULT_START_SECONDS,
         max_restarts=given.max_restarts,
+        penalty=given.failure_penalty,
     )
 
 
@@ -60,6 +62,11 @@ class SimulatorWatch:
         with ExitStack() as self._early_server:
             yield
         self._early_server, self._awaited = None, ""
+
+    def count_earlier_starts(self) -> int:
+        """Return how often this learner has begun to train before, as far as its folder shows."""
+        events = read_records(self._config.learner_dir / names.METRICS_FILE, "event")
+        return sum(event.get("event") == "started" for event in events)
 
     def attach(self, monitor: Monitor) -> None:
         """Report to the learner's monitor from now on."""
@@ -92,17 +99,25 @@ class SimulatorWatch:
             return
         failure, telemetry = restart.failure, monitor.telemetry
         sentence = f"{restart.name} {failure.cause}"
-        telemetry.simulator_restarts, telemetry.last_simulator_failure = telemetry.simulator_restarts + 1, sentence
-        log.info("%s; restart %d", sentence, telemetry.simulator_restarts)
+        telemetry.on_restart(sentence, restart.cut_episodes)
+        lists = {"not repeated": restart.omitted, "repeated": restart.repeated}
+        calls = "".join(f"; calls {label}: {', '.join(texts)}" for label, texts in lists.items() if texts)
+        log.info("%s; restart %d%s", sentence, telemetry.simulator_restarts, calls)
         details: dict[str, Any] = {"simulators": list(restart.simulators), "failure": failure.kind, "text": sentence}
+        details |= {"cutEpisodes": restart.cut_episodes, "repeated": restart.repeated, "notRepeated": restart.omitted}
         if failure.traceback and failure.traceback not in self._tracebacks and len(self._tracebacks) < MAX_TRACEBACKS:
             self._tracebacks.add(failure.traceback)
             details["traceback"] = failure.traceback
         monitor.metrics.event(RESTART_EVENT, **details)
+        cut = "; its episode counts in no score" if restart.cut_episodes else ""
         monitor.notices.add(
-            f"{sentence}, and is restarted alone; its episode counts in no score; see the learner's log",
+            f"{sentence}, and is restarted alone{cut}; see the learner's log",
             kind=NOTICE_KINDS.get(failure.kind, RAISED),
         )
+        if restart.has_undeclared_calls:
+            monitor.notices.add(
+                f"{restart.name} was restarted after a callback's calls{calls}", kind="CallsAfterRestart"
+            )
 
     def _serve(self, stack: ExitStack) -> None:
         config, self._is_serving = self._config, True

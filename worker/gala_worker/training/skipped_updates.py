@@ -15,6 +15,7 @@ from typing import Final
 from gala import names
 from gala.errors import SimulatorError
 from gala.plan import LearnerPlan
+from gala.processes.restarts import REFUSAL
 from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import Counters
@@ -82,16 +83,17 @@ class SkippedUpdates:
         self._advice = f"{bad_data}; let it return finite numbers of moderate size" if bad_data else OVERFLOW_ADVICE
         limit = MAX_FIRST_SKIPS if bad_data and self._consecutive == counters.updates else MAX_CONSECUTIVE_SKIPS
         if (self._must_learn or bad_data) and self._consecutive >= limit:
-            raise self._error(f"the last {limit} {self._unit}s were all skipped")
+            raise self._error(f"the last {limit} {self._unit}s were all skipped", limit == MAX_FIRST_SKIPS)
 
     def check_end(self, counters: Counters) -> None:
         """Raise SimulatorError if most updates of the completed run were skipped, so that it does not seem trained."""
         if counters.skipped_updates > MAX_SKIPPED_SHARE * counters.updates:
-            raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped")
+            raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped", True)
 
-    def _error(self, skips: str) -> SimulatorError:
+    def _error(self, skips: str, is_final: bool) -> SimulatorError:
         return SimulatorError(
             f"spec.environment.id: nothing can be learned from {self._environment_id} because {skips}: {self._advice}"
+            + REFUSAL * is_final
         )
 
     def _report(self, cause: str, counters: Counters) -> None:

@@ -2620,6 +2620,13 @@ spec:
                     default: 10
                     minimum: 0
                     maximum: 1000000
+                  failurePenalty:
+                    description: 'For engines that the agent can crash: a step in which a worker process fails ends its episode
+                      with minus this reward, in training and in evaluations. Unset = the episode is cut off, and counts in
+                      no score.'
+                    type: number
+                    minimum: 0
+                    maximum: 1000000000.0
               checkpoint:
                 description: Checkpoint schedule and storage.
                 type: object

@@ -28,7 +28,7 @@ const LEARNER_FIGURES = ["Steps", "Steps/s", "Sent", "Own return"];
 const LEARNER_COLUMNS = [["Learner"], ["Condition"], ...LEARNER_FIGURES.map((heading) => [heading, "number"])];
 const EDGE_NAMES = { used: "edge in use", bypass: "bypass", planned: "planned edge" };
 
-function showFigures(run) {
+function showFigures(run, history) {
   const tile = (label, value, unit, ...more) =>
     html(
       "div",
@@ -46,6 +46,8 @@ function showFigures(run) {
     run.score == null
       ? tile("Speed", whole(run.steps_per_second), `steps/s${sent}`)
       : tile("Final score", score(run.score), run.sampled_score == null ? "" : `greedy, ${score(run.sampled_score)} sampled`),
+    history?.simulator_restarts > 0 &&
+      tile("Episodes cut off", `${(100 * history.cut_share).toFixed(1)}%`, plural(history.simulator_restarts, "simulator restart")),
     tile(
       "Time",
       duration(run.seconds),
@@ -233,7 +235,7 @@ export function showRun(readings, route) {
         chip(row.state),
         html("p", null, `${row.algorithm} · ${row.environment}`),
       ),
-      showFigures(row),
+      showFigures(row, history),
     ),
     html(
       "div",

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from gala.errors import SimulatorError, describe_exception
+from gala_worker.environments.creation import connections
 
 FIELD: Final = "spec.supervision.startTimeoutSeconds"
 MAX_DELAY_SECONDS: Final = 5.0
@@ -44,7 +45,7 @@ def is_outage(error: BaseException | None) -> bool:
     grpc = sys.modules.get("grpc")
     seen: list[BaseException] = []
     while error is not None and error not in seen:
-        if isinstance(error, ConnectionError | TimeoutError | socket.gaierror):
+        if isinstance(error, ConnectionError | TimeoutError | socket.gaierror) or connections.is_blamed(error):
             return True
         if isinstance(error, OSError) and error.errno in _UNREACHABLE:
             return True

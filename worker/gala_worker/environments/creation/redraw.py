@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 import numpy as np
 
 from gala.errors import GalaError, describe_exception
+from gala_worker.environments.creation.connections import ConnectionWatch
 from gala_worker.environments.creation.readiness import wait_until_ready
 from gala_worker.system.seeding import seed_global_rngs
 
@@ -34,6 +35,7 @@ class Redraw:
         """`seed` is that of the global RNGs at its creation."""
         self._id, self._seed = environment_id, seed
         self._has_drawn = False
+        self._connections = ConnectionWatch()
 
     def attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception] = Exception) -> T:
         """Return the result of `action`, or of `retry` if that fails after drawing numbers, or its server is not ready.
@@ -51,13 +53,14 @@ class Redraw:
     def _attempt(self, action: Callable[[], T], retry: Callable[[], T], errors: type[Exception]) -> T:
         before = _read_states()
         try:
-            result = action()
+            with self._connections.watch():
+                result = action()
         except errors as error:
             if isinstance(error, GalaError) or not (self._has_drawn or _read_states() != before):
                 raise
             for _ in range(RETRIES):
                 seed_global_rngs(secrets.randbits(63))
-                with suppress(Exception):
+                with suppress(Exception), self._connections.watch():
                     result = retry()
                     break
             else:

@@ -12,12 +12,13 @@ import multiprocessing
 import os
 import signal
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from functools import partial
-from multiprocessing import resource_tracker
+from multiprocessing import resource_tracker, util
 from typing import Any, Final
 
 import gymnasium
@@ -27,8 +28,9 @@ from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.formats.conventions import UNWRAPPED
+from gala.placement import pods
 from gala.plan import evaluation_index, training_index
-from gala.spec import Environment
+from gala.spec import Environment, RunSpec
 from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.creation import native
 from gala_worker.environments.creation.batched import SafeVectorEnv
@@ -58,6 +60,11 @@ TOTAL_CLOSE_SECONDS: Final = 20.0
 """Timeout for closing all simulators of a vector environment."""
 MODE_KEY: Final = "vectorization_mode"
 DENSE_INDEX: Final = "dense_simulator_index"
+LOCAL_INDEX: Final = "local_simulator_index"
+POD_VARIABLE: Final = "GALA_POD_SIMULATORS"
+"""The training's simulators in a full pod. It is a variable so that every child process has it."""
+MAX_SOCKET_FOLDER: Final = 70
+"""A socket's path has at most 103 bytes on macOS and 107 on Linux, and multiprocessing appends 32."""
 
 
 class SafeAsyncVectorEnv(AsyncVectorEnv):
@@ -169,12 +176,29 @@ def has_vector_entry(environment: Environment, seed: int) -> bool:
 
 
 def takes_dense_index(environment: Environment) -> bool:
-    """Return whether the constructor has the parameter `DENSE_INDEX`, and no kwargs set it."""
-    return DENSE_INDEX in list_indices(environment)
+    """Return whether the constructor has the parameter `DENSE_INDEX` or `LOCAL_INDEX`, and no kwargs set it."""
+    return bool(list_indices(environment) & {DENSE_INDEX, LOCAL_INDEX})
+
+
+def with_task(spec: RunSpec, dense: int) -> RunSpec:
+    """Return the spec with the kwargs of the simulator that has this dense index, as far as it takes them."""
+    reserved, size = dense - spec.learners * spec.environment.simulators, int(os.environ.get(POD_VARIABLE, 0))
+    indices = {DENSE_INDEX: dense, LOCAL_INDEX: size + reserved if size and reserved >= 0 else _to_local_index(dense)}
+    kwargs = {key: indices[key] for key in list_offered(spec.environment) & indices.keys()}
+    return spec.model_copy(update={"environment": spec.environment.with_kwargs(**kwargs)})
+
+
+def count_within_pod(spec: RunSpec) -> None:
+    """Let `LOCAL_INDEX` begin anew in each pod, for this process and its later children."""
+    os.environ[POD_VARIABLE] = str(pods.pod_capacity(spec) * spec.environment.simulators)
+
+
+def _to_local_index(dense: int) -> int:
+    return dense % int(os.environ.get(POD_VARIABLE, sys.maxsize))
 
 
 def list_indices(environment: Environment) -> set[str]:
-    """Return those of `simulator_index` and `DENSE_INDEX` that are in `list_offered`."""
+    """Return the indices that are in `list_offered`."""
     return list_offered(environment) - {"simulator_seed"}
 
 
@@ -187,7 +211,8 @@ def list_offered(environment: Environment) -> set[str]:
     spec = find_spec(environment.id)
     is_native = _choose_mode(environment, spec) == "vector_entry_point" or spec.entry_point is None
     asked = list_parameters(load_creator(spec.vector_entry_point if is_native else spec.entry_point))
-    return {"simulator_index", DENSE_INDEX, "simulator_seed"}.intersection(asked) - {*spec.kwargs, *environment.kwargs}
+    offered = {"simulator_index", DENSE_INDEX, LOCAL_INDEX, "simulator_seed"}
+    return offered.intersection(asked) - {*spec.kwargs, *environment.kwargs}
 
 
 def find_evaluation_index(environment: Environment) -> int:
@@ -326,9 +351,11 @@ class _Recipe:
         """Seed the global RNGs for instance `index`, and return the kwargs with those that its constructor asks for."""
         if self.seed is not None:
             seed_global_rngs(self.seed + index)
+        dense = _to_dense_index(self.first_index + index, self.environment.simulators)
         offered = {
             "simulator_index": self.first_index + index,
-            DENSE_INDEX: _to_dense_index(self.first_index + index, self.environment.simulators),
+            DENSE_INDEX: dense,
+            LOCAL_INDEX: _to_local_index(dense),
             "simulator_seed": (self.seed or 0) + index,
         }
         asked = set(list_parameters(load_creator(entry_point))) - spec.kwargs.keys()
@@ -383,6 +410,7 @@ def prepare_start_method() -> str:
     if fork_safety.is_fork_safe():
         return "fork"
     multiprocessing.set_forkserver_preload(["torch", "gala_worker.environments.pool.worker"])
+    _choose_socket_folder()
     # The tracker removes semaphores after the worker has exited. Its warning about that would follow the worker's last
     # line of stderr, which launchers report as the reason for the exit.
     sys.warnoptions.append("ignore:resource_tracker")
@@ -391,6 +419,19 @@ def prepare_start_method() -> str:
     finally:
         sys.warnoptions.pop()
     return "forkserver"
+
+
+def _choose_socket_folder() -> None:
+    """Create the folder for the fork server's socket outside a TMPDIR that is too long, as batch systems set it."""
+    if (length := len(os.fsencode(given := tempfile.gettempdir()))) <= MAX_SOCKET_FOLDER:
+        return
+    if (short := next((each for each in ("/tmp", "/var/tmp", "/dev/shm") if os.access(each, os.W_OK)), None)) is None:
+        raise SimulatorError(f"TMPDIR: must have at most {MAX_SOCKET_FOLDER} bytes, got {length}; set a shorter one")
+    tempfile.tempdir = short
+    try:
+        util.get_temp_dir()  # it keeps its result
+    finally:
+        tempfile.tempdir = given
 
 
 def get_time_limit(environment: Environment) -> int | None:

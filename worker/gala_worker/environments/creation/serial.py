@@ -32,6 +32,8 @@ class SerialVectorEnv(SyncVectorEnv):
         self.resets_at_once = False
         """Whether episodes restart within their last step, with the infos of a SAME_STEP `SafeVectorEnv`."""
         self.keeps_last = False
+        self.on_result: Callable[[int, Any], None] | None = None
+        """Called with an index and the result of its step, or None after its reset, unless nothing else follows."""
 
     def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> Any:
         """Reset all environments."""
@@ -46,15 +48,18 @@ class SerialVectorEnv(SyncVectorEnv):
             raise ValueError(f"expected actions for {self.num_envs} simulators, got {len(actions)}")
         results, has_ended, final, every_last = [], self._has_ended, [], []
         infos: dict[str, Any] = {}
+        on_result = self.on_result
         for index, env in enumerate(self.envs):
-            if has_ended[index]:
+            if has_reset := has_ended[index]:
                 observation, info = env.reset()
                 result: Any = observation, 0.0, False, False, info
             else:
                 result = env.step(actions[index])
             has_ended[index] = result[2] or result[3]
             if has_ended[index] and self.resets_at_once:
-                last, reward, terminated, truncated, numbers = result
+                if on_result:
+                    on_result(index, result)
+                has_reset, (last, reward, terminated, truncated, numbers) = True, result
                 if not terminated:
                     final.append(copy.deepcopy(last))  # the environment may reuse its array
                 if self.keeps_last:
@@ -62,6 +67,8 @@ class SerialVectorEnv(SyncVectorEnv):
                 numbers.pop(MASK_KEY, None)
                 observation, info = env.reset()
                 result, has_ended[index] = (observation, reward, terminated, truncated, numbers | info), False
+            if on_result and index + 1 < self.num_envs:
+                on_result(index, None if has_reset else result)
             results.append(result)
             if result[4]:
                 infos = self._add_info(infos, result[4], index)

@@ -9,12 +9,11 @@ from typing import Final, Literal, NamedTuple
 from gala.errors import GalaError, describe_exception
 from gala_worker.environments.creation.readiness import is_outage
 
-Kind = Literal["signal", "exit", "timeout", "outage", "exception", "bug"]
-"""An outage is an exception that `is_outage`, and a bug one of `BUGS`."""
-BUGS: Final = (ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, NameError, TypeError)
+Kind = Literal["signal", "exit", "timeout", "outage", "exception"]
+"""An outage is an exception that `is_outage`."""
 HEALTHY_STEPS: Final = 200
 UNPROVEN_RESTARTS: Final = 2
-"""The limit for a process that has never worked."""
+"""The limit for a process that has never made a step."""
 MAX_DELAY_SECONDS: Final = 2.0
 MAX_TRACEBACK: Final = 4000
 
@@ -32,7 +31,7 @@ class Failure(NamedTuple):
     @classmethod
     def from_exception(cls, error: BaseException) -> Failure:
         """Describe an exception as text, since a custom one may not be picklable."""
-        kind: Kind = "outage" if is_outage(error) else "bug" if isinstance(error, BUGS) else "exception"
+        kind: Kind = "outage" if is_outage(error) else "exception"
         known = error if isinstance(error, GalaError) else None
         trace = "".join(traceback.format_exception(error))[-MAX_TRACEBACK:]
         return cls(kind, f"raised {describe_exception((known and error.__cause__) or error)}", trace, known)
@@ -49,41 +48,31 @@ class Failure(NamedTuple):
 class RestartBudget:
     """Limits the rate of one process's restarts by its own steps and episodes, so that its speed does not matter.
 
-    | failure | is made up for by | the process has worked after |
-    |---|---|---|
-    | signal, exit, timeout, outage | an episode or `HEALTHY_STEPS` | a step |
-    | exception | an episode | an episode |
-    | bug | an episode and `HEALTHY_STEPS` | an episode |
+    A restart is made up for by an episode, or by `HEALTHY_STEPS` steps. Until the process has ended an episode, steps
+    do not make up for an "exception": it may be a bug at the end of every episode.
     """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self._owed: list[Kind] = []
-        self._steps, self._has_episode = 0, False
-        """The progress since the last failure was made up for."""
-        self._has_ever_stepped = self._has_ever_ended = False
-
-    @property
-    def owed(self) -> int:
+        self.owed = 0
         """The restarts that have not been made up for."""
-        return len(self._owed)
+        self._steps = self._failures_in_a_row = 0
+        self._has_stepped = self._has_ended = self._needs_episode = False
 
     def add_step(self, *, ends_episode: bool) -> None:
         """Count a step that has succeeded."""
-        self._has_ever_stepped = True
-        self._has_ever_ended |= ends_episode
-        if not self._owed:
-            return
-        self._steps, self._has_episode = self._steps + 1, self._has_episode or ends_episode
-        kind, has_steps = self._owed[-1], self._steps >= HEALTHY_STEPS
-        if (has_steps or kind != "bug") if self._has_episode else (has_steps and kind not in ("exception", "bug")):
-            self._owed.pop()
-            self._steps, self._has_episode = 0, False
+        self._has_stepped, self._failures_in_a_row = True, 0
+        self._has_ended |= ends_episode
+        if self.owed:
+            self._steps += self._has_ended or not self._needs_episode
+            if ends_episode or self._steps >= HEALTHY_STEPS:
+                self.owed, self._steps = self.owed - 1, 0
 
-    def add_failure(self, kind: Kind) -> float | None:
+    def add_failure(self, kind: Kind, *, ends_episode: bool = False) -> float | None:
         """Return the seconds until the restart, or None if the limit forbids one."""
-        has_worked = self._has_ever_ended if kind in ("exception", "bug") else self._has_ever_stepped
-        if (owed := self.owed) >= (self._limit if has_worked else min(self._limit, UNPROVEN_RESTARTS)):
+        if self.owed >= (self._limit if self._has_stepped else min(self._limit, UNPROVEN_RESTARTS)):
             return None
-        self._owed.append(kind)
-        return 0.0 if not owed or kind == "bug" else min(MAX_DELAY_SECONDS, 0.05 * 2.0 ** min(owed, 10))
+        earlier, self._failures_in_a_row = self._failures_in_a_row, self._failures_in_a_row + 1
+        self.owed += bool(earlier) or not ends_episode
+        self._needs_episode = kind == "exception"
+        return min(MAX_DELAY_SECONDS, 0.05 * 2.0 ** min(earlier, 10)) if earlier else 0.0

@@ -14,9 +14,10 @@ import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing import reduction
 from multiprocessing.connection import Connection
 from typing import Any, Final, Literal, NamedTuple, Protocol
@@ -24,7 +25,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import numpy as np
 
 from gala.errors import SimulatorError
-from gala_worker.environments.creation import readiness
+from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOSE_SECONDS
 from gala_worker.environments.pool.failures import Failure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
@@ -48,8 +49,13 @@ class Limits:
     start_seconds: float
     max_restarts: int
     """With 0, a failure is raised, and the next request starts a new process."""
+    penalty: float | None = None
     waits: bool = True
     """Whether an outage during a start is waited out. Otherwise it is raised, as an error that `is_outage`."""
+
+
+Maker = Callable[..., VectorSimulators]
+"""Creates the simulators of a process from the keyword `seed`."""
 
 
 class Request(NamedTuple):
@@ -85,16 +91,16 @@ class SimulatorProcess:
     SimulatorError for a fault that GALA has diagnosed, TimeoutError, or RuntimeError.
     """
 
-    def __init__(self, owner: Owner, keeper: Keeper, simulators: range, make: Callable[[], VectorSimulators]) -> None:
+    def __init__(self, owner: Owner, keeper: Keeper, simulators: range, make: Maker, seed: int) -> None:
         self._owner, self.keeper, self.simulators = owner, keeper, simulators
-        self._budget = RestartBudget(owner.limits.max_restarts)
+        self.budget = RestartBudget(owner.limits.max_restarts)
         self._state: Literal["stopped", "running", "ending", "resting"] = "stopped"
         self._connection: Connection[Any, Any] | None = None
         self._queue: deque[Request] = deque()
         """The unanswered requests. While the process is running, the first has been sent."""
-        self._setup: dict[tuple[Command, str], Request] = {}
-        """The requests that give a new process the state of the last."""
-        self.set_maker(make)
+        self._setup: tuple[dict[Hashable, Request], ...] = {}, {}
+        """The requests that give a new process the state of the last: those before its first reset, and after it."""
+        self.make, self._first_seed = make, seed
         self.description: Description
         self.first: ResetResult | None = None
         """The result of its last reset."""
@@ -106,7 +112,10 @@ class SimulatorProcess:
         """Whether a failure has cut off its episodes. The owner clears it once the process `is_ready`."""
         self.on_step: Callable[[], None] = lambda: None
         """Called after the answer to a step, and after the reset that follows a failure."""
-        self._seed, self._restarts, self._attempts = 0, 0, 0
+        self.on_loss: Callable[[bool], bool] = lambda is_in_step: False
+        """Called when it becomes lost. Returns whether the failure counts as the end of an episode."""
+        self._seed = self._failures = self._attempts = 0
+        self._ends_episode = False
         self._failure: Failure | None = None
         self._since, self._waited = 0.0, 0.0
         """The beginning of the request or the state, and the time since then without that of a frozen pod."""
@@ -136,23 +145,21 @@ class SimulatorProcess:
             return ""
         return readiness.describe_wait(self.name, self._owner.limits.start_seconds, self._describe_obstacle())
 
-    def set_maker(self, make: Callable[[], VectorSimulators]) -> None:
-        """Set the function that creates the simulators in the next process."""
-        self._setup["create", ""] = Request("create", encode("create", make))
-
     def start(self) -> None:
         """Start the process unless it has been started."""
         if self._state == "stopped":
             self._starting_seconds, self._attempts, self._failure = 0.0, 0, None
-            self._queue.extend(self._setup.values())
+            self._queue.append(self._request_creation())
             self._launch()
 
     def submit(self, request: Request) -> None:
         """Queue a request. A `set_attr` replaces one of the same name that is still waiting."""
         self.start()
         if request.command == "set_attr" and request.on_result is None:
-            for index in range(1, len(self._queue)):
-                if (self._queue[index].command, self._queue[index].key) == (request.command, request.key):
+            for index in reversed(range(1, len(self._queue))):
+                if self._queue[index].command != "set_attr":  # what lies between may depend on the earlier value
+                    break
+                if self._queue[index].key == request.key:
                     self._queue[index] = request
                     return
         self._queue.append(request)
@@ -161,13 +168,13 @@ class SimulatorProcess:
 
     def reset(self, seed: int) -> None:
         """Queue a reset, whose result will be `first`."""
-        self._seed, self._restarts = seed, 0
+        self._seed = seed
         self.submit(Request("reset", encode("reset", seed)))
 
-    def remember(self, request: Request) -> None:
-        """Repeat a request in every later process, in place of an earlier one of its kind and key."""
-        self._setup.pop((request.command, request.key), None)
-        self._setup[request.command, request.key] = request
+    def remember(self, request: Request, key: Hashable, *, after_reset: bool) -> None:
+        """Repeat a request in every later process, in place of an earlier one with its key and `after_reset`."""
+        self._setup[after_reset].pop(key, None)
+        self._setup[after_reset][key] = request
 
     def check(self, now: float, elapsed: float) -> None:
         """Enforce the timeouts, and end a back-off. `elapsed` is the time to count since the last call."""
@@ -206,7 +213,7 @@ class SimulatorProcess:
                     self._queue.clear()
                     self._read()  # for its log lines; it raises once the process has ended
                 self.keeper.kill_child()
-            self._end(None)
+            self._end(None, is_planned=True)
         if self._state == "ending":
             self._owner.selector.unregister(self.keeper.connection)
             with suppress(EOFError, OSError):
@@ -255,14 +262,15 @@ class SimulatorProcess:
             return
         request, self.result, self.error = self._queue.popleft(), answer.result, self.error or answer.error
         command = request.command
-        if request.on_result is not None:
+        if request.on_result is not None and answer.error is None:
             request.on_result(answer.result)
         if command == "step":
-            self._budget.add_step(ends_episode=answer.result is not None)
+            self.budget.add_step(ends_episode=answer.result is not None)
         elif command == "create":
             self.description = answer.result
         elif command == "reset":
             self.first, self._starting_seconds, self._failure = answer.result, None, None
+            connections.add_servers(answer.result.servers)
         try:
             if command == "step" or (command == "reset" and self.is_lost):
                 self.on_step()
@@ -270,7 +278,7 @@ class SimulatorProcess:
             if self._queue:
                 self._write()
 
-    def _end(self, failure: Failure | None, *, kills: bool = False) -> None:
+    def _end(self, failure: Failure | None, *, kills: bool = False, is_planned: bool = False) -> None:
         """Give the process up, and await its exit. Without a `failure`, its exit code is the cause."""
         assert self._connection is not None
         self._owner.selector.unregister(self._connection)
@@ -279,19 +287,39 @@ class SimulatorProcess:
         self._state, self._connection, self._since, self._waited = "ending", None, time.monotonic(), 0.0
         if kills:
             self.keeper.kill_child()
+        if is_planned:
+            return
+        is_new = self.first is not None and not self.is_lost
+        self._ends_episode = is_new and self.on_loss(bool(self._queue) and self._queue[0].command == "step")
         self.is_lost = self.first is not None
-        self._queue = self._plan_restart(has_failed=self._starting_seconds is None)
+        # A start that is only late keeps its seeds, so that timing does not change the episodes.
+        self._failures += self.is_lost or failure is None or failure.kind != "outage"
+        self._queue = self._plan_restart()
 
-    def _plan_restart(self, *, has_failed: bool) -> deque[Request]:
+    def _plan_restart(self) -> deque[Request]:
         """Return the requests for the next process: the setup, a reset, and those that a caller waits for."""
-        setup = list(self._setup.values())
-        awaited = [each for each in self._queue if each.on_result is not None]
+        before, after = self._setup
+        requests = [self._request_creation(), *before.values()]
+        if after:  # the last reset then starts episodes with these settings
+            requests += [
+                Request("apply", encode("apply", VectorSimulators.reset, self._derive_seed(1))),
+                *after.values(),
+            ]
         if self.first is not None or any(each.command == "reset" for each in self._queue):
-            self._restarts += has_failed
-            # Another seed, since the same episodes might meet the same fault. A start that is only late keeps its own.
-            derived = np.random.SeedSequence(self._seed, spawn_key=(2, self._restarts)).generate_state(1)[0] >> 2
-            setup.append(Request("reset", encode("reset", int(derived) if self._restarts else self._seed)))
-        return deque([*setup, *awaited])
+            # The creation may include a reset, which this one takes over if no setting lies between them.
+            has_settings = any(each.key for each in requests)
+            seed = self._derive_seed(2 if has_settings else 0) if self._failures else self._seed
+            requests.append(Request("reset", encode("reset", seed)))
+        return deque([*requests, *(each for each in self._queue if each.on_result is not None)])
+
+    def _request_creation(self) -> Request:
+        seed = self._derive_seed(0) if self._failures else self._first_seed
+        return Request("create", encode("create", partial(self.make, seed=seed)))
+
+    def _derive_seed(self, use: int) -> int:
+        """Return a seed for the present process. An earlier one would repeat its episodes, and perhaps its fault."""
+        key = self.simulators[0], self._failures, use
+        return int(np.random.SeedSequence((self._first_seed, self._seed), spawn_key=key).generate_state(1)[0] >> 2)
 
     def _on_exit(self, failure: Failure | None) -> None:
         self._owner.selector.unregister(self.keeper.connection)
@@ -324,11 +352,9 @@ class SimulatorProcess:
             if failure.kind == "outage" or (has_started and limits.max_restarts):
                 self._attempts += 1
                 return readiness.choose_delay(self._attempts)
-            self._restarts += 1
-            self._queue = self._plan_restart(has_failed=False)
         if failure.error is not None:
             raise failure.error
-        if (delay := self._budget.add_failure(failure.kind)) is None:
+        if (delay := self.budget.add_failure(failure.kind, ends_episode=self._ends_episode)) is None:
             raise self._describe_end(failure)
         self._owner.report_restart(self, failure)
         self._starting_seconds, self._attempts, self._failure = 0.0, 0, None
@@ -339,6 +365,6 @@ class SimulatorProcess:
 
     def _describe_end(self, failure: Failure) -> Exception:
         message = f"{self.name} {failure.cause}"
-        if owed := self._budget.owed:
+        if owed := self.budget.owed:
             message += f", after {owed} restarts without enough progress between them (spec.supervision.maxRestarts)"
         return TimeoutError(message) if failure.kind == "timeout" else RuntimeError(message)

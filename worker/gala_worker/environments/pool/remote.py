@@ -11,35 +11,38 @@ from typing import Any, Self
 import gymnasium
 import numpy.typing as npt
 
-from gala.spec import Environment
+from gala.spec import RunSpec
 from gala_worker.environments.base import Episode, Flags, Observations, Transition, WithoutAttributes
-from gala_worker.environments.creation.registry import DENSE_INDEX
+from gala_worker.environments.creation.registry import with_task
 from gala_worker.environments.pool.process import Limits, Request
 from gala_worker.environments.pool.supervisor import Supervisor
-from gala_worker.environments.pool.worker import encode
+from gala_worker.environments.pool.worker import create, encode
 from gala_worker.environments.vector import VectorSimulators
 
 
 class RemoteSimulator(WithoutAttributes):
     """Implements `Simulators`, once it is open. After an error of `SimulatorProcess`, `reset` makes a new simulator."""
 
-    def __init__(self, environment: Environment, limits: Limits, *, seed: int, index: int, raw: bool) -> None:
+    def __init__(self, spec: RunSpec, limits: Limits, *, seed: int, index: int) -> None:
         """Prepare a process for the simulator with this `simulator_index`. The calling thread must outlive it."""
-        self._environment, self._raw = environment, raw
-        self._make = partial(VectorSimulators, num=1, seed=seed, first_index=index, raw=raw)
+        environment, raw = spec.evaluation_environment, bool(spec.policy.raw_observations)
+        self._spec, self._environment, self._raw = spec, environment, raw
+        self._make = partial(create, import_seed=seed, num=1, first_index=index, raw=raw)
         self.supervisor = Supervisor(limits, threads=environment.threads_per_process)
-        self._process = self.supervisor.add(range(index, index + 1), partial(self._make, environment.in_sync_mode()))
+        self._process = self.supervisor.add(
+            range(index, index + 1), partial(self._make, environment.in_sync_mode()), seed
+        )
         self._episodes: list[Episode] = []
         self.waiting: Callable[[], AbstractContextManager[object]] = nullcontext
         """Returns the context in which it waits for its process."""
 
     def open(self, task: int | None) -> Self:
         """Create the simulator, with `task` as its dense index if it is given, unless it exists already."""
-        environment = self._environment if task is None else self._environment.with_kwargs(**{DENSE_INDEX: task})
+        environment = self._environment if task is None else with_task(self._spec, task).evaluation_environment
         if environment != self._environment:
             self.stop()
             self._environment = environment
-            self._process.set_maker(partial(self._make, environment.in_sync_mode()))
+            self._process.make = partial(self._make, environment.in_sync_mode())
         if task is not None:
             self._process.simulators = range(task, task + 1)  # its name in messages
         self._process.start()

@@ -1,7 +1,7 @@
 """Simulators in worker processes, which step together or each as soon as it has its actions.
 
-A process that fails is restarted while the others step. Its rows are `lost` in the step that it was making, and in
-lockstep in every further one until it is back.
+A process that fails is restarted while the others step. The steps that it had finished come from its `journal`.
+Its other rows are `lost`, and in lockstep all are in every further step until it is back.
 
 Gymnasium's AsyncVectorEnv has one environment in each process, can only wait for all of them, and ends with any.
 """
@@ -9,12 +9,13 @@ Gymnasium's AsyncVectorEnv has one environment in each process, can only wait fo
 from __future__ import annotations
 
 import itertools
+import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from multiprocessing import heap
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 import gymnasium
 import numpy as np
@@ -22,16 +23,37 @@ import numpy.typing as npt
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments.base import Episode, Flags, Observations, Transition
+from gala_worker.environments.base import Episode, FinishedStep, Flags, Observations, Transition
+from gala_worker.environments.creation.native import stack_rows
 from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector_entry
+from gala_worker.environments.pool.calls import DECLARATION, CallHistory
+from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
-from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Restart, Supervisor
-from gala_worker.environments.pool.worker import Layout, StepDetails, encode
-from gala_worker.environments.vector import VectorSimulators
+from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Supervisor
+from gala_worker.environments.pool.worker import Layout, StepDetails, create, encode
+
+log = logging.getLogger(__name__)
 
 Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
+_LOST: Final = [[True], [False], [False], [True]]
+"""The flags of a row that has made no step and begins an episode; see `Layout.view`."""
+
+
+class Restart(NamedTuple):
+    """A failure after which a process is started again."""
+
+    name: str
+    simulators: range
+    failure: Failure
+    cut_episodes: int
+    """The episodes that it has cut off. One that ends with the penalty is not among them."""
+    repeated: list[str]
+    omitted: list[str]
+    """The callbacks' calls that the new process gets, and those that it does not."""
+    has_undeclared_calls: bool
 
 
 @dataclass(eq=False, slots=True)
@@ -46,6 +68,12 @@ class _Member:
     is_lost: bool = False
     """Whether its result is that of a failure."""
     details: StepDetails | None = None
+    journal: Journal = field(default_factory=Journal)
+    requests: int = 0
+    """The number of steps that it has been asked for."""
+    saved: dict[int, FinishedStep] = field(default_factory=dict)
+    """By row, the steps that it had finished at its failure."""
+    cut_episodes: int = 0
 
 
 class PooledSimulators:
@@ -61,6 +89,7 @@ class PooledSimulators:
         *,
         seed: int,
         first_index: int,
+        import_seed: int | None = None,
         raw: bool = False,
         resets_at_once: bool = False,
         keeps_last: bool = False,
@@ -71,14 +100,23 @@ class PooledSimulators:
 
         Args:
             seed, first_index, raw, resets_at_once, keeps_last: see `factory.make_simulators`.
+            import_seed: replaces `seed` while the user's module is imported.
         """
+        import_seed = seed if import_seed is None else import_seed
         self._id, num, count = environment.id, environment.simulators, environment.num_processes
         environment = environment.in_sync_mode()
         # This also imports the user's module, whose memory the forks then share.
-        if has_vector_entry(environment, seed) and environment.processes is None:
+        if has_vector_entry(environment, import_seed) and environment.processes is None:
             count = 1
         threads = environment.threads_per_process
-        self._supervisor = Supervisor(limits, threads=threads, on_wait=on_wait, on_restart=on_restart)
+        self._supervisor = Supervisor(limits, threads=threads, on_wait=on_wait, on_restart=self._report_restart)
+        self._on_restart, self._penalty, self._resets_at_once, self._keeps_last = (
+            on_restart,
+            limits.penalty,
+            resets_at_once,
+            keeps_last,
+        )
+        self._calls = CallHistory(warns=limits.max_restarts > 0)
         self._settable: set[str] = set()
         self._episodes: list[Episode] = []
         self._memory: heap.Arena | None = None
@@ -86,10 +124,10 @@ class PooledSimulators:
         self.uneven_seconds = 0.0
         """The time for which, within `step`, the average process has waited for the slowest."""
         try:
-            make = partial(VectorSimulators, environment, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last)
+            make = partial(create, environment, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last)
             for first, end in itertools.pairwise(num * index // count for index in range(count + 1)):
-                own = partial(make, end - first, seed=seed + first, first_index=first_index + first)
-                self._supervisor.add(range(first, end), own).start()
+                own = partial(make, import_seed + first, num=end - first, first_index=first_index + first)
+                self._supervisor.add(range(first, end), own, seed + first).start()
             self._supervisor.wait_until_idle()
             self._describe(environment, raw)
         except BaseException:
@@ -110,7 +148,15 @@ class PooledSimulators:
                 )
             self._members.append(_Member(process, slice(num, num := num + process.description.num_simulators)))
             process.on_step = partial(self._end_step, self._members[-1])
-        self.num_simulators, self._is_batched = num, first.is_batched
+            process.on_loss = partial(self._assess_loss, self._members[-1])
+        self.num_simulators, self._is_batched, self._num_agents = num, first.is_batched, first.num_agents
+        if self._penalty is not None and (first.is_batched or first.num_agents > 1):
+            self._penalty = None
+            log.warning(
+                "spec.supervision.failurePenalty: has no effect, because the simulators or agents of %s fail together, "
+                "and none is known to be at fault; catch the failure in its step(), and end the episode there",
+                self._id,
+            )
         self.max_episode_steps, self.normalisers = first.max_episode_steps, first.normalisers
         self.environment_action_space = first.environment_action_space
         self.adapter = first.make_adapter(environment, raw=raw)
@@ -131,6 +177,9 @@ class PooledSimulators:
             self._share_memory(np.concatenate([_get_first_rows(member) for member in self._members]))
         for member in self._members:
             member.is_stepping = member.process.is_lost = False
+            member.saved = {}
+        self._flags[:], self._totals = _LOST, np.zeros((2, self.num_simulators))
+        """With a penalty, the returns and the steps [2, B] of the episodes in progress."""
         self._finished, self._idle = [], self._members
         return np.concatenate([_get_first_rows(member) for member in self._members])
 
@@ -139,9 +188,12 @@ class PooledSimulators:
         self._memory = heap.Arena(layout.num_bytes)  # in /dev/shm if that has room, and in no process's name
         self._rewards, self._flags, self._observations = layout.view(self._memory.buffer)
         for member in self._members:
-            request = Request("share", encode("share", layout, member.rows), descriptor=self._memory.fd)
-            member.process.remember(request)
-            member.process.submit(request)
+            for request in (
+                Request("share", encode("share", layout, member.rows), descriptor=self._memory.fd),
+                Request("journal", encode("journal"), descriptor=member.journal.file.fileno()),
+            ):
+                member.process.remember(request, request.command, after_reset=False)
+                member.process.submit(request)
         self._supervisor.wait_until_idle()
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
@@ -156,7 +208,10 @@ class PooledSimulators:
             own, process = actions[first : (first := first + member.rows.stop - member.rows.start)], member.process
             member.is_stepping = True
             if not process.is_lost:  # as bytes, since pickling an array takes much longer
-                process.submit(Request("step", encode("step", own.tobytes(), own.dtype.char, own.shape)))
+                member.requests += 1
+                process.submit(
+                    Request("step", encode("step", member.requests, own.tobytes(), own.dtype.char, own.shape))
+                )
             elif process.is_ready:  # the actions were chosen for episodes that no longer exist
                 self._end_step(member)
         self._idle = []
@@ -196,11 +251,63 @@ class PooledSimulators:
         process.is_lost = process.is_lost and not process.is_ready
         self._finished.append(member)
         if member.is_lost:
+            before = self._observations[member.rows].copy()
             self._rewards[member.rows], self._observations[member.rows] = 0.0, _get_first_rows(member)
-            self._flags[:, member.rows] = [[True], [False], [False], [True]]
-        elif member.details is not None:
+            self._flags[:, member.rows] = _LOST
+            member.details = self._write_saved(member, before) if member.saved else None
+        if member.details is not None:
             first = process.simulators[0]
             self._episodes += (replace(each, simulator=first + (each.simulator or 0)) for each in member.details[0])
+
+    def _assess_loss(self, member: _Member, is_in_step: bool) -> bool:
+        """Keep the steps that a failed process has finished, and count the episodes that it cuts off.
+
+        Returns: whether an episode ends with the penalty.
+        """
+        if self._memory is None:
+            return False
+        entries = member.journal.read(member.requests) if is_in_step else []
+        saved = member.saved = {row: step for row, step in entries if step is not None}
+        terminated, truncated, _, starts = self._flags[:, member.rows]
+        is_cut, is_penalised = ~(terminated | truncated | starts), False
+        for row, step in saved.items():
+            is_cut[row] = not (step.terminated or step.truncated)
+            member.process.budget.add_step(ends_episode=not is_cut[row])
+        # The row after the last entry has failed, unless that entry's own reset has.
+        row, last = (entries[-1][0] + 1, entries[-1][1]) if entries else (0, None)
+        is_in_reset = self._resets_at_once and last is not None and (last.terminated or last.truncated)
+        if is_in_step and not is_in_reset and row < len(starts) and (is_cut[row] or starts[row]):
+            is_cut[row] = self._penalty is None
+            if self._penalty is not None:
+                earned, steps = self._totals[:, member.rows.start + row].tolist()
+                episode = Episode(earned - self._penalty, int(steps) + 1, simulator=row, is_failed=True)
+                saved[row], is_penalised = FinishedStep(-self._penalty, True, False, None, True, episode), True
+        member.cut_episodes = int(is_cut.reshape(-1, self._num_agents).any(1).sum())
+        return is_penalised
+
+    def _write_saved(self, member: _Member, before: Observations) -> StepDetails:
+        """Put the `saved` steps into the shared memory. One within an episode ends it as a time limit would."""
+        saved, member.saved = member.saved, {}
+        last: dict[int, Observations] = {}
+        adapter, rewards, flags = self.adapter.copy(), self._rewards[member.rows], self._flags[:, member.rows]
+        for row, step in saved.items():
+            rewards[row], flags[:, row] = step.reward, (step.terminated, not step.terminated, True, True)
+            if not step.is_converted:
+                batch = stack_rows(adapter.environment_observation_space, [step.observation])
+                last |= adapter.convert_last(batch, np.array([row]))
+            elif step.observation is not None:
+                last[row] = step.observation
+            before[row] = last.get(row, before[row])
+        episodes = [step.episode for step in saved.values() if step.episode is not None]
+        return StepDetails(episodes, True, before[flags[1]], last if self._keeps_last else None)
+
+    def _report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
+        cut = 0
+        for member in self._members:
+            if member.process is process:
+                cut, member.cut_episodes = member.cut_episodes, 0
+        calls = *self._calls.describe(), self._calls.has_undeclared
+        self._on_restart(Restart(process.name, process.simulators, failure, cut, *calls))
 
     def _take(self) -> tuple[Rows, Transition]:
         ready = self._idle = sorted(self._finished, key=lambda member: member.rows.start)
@@ -209,7 +316,9 @@ class PooledSimulators:
         rows = slice(None) if is_all else np.array([row for each in ready for row in _to_range(each.rows)])
         step = Transition(self._observations[rows], self._rewards[rows], *self._flags[:, rows])
         if any(each.is_lost for each in ready):
-            step.lost = np.array([each.is_lost for each in ready for _ in _to_range(each.rows)])
+            step.lost = np.array([each.is_lost for each in ready for _ in _to_range(each.rows)]) & ~step.valid
+        if self._penalty is not None:
+            self._totals[:, rows] = np.where(step.starts, 0.0, self._totals[:, rows] + [step.rewards, step.valid])
         if details := [each.details for each in ready if each.details is not None and each.details.resets_at_once]:
             step.resets_at_once = True
             if any(each.final_observations is not None for each in details):
@@ -238,19 +347,25 @@ class PooledSimulators:
         return episodes
 
     def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
-        """See `Simulators.call`. It waits for the steps and restarts in progress.
+        """See `Simulators.call`, and `calls` for the keyword `DECLARATION`. It waits for steps and restarts."""
+        declared, after_reset = kwargs.pop(DECLARATION, None), self._memory is not None
+        request = Request("call", encode("call", name, args, kwargs), name)
+        choose_key = partial(self._calls.choose_key, name, bool(args or kwargs), declared)
 
-        The last call of a method that has arguments and returns None is taken for a setting, and repeated in a restart.
-        """
-        requests = [Request("call", encode("call", name, args, kwargs), name)] * len(self._members)
-        results = tuple(itertools.chain.from_iterable(self._ask(requests)))
-        if (args or kwargs) and all(result is None for result in results):
-            self._remember(requests)
+        def on_result(process: SimulatorProcess, request: Request, own: tuple[Any, ...]) -> None:
+            if (key := choose_key(own)) is not None:
+                process.remember(request, key, after_reset=after_reset)
+
+        results = tuple(itertools.chain.from_iterable(self._ask([request] * len(self._members), on_result)))
+        self._calls.add(
+            name, args, kwargs, choose_key(results), after_reset=after_reset, is_declared=declared is not None
+        )
         return results
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
         """See `Simulators.get_attr`. It waits for the steps and restarts in progress."""
-        return self.call(name)
+        requests = [Request("call", encode("call", name, (), {}), name)] * len(self._members)
+        return tuple(itertools.chain.from_iterable(self._ask(requests, lambda *result: None)))
 
     def set_attr(self, name: str, value: Any) -> None:
         """See `Simulators.set_attr`. It applies from each simulator's next step, and waits only for a new name."""
@@ -268,29 +383,37 @@ class PooledSimulators:
                 f"{self._id}, got {len(value)}; to give all the same list, pass [value] * {num}"
             )
         requests = [Request("set_attr", content, name) for content in contents]
+
+        def remember(process: SimulatorProcess, request: Request, result: None = None) -> None:
+            process.remember(request, ("attribute", name), after_reset=self._memory is not None)
+
         if name in self._settable:
             for process, request in zip(processes, requests, strict=True):
+                remember(process, request)
                 process.submit(request)
         else:
-            self._ask(requests)
+            self._ask(requests, remember)
             self._settable.add(name)
-        self._remember(requests)
 
     def close(self) -> None:
         """Close the simulators, and kill the processes that do not answer in time. Idempotent."""
         self._supervisor.close()
+        for member in self._members:
+            member.journal.file.close()
 
-    def _ask(self, requests: list[Request]) -> list[Any]:
+    def _ask(self, requests: list[Request], on_result: Callable[[SimulatorProcess, Request, Any], None]) -> list[Any]:
         """Send a request to each process, and return the results. A stop interrupts it only after a while."""
+        processes = self._supervisor.processes
         results: list[Any] = [None] * len(requests)
-        for index, (process, request) in enumerate(zip(self._supervisor.processes, requests, strict=True)):
-            process.submit(request._replace(on_result=partial(results.__setitem__, index)))
+
+        def take(index: int, result: Any) -> None:
+            results[index] = result
+            on_result(processes[index], requests[index], result)  # now, since it may fail before the others answer
+
+        for index, (process, request) in enumerate(zip(processes, requests, strict=True)):
+            process.submit(request._replace(on_result=partial(take, index)))
         self._supervisor.wait_until_idle(quiet_seconds=CLOSE_SECONDS)
         return results
-
-    def _remember(self, requests: list[Request]) -> None:
-        for process, request in zip(self._supervisor.processes, requests, strict=True):
-            process.remember(request)
 
 
 def _get_first_rows(member: _Member) -> Observations:

@@ -7,15 +7,14 @@ import selectors
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import prepare_start_method
 from gala_worker.environments.pool import worker
 from gala_worker.environments.pool.failures import Failure
-from gala_worker.environments.pool.process import Limits, SimulatorProcess
+from gala_worker.environments.pool.process import Limits, Maker, SimulatorProcess
 from gala_worker.environments.pool.worker import LogLine
-from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.keeper import Keeper
 
 CHECK_SECONDS: Final = 0.1
@@ -24,14 +23,6 @@ MAX_GAP_SECONDS: Final = 5.0
 """A longer gap between two checks may be a frozen pod, and counts only as this much."""
 MAX_LOGGED: Final = 1000
 """The distinct log lines that are remembered, so as not to repeat them."""
-
-
-class Restart(NamedTuple):
-    """A failure after which a process is started again."""
-
-    name: str
-    simulators: range
-    failure: Failure
 
 
 class Supervisor:
@@ -43,7 +34,7 @@ class Supervisor:
         *,
         threads: int | None = None,
         on_wait: OnWait = lambda awaited: None,
-        on_restart: Callable[[Restart], None] = lambda restart: None,
+        on_restart: Callable[[SimulatorProcess, Failure], None] = lambda process, failure: None,
     ) -> None:
         """Call it after the user's module has been imported, since that decides how the processes can be started.
 
@@ -58,9 +49,9 @@ class Supervisor:
         self._logged: set[str] = set()
         self._checked_at = time.monotonic()
 
-    def add(self, simulators: range, make: Callable[[], VectorSimulators]) -> SimulatorProcess:
+    def add(self, simulators: range, make: Maker, seed: int) -> SimulatorProcess:
         """Add a process, which will create its `simulators` with `make`. The calling thread must outlive it."""
-        self.processes.append(SimulatorProcess(self, Keeper(self._target, self._start_method), simulators, make))
+        self.processes.append(SimulatorProcess(self, Keeper(self._target, self._start_method), simulators, make, seed))
         return self.processes[-1]
 
     def poll(self, seconds: float, *, reports: bool = True) -> None:
@@ -103,7 +94,7 @@ class Supervisor:
 
     def report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
         """Pass a restart on to `on_restart`."""
-        self._on_restart(Restart(process.name, process.simulators, failure))
+        self._on_restart(process, failure)
 
     def begin_close(self) -> None:
         """Let the simulators begin to close, so that those of several supervisors do so at once."""

@@ -30,8 +30,11 @@ from gala import names
 from gala.errors import describe_exception
 from gala.spec import Environment
 from gala_worker.environments.base import Episode, Observations
+from gala_worker.environments.creation import connections
 from gala_worker.environments.creation.normalisers import Normaliser
+from gala_worker.environments.creation.registry import has_vector_entry
 from gala_worker.environments.pool.failures import Failure
+from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system import fork_safety, user_program
@@ -47,7 +50,7 @@ OPENMP_VARIABLE: Final = "OMP_NUM_THREADS"
 BLAS_VARIABLES: Final = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
 """By threadpoolctl's name of the library. Without its own variable, each follows OpenMP's."""
 
-Command = Literal["create", "share", "reset", "step", "play", "apply", "call", "set_attr", "close"]
+Command = Literal["create", "share", "journal", "reset", "step", "play", "apply", "call", "set_attr", "close"]
 """`play` is a step whose whole `Transition` is in the answer, and `apply` calls a function with the simulators."""
 
 
@@ -76,6 +79,8 @@ class ResetResult(NamedTuple):
     observations: Observations
     uses_gpu: bool
     """Whether the process is known to compute on a GPU, with torch or JAX."""
+    servers: Mapping[str, bool]
+    """`connections.list_servers`."""
 
 
 class StepDetails(NamedTuple):
@@ -131,6 +136,12 @@ def encode(command: Command, *arguments: Any) -> bytes:
     dumps = pickle.dumps if command in ("step", "play") else cloudpickle.dumps
     request: bytes = dumps((command, arguments), pickle.HIGHEST_PROTOCOL)
     return request
+
+
+def create(environment: Environment, import_seed: int, *, seed: int, **options: Any) -> VectorSimulators:
+    """Create a process's simulators. Whatever its `seed`, the user's module draws the same numbers at its import."""
+    has_vector_entry(environment, import_seed)
+    return VectorSimulators(environment, seed=seed, **options)
 
 
 def serve(connection: Connection[Any, Any], *, threads: int | None) -> NoReturn:
@@ -194,6 +205,7 @@ class _Server:
         self._connection = connection
         self._logs = _LogLines().lines
         self._simulators: VectorSimulators | None = None
+        self._journal: Journal
 
     def answer(self, request: bytes) -> bool:
         """Execute a request and send its answer. Returns whether the process goes on."""
@@ -233,21 +245,27 @@ class _Server:
         assert simulators is not None
         match command:
             case "step":
-                content, dtype, shape = arguments
+                number, content, dtype, shape = arguments
+                self._journal.begin(number)
                 return self._step(simulators, np.ndarray(shape, dtype, bytearray(content)))
             case "play":
                 return simulators.step(*arguments), simulators.pop_episodes()
             case "reset":
-                return ResetResult(simulators.reset(*arguments), _uses_gpu())
+                return ResetResult(simulators.reset(*arguments), _uses_gpu(), connections.list_servers())
             case "apply":
                 return arguments[0](simulators, *arguments[1:])
             case "call":
                 name, positional, keywords = arguments
-                return simulators.call(name, *positional, **keywords)
+                with connections.blame_broken():
+                    return simulators.call(name, *positional, **keywords)
             case "share":
                 self._share(*arguments)
+            case "journal":
+                self._journal = Journal(reduction.recv_handle(self._connection))
+                simulators.keep_journal(self._journal.add)
             case "set_attr":
-                simulators.set_attr(*arguments)
+                with connections.blame_broken():
+                    simulators.set_attr(*arguments)
             case "close":
                 self.close()
         return None

@@ -1,0 +1,153 @@
+"""Simulators whose restarts could lose a step, a seed or a setting."""
+
+import json
+import os
+import random
+import socket
+import subprocess
+from pathlib import Path
+
+import gymnasium
+import numpy as np
+from gymnasium import spaces
+
+
+class Base(gymnasium.Env):
+    observation_space = spaces.Box(0, np.inf, (1,), np.float32)
+    action_space = spaces.Discrete(2)
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.age = 0
+        return np.zeros(1, np.float32), {}
+
+    def step(self, action):
+        self.age += 1
+        return np.float32([self.age]), float(action), self.age == 5, False, {}
+
+
+class Ledger(Base):
+    """Logs what it does to `folder`/INDEX, and fails where `plan` says. A step pays and shows its line number."""
+
+    def __init__(self, folder, plan, simulator_index, simulator_seed):
+        self.file, self.plan = Path(folder, str(simulator_index)), f"{plan} {simulator_index}"
+        self.file.touch()
+        self.log("create", simulator_seed)
+
+    def log(self, *entry):
+        with self.file.open("a") as file:
+            print(json.dumps(entry), file=file)
+
+    def begin(self, what, chance):
+        line = self.file.read_text().count("\n")
+        draws = random.Random(f"{self.plan} {line}")
+        if line > 5 and draws.random() < chance:
+            self.log("fault", what)
+            if what == "call" or draws.random() < 0.5:
+                os._exit(1)
+            raise RuntimeError("fault")
+        return line, draws
+
+    def reset(self, *, seed=None, options=None):
+        self.begin("reset", 0.2 if seed is None else 0.03)
+        self.log("reset", seed)
+        self.earned = 0
+        return super().reset()
+
+    def step(self, action):
+        line, draws = self.begin("step", 0.06)
+        end, self.earned = draws.choice(["terminated", "truncated", "", "", ""]), self.earned + line
+        self.log("step", line, end, self.earned)
+        return np.float32([line]), float(line), end == "terminated", end == "truncated", {}
+
+    def poke(self):
+        self.begin("call", 0.25)
+        self.log("call")
+
+
+class Road(Base):
+    """The last of five steps earns 1 for waiting. Overtaking earns 2, or collides and breaks what `breaks` names."""
+
+    def __init__(self, breaks, risk=0.3):
+        self.breaks, self.risk, self.is_wrecked = breaks, risk, False
+
+    def reset(self, *, seed=None, options=None):
+        if self.is_wrecked:
+            raise RuntimeError("the vehicle no longer exists")
+        return super().reset(seed=seed)
+
+    def step(self, action):
+        observation, _, is_over, *_ = super().step(action)
+        self.is_wrecked = bool(is_over and action and self.np_random.random() < self.risk)
+        if self.is_wrecked and self.breaks == "step":
+            os._exit(1)
+        reward = -10.0 if self.is_wrecked else is_over * (1.0 + action)
+        return observation, reward, is_over, False, {"is_success": not self.is_wrecked}
+
+
+def wrecks(num_envs):
+    return gymnasium.vector.SyncVectorEnv([lambda: Road("reset", 1.0)] * num_envs)
+
+
+class Town(Base):
+    """Lists its calls and resets. Action 1 kills it."""
+
+    def __init__(self):
+        self.history = []
+
+    def reset(self, *, seed=None, options=None):
+        self.history.append("reset")
+        return super().reset(seed=seed)
+
+    def step(self, action):
+        return os._exit(1) if action else super().step(action)
+
+    def tell(self, word):
+        self.history.append(word)
+
+
+class ClientError(Exception):
+    """Has no cause, like SUMO's."""
+
+
+class Caller(Base):
+    """Connects to a socket file, or to one of the `ports`."""
+
+    def __init__(self, path=None, ports=(), local_simulator_index=0, then=""):
+        self.socket = socket.socket(socket.AF_UNIX if path else socket.AF_INET)
+        try:
+            if path:
+                self.socket.connect(path)
+            elif self.socket.connect_ex(("127.0.0.1", ports[local_simulator_index])):
+                if then == "own server":
+                    subprocess.run(["false"], check=False)
+                raise ClientError("no server")
+            if then == "bug":
+                Path("missing.csv").read_text()
+        except BaseException:
+            self.close()
+            raise
+
+    def ask(self, question):
+        if question is None or not self.socket.recv(1):
+            raise ClientError("no answer")
+        return question
+
+    def close(self):
+        self.socket.close()
+
+
+class Levels(Base):
+    """Logs the seed of its constructor at its first step, and fails at its 50th."""
+
+    def __init__(self, file, simulator_seed, simulator_index):
+        self.file, self.first_seed, self.steps, self.trains = Path(file), simulator_seed, 0, simulator_index == 10
+
+    def step(self, action):
+        self.steps += self.trains
+        if self.steps == 1:
+            with self.file.open("a") as file:
+                print(self.first_seed, file=file)
+        if self.steps == 50:
+            raise RuntimeError("the engine has died")
+        return super().step(action)

@@ -1,0 +1,81 @@
+"""The choice of the callbacks' calls that a restarted simulator gets again, and their names for the user.
+
+A callback declares it with the keyword `DECLARATION`. Of undeclared calls, each method's last is repeated if it has
+arguments and returns None. That may lose a setting or repeat a command, so the first gets a notice.
+"""
+
+from __future__ import annotations
+
+import logging
+import reprlib
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any, Final
+
+log = logging.getLogger(__name__)
+
+DECLARATION: Final = "repeat_on_restart"
+MAX_LISTED: Final = 8
+MANY_CALLS: Final = 1000
+
+
+class CallHistory:
+    """The calls that a learner's simulators have answered."""
+
+    def __init__(self, *, warns: bool) -> None:
+        self._warns, self._number, self.has_undeclared = warns, 0, False
+        self._repeated: dict[Hashable, str] = {}
+        self._omitted: dict[str, list[str]] = {}
+        """By method, its first distinct calls and its latest."""
+
+    def choose_key(self, name: str, has_arguments: bool, declared: object, results: Sequence[Any]) -> Hashable | None:
+        """Return the key under which the call in progress is repeated, in place of earlier ones; None if it is not."""
+        if declared is None:
+            return ("method", name) if has_arguments and all(each is None for each in results) else None
+        return None if declared is False else self._number if declared is True else ("setting", declared)
+
+    def add(
+        self,
+        name: str,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        key: Hashable | None,
+        *,
+        after_reset: bool,
+        is_declared: bool,
+    ) -> None:
+        """Record the call in progress."""
+        shown = [*map(_show, args), *(f"{keyword}={_show(value)}" for keyword, value in kwargs.items())]
+        omitted = text = f"{name}({', '.join(shown)[:80]})"
+        self._number += 1
+        if key is not None:
+            replaced = self._repeated.pop((after_reset, key), "")
+            omitted, self._repeated[after_reset, key] = "" if is_declared else replaced, text
+        if omitted and omitted not in (known := self._omitted.setdefault(name, [])):
+            known[MAX_LISTED - 1 :] = [omitted]
+        if self._warns and not (is_declared or self.has_undeclared):
+            self.has_undeclared = True
+            log.warning(
+                "a callback calls %s without %s, so a restarted simulator gets only the last call of each method that "
+                "has arguments and returns None, which may lose a setting or repeat a command; pass %s=True, the name "
+                "of the setting, or False",
+                *(text, DECLARATION, DECLARATION),
+                extra={"notice_kind": "UndeclaredCall"},
+            )
+        if isinstance(key, int) and len(self._repeated) == MANY_CALLS:
+            log.warning(
+                "a restarted simulator now gets %d calls, such as %s; if one replaces the earlier ones, pass the name "
+                "of its setting as %s",
+                *(MANY_CALLS, text, DECLARATION),
+            )
+
+    def describe(self) -> tuple[list[str], list[str]]:
+        """Return the calls that are repeated, and the others. Calls that a declared one replaces are in neither."""
+        repeated = list(self._repeated.values())
+        omitted = [text for texts in self._omitted.values() for text in texts if text not in repeated]
+        more = [f"and {len(repeated) - MAX_LISTED:,} more"] if repeated[MAX_LISTED:] else []
+        return [*repeated[:MAX_LISTED], *more], omitted
+
+
+def _show(value: Any) -> str:
+    """Return a short text. The `repr` of a model or a large array would take longer than the call."""
+    return reprlib.repr(value) if isinstance(value, str | int | float | None) else f"<{type(value).__name__}>"

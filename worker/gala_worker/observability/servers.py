@@ -1,0 +1,33 @@
+"""The notice about simulators that are connected to one server.
+
+A simulator sees the other clients on its machine at its start (`connections`). Those on other machines are found at the
+end of the run, from the learners' records.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from gala.formats.notices import Notice
+from gala.support.safe_json import text
+
+EVENT: Final = "server"
+KIND: Final = "SimulatorsShareServer"
+
+
+def describe_shared(server: str) -> str:
+    """Return the notice's message."""
+    return (
+        f"several simulators were connected to {server}; unless each client has its own world there, they spoil each "
+        "other's episodes and scores; choose servers by dense_simulator_index, or in a sidecar by "
+        "local_simulator_index, and set spec.evaluation.servers to the number of further servers, or to 0"
+    )
+
+
+def check_learners(learners: Iterable[Iterable[Mapping[str, Any]]]) -> list[Notice]:
+    """Return the notice if the events of two learners name one server on another machine."""
+    used = ({text(event, "address") for event in events if event.get("event") == EVENT} for events in learners)
+    users = Counter(server for servers in used for server in servers if not server.startswith(("127.", "::1:")))
+    return [Notice(KIND, describe_shared(server)) for server, number in users.most_common(1) if number > 1]
