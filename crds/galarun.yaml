@@ -890,9 +890,28 @@ spec:
                       maximum: 65536
                     maxItems: 16
                     minItems: 1
+                  headSizes:
+                    description: 'Widths of hidden layers behind any network and its GRU, separately for the policy and the
+                      value, like Stable-Baselines3''s net_arch behind a feature extractor. Unset = none: the heads are linear.'
+                    type: array
+                    items:
+                      description: One entry.
+                      type: integer
+                      minimum: 1
+                      maximum: 65536
+                    maxItems: 16
+                  valueHeadSizes:
+                    description: The same for the value alone; [] = none. Unset = headSizes.
+                    type: array
+                    items:
+                      description: One entry.
+                      type: integer
+                      minimum: 1
+                      maximum: 65536
+                    maxItems: 16
                   activation:
-                    description: Activation function of the mlp's hidden layers, as in torch.nn.functional. On a CPU, tanh
-                      and relu train several times faster than the others.
+                    description: Activation function of the hidden layers of the mlp and the heads, as in torch.nn.functional.
+                      On a CPU, tanh and relu train several times faster than the others.
                     type: string
                     default: tanh
                     enum:

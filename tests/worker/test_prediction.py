@@ -162,3 +162,33 @@ def test_what_cannot_be_loaded_is_refused(save, tmp_path):
             gala.load(*arguments)
     with pytest.raises(UsageError, match="best=True"):
         gala.load(path, env, best=True)
+
+
+BOAT = spaces.Dict(sail=spaces.Discrete(3), rudder=spaces.Discrete(3))
+
+
+@pytest.mark.parametrize(
+    ("actions", "policy", "version"),
+    [(VECTOR, {}, 2), (BOAT, {}, 3), (VECTOR, {"headSizes": [4], "critic": {"hiddenSizes": [5]}}, 4)],
+)
+def test_a_model_has_the_oldest_format_that_plays_it(save, actions, policy, version):
+    path, env = save(VECTOR, actions, **policy)
+    assert f'"gala-model/{version}"'.encode() in path.read_bytes()
+    assert gala.load(path, env).predict([0, 0, 0])[0] in actions
+
+
+def test_actions_that_cannot_be_matched_by_key_get_a_warning(save):
+    path, env = save(VECTOR, BOAT)
+    renamed = spaces.Dict(sail=spaces.Discrete(3), oar=spaces.Discrete(3))
+    with pytest.warns(UserWarning, match="actions are not those.*rudder.*oar"):
+        gala.load(path, SimpleNamespace(observation_space=VECTOR, action_space=renamed))
+    path.write_bytes(path.read_bytes().replace(b'"actions"', b'"unknown"'))
+    with pytest.warns(UserWarning, match="does not record the order"):
+        gala.load(path, env)
+
+
+def test_a_pretrained_model_with_another_order_of_keys_gets_a_notice(save, caplog):
+    adapter = SpaceAdapter(VECTOR, spaces.Dict([*BOAT.items()][::-1]))
+    policy = make_policy(adapter.observation_space, adapter.action_space, spec.Policy(), seed=1)
+    model_file.load_pretrained(str(save(VECTOR, BOAT)[0]), FlatState(policy, policy.gossiped_buffers()))
+    assert "the order sail, rudder" in caplog.text

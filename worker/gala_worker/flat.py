@@ -33,6 +33,8 @@ class ModelDescription:
     """The environment's bounds of Box actions, flattened and possibly infinite; None for other actions."""
     observations: Sequence[Mapping[str, Any]] | None = None
     """JSON: the actor's entries of the environment's observations; see `environments.spaces.layout`."""
+    actions: Sequence[Mapping[str, Any]] | None = None
+    """Likewise the parts of Dict or Tuple actions."""
 
 
 @dataclass(frozen=True)

@@ -29,7 +29,7 @@ from gala.support import safe_json
 from gala_worker import players
 from gala_worker.checkpointing import model_file
 from gala_worker.environments.creation.normalisers import bypass_normalisers
-from gala_worker.environments.spaces.actions import list_choice_sizes
+from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.layout import describe_difference
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
@@ -45,7 +45,7 @@ from gala_worker.trainer import Task, make_trainer
 class Predictor:
     """A policy on the CPU. Implements `gala.Model`."""
 
-    def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces) -> None:
+    def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces, trained: ModelDescription | None = None) -> None:
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
         self.observation_space, self.action_space, self._expects_masks = spaces
         self.spaces = spaces
@@ -57,6 +57,7 @@ class Predictor:
             masked=True,
             raw=bool(spec.policy.raw_observations),
             environment_id=self._id,
+            layouts=(trained.observations, trained.actions) if trained else (None, None),
         )
         self.policy = make_policy(
             adapter.observation_space,
@@ -101,7 +102,7 @@ class Predictor:
         if self._expects_masks:
             message = f"{self._id} has action masks; without predict(..., action_masks=...) an action may be illegal"
             warnings.warn(message, stacklevel=3)
-        return np.ones(sum(list_choice_sizes(self.action_space)), np.bool_)
+        return np.ones(count_mask_flags(self.action_space), np.bool_)
 
     def _convert_state(self, state: Any, episode_start: Any, num: int) -> tuple[Tensor | None, Tensor | None]:
         initial = self.policy.initial_state(num)
@@ -240,12 +241,12 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
     predictor: Predictor | TrainerPredictor
     if spec.trainer is None and spec.policy.critic is not None:
         try:
-            predictor = _load_actor(spec, _find_spaces(spec, env, environment), model.tensors)
+            predictor = _load_actor(spec, _find_spaces(spec, env, environment), model.tensors, model.description)
         except ValueError as error:
             raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
         _compare_spaces(found, model, predictor.policy.model_description, env)
         return predictor
-    predictor, target = _build(spec, env, environment)
+    predictor, target = _build(spec, env, environment, model.description)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
     _compare_spaces(found, model, target.schema.description, env)
@@ -256,28 +257,35 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
 def _load_run(
     run_dir: Path, plan: RunPlan, env: Any, environment: Mapping[str, str], *, best: bool
 ) -> Predictor | TrainerPredictor:
-    predictor, target = _build(plan.spec, env, environment)
-    (players.load_best if best else players.load_newest)(target, run_dir, plan)
     files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
-    if (file := next(filter(Path.is_file, files), None)) is not None:
-        _compare_spaces(file, model_file.load_model(file), target.schema.description, env)
+    with translate_read_errors(run_dir):
+        file = next(filter(Path.is_file, files), None)
+    model = None if file is None else model_file.load_model(file)
+    trained = None if model is None else model.description
+    predictor, target = _build(plan.spec, env, environment, trained)
+    (players.load_best if best else players.load_newest)(target, run_dir, plan)
+    _compare_spaces(file or run_dir, model, target.schema.description, env)
     if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
-        return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy))
+        return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy), trained)
     return predictor
 
 
 def _build(
-    spec: RunSpec, env: Any, environment: Mapping[str, str]
+    spec: RunSpec, env: Any, environment: Mapping[str, str], trained: ModelDescription | None
 ) -> tuple[Predictor | TrainerPredictor, _ParameterTarget]:
-    predictor = TrainerPredictor(spec, env) if spec.trainer else Predictor(spec, _find_spaces(spec, env, environment))
+    predictor = (
+        TrainerPredictor(spec, env) if spec.trainer else Predictor(spec, _find_spaces(spec, env, environment), trained)
+    )
     return predictor, _ParameterTarget(predictor)
 
 
-def _load_actor(spec: RunSpec, spaces: EnvironmentSpaces, tensors: Mapping[str, Tensor]) -> Predictor:
+def _load_actor(
+    spec: RunSpec, spaces: EnvironmentSpaces, tensors: Mapping[str, Tensor], trained: ModelDescription | None
+) -> Predictor:
     """Return the actor among a whole policy's tensors. Raises: ValueError if they do not fit the spaces."""
     assert spec.policy.critic is not None
     observed = remove_keys(spaces.observation, spec.policy.critic.privileged or ())
-    predictor = Predictor(actor.remove_critic(spec), spaces._replace(observation=observed))
+    predictor = Predictor(actor.remove_critic(spec), spaces._replace(observation=observed), trained)
     actor.copy_actor(tensors, predictor.policy)
     return predictor
 
@@ -323,22 +331,31 @@ def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
         raise CheckpointError(f"{path} holds an invalid spec: {error.problems[0]}") from error
 
 
-def _compare_spaces(path: Path, model: model_file.Model, here: ModelDescription, env: Any) -> None:
-    """Refuse other action bounds than the model's, and warn of other observations, which may still suit it."""
-    if (there := model.description) is None:
-        return
-    model_file.check_action_bounds(os.fspath(path), there, here)
-    if there.observations is None or here.observations is None:
-        return
-    # Under these conventions, the training had the unlimited bounds of a bypassed NormalizeObservation.
-    compares_bounds = env is not None and model.conventions < UNWRAPPED
-    if difference := describe_difference(there.observations, here.observations, compares_bounds=compares_bounds):
-        wrappers = ", ".join(
-            safe_json.text(each, "id") for each in safe_json.items(model.spec, "environment", "wrappers")
-        )
-        remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
+def _compare_spaces(path: Path, model: model_file.Model | None, here: ModelDescription, env: Any) -> None:
+    """Refuse other action bounds than the model's, and warn of other layouts, which may still suit it."""
+    there = (model.description if model else None) or ModelDescription()
+    kinds = [
+        each["space"].replace("MultiDiscrete", "Discrete") for each in here.actions or () if not each["key"].isdecimal()
+    ]
+    if env is not None and there.actions is None and len(set(kinds)) < len(kinds):
         warnings.warn(
-            f"gala.load: the environment's observations are not those of the training, so the actions may be wrong: "
-            f"{difference}; {remedy}",
+            f"gala.load: {path} does not record the order of the actions' keys, so the actions are right only if env "
+            "has them in the order of the training; without env, the run's own environment gives the order",
             stacklevel=2,
         )
+    if model is None:
+        return
+    model_file.check_action_bounds(os.fspath(path), there, here)
+    wrappers = ", ".join(safe_json.text(each, "id") for each in safe_json.items(model.spec, "environment", "wrappers"))
+    remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
+    for what, old, new, compares_bounds in (
+        # Under these conventions, the training had the unlimited bounds of a bypassed NormalizeObservation.
+        ("observations", there.observations, here.observations, env is not None and model.conventions < UNWRAPPED),
+        ("actions", there.actions, here.actions, True),
+    ):
+        if old and new and (difference := describe_difference(old, new, compares_bounds=compares_bounds)):
+            warnings.warn(
+                f"gala.load: the environment's {what} are not those of the training, so the actions may be wrong: "
+                f"{difference}; {remedy}",
+                stacklevel=2,
+            )

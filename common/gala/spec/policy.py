@@ -9,7 +9,9 @@ from pydantic import Field, StringConstraints
 from gala.spec.base import CUSTOM_CLASS, EMPTY_MEANS_UNSET, NETWORK, FreeObject, Integer, Number, Section, Switch
 
 Network = Annotated[str, StringConstraints(max_length=253, pattern=NETWORK)]
-HiddenSizes = Annotated[tuple[Annotated[Integer, Field(ge=1, le=65_536)], ...], Field(min_length=1, max_length=16)]
+_Widths = tuple[Annotated[Integer, Field(ge=1, le=65_536)], ...]
+HiddenSizes = Annotated[_Widths, Field(min_length=1, max_length=16)]
+HeadSizes = Annotated[_Widths, Field(max_length=16)]
 ObservationKeys = Annotated[
     tuple[Annotated[str, StringConstraints(min_length=1, max_length=253)], ...], Field(max_length=64)
 ]
@@ -66,11 +68,19 @@ class Policy(Section):
         " = actor and critic share one network, unless it is an mlp without a GRU.",
     )
     hidden_sizes: HiddenSizes = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
+    head_sizes: Annotated[HeadSizes | None, EMPTY_MEANS_UNSET] = Field(
+        default=None,
+        description="Widths of hidden layers behind any network and its GRU, separately for the policy and the value,"
+        " like Stable-Baselines3's net_arch behind a feature extractor. Unset = none: the heads are linear.",
+    )
+    value_head_sizes: HeadSizes | None = Field(
+        default=None, description="The same for the value alone; [] = none. Unset = headSizes."
+    )
     activation: Literal["tanh", "relu", "elu", "selu", "leaky_relu", "gelu", "silu", "mish", "softplus", "sigmoid"] = (
         Field(
             default="tanh",
-            description="Activation function of the mlp's hidden layers, as in torch.nn.functional. On a CPU, tanh and"
-            " relu train several times faster than the others.",
+            description="Activation function of the hidden layers of the mlp and the heads, as in torch.nn.functional."
+            " On a CPU, tanh and relu train several times faster than the others.",
         )
     )
     initialization: Literal["orthogonal", "torch"] | None = Field(

@@ -58,6 +58,34 @@ def test_the_remedy_in_python_is_a_keyword_argument(given, remedy, tmp_path):
     assert ast.parse(f"train({remedy})")
 
 
+OWN = {"features_extractor_class": "a:B"}
+
+
+@pytest.mark.parametrize(
+    ("given", "remedy"),
+    [
+        (OWN, "write network: a:B and headSizes: [64, 64]"),
+        ({"net_arch": [], **OWN}, "write headSizes: [] and network: a:B"),
+        (OWN | {"net_arch": [{"pi": [8]}]}, "write network: a:B and headSizes: [8] and valueHeadSizes: []"),
+        ({"share_features_extractor": False}, "write critic: {}"),
+        (
+            {"ortho_init": False, "use_expln": True},
+            "write initialization: torch; GALA has no equivalent of use_expln as given",
+        ),
+        ({"net_arch": []}, "remove it; GALA has no equivalent of net_arch as given"),
+        (
+            "dict(log_std_init=-2, activation_fn=nn.ReLU, net_arch=dict(pi=[9], vf=[9]))",
+            "write initialLogStd: -2 and activation: relu and hiddenSizes: [9]",
+        ),
+        ("dict(", "write its entries as fields of the policy, such as hiddenSizes: [64, 64]"),
+    ],
+)
+def test_the_remedy_keeps_or_names_every_key_of_policy_kwargs(given, remedy):
+    with pytest.raises(SpecError) as refusal:
+        parse(environment={"id": "CartPole-v1"}, policy_kwargs=given)
+    assert [problem.remedy.replace("spec.policy.", "") for problem in refusal.value.problems] == [remedy]
+
+
 def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):
     (tmp_path / "taken").mkdir()
     (tmp_path / "taken/notes.txt").touch()

@@ -31,6 +31,41 @@ class Gearbox(gymnasium.Env):
         return np.zeros(2, np.float32), closeness * (action["gear"] - 1 == self.gear), True, False, {}
 
 
+class Boat(gymnasium.Env):
+    """One step pays 1 each for sail 2, rudder 0 and every closed switch. One switch is locked, so 3 is the most."""
+
+    observation_space = spaces.Discrete(1)
+    action_space = spaces.Dict(
+        sail=spaces.Discrete(3, dtype=np.int32), rudder=spaces.Discrete(3), switches=spaces.MultiBinary(2)
+    )
+
+    def reset(self, *, seed=None, options=None):
+        return 0, {"action_mask": {"rudder": np.int8([1, 1, 0]), "switches": np.int8([2, 0])}}
+
+    def step(self, action):
+        assert action in self.action_space, action
+        return 0, sum([action["sail"] == 2, action["rudder"] == 0, *action["switches"]]), True, False, {}
+
+
+def make_boats(num_envs):
+    return SyncVectorEnv([Boat] * num_envs)
+
+
+class Lamps(gymnasium.Env):
+    """Forbids all its binary actions, either only in `reset` or only in `step`."""
+
+    observation_space, action_space = spaces.Discrete(1), spaces.MultiBinary(16)
+
+    def __init__(self, is_in_reset):
+        self.infos = {is_in_reset: {"action_mask": np.zeros(16, np.int8)}, not is_in_reset: {}}
+
+    def reset(self, *, seed=None, options=None):
+        return 0, self.infos[True]
+
+    def step(self, action):
+        return 0, 0.0, False, False, self.infos[False]
+
+
 def make_gearboxes(num_envs):
     class Batched(SyncVectorEnv):
         def action_masks(self):

@@ -1,4 +1,4 @@
-"""Dict and Tuple actions: their conversion, their distribution, their masks, and their export."""
+"""Dict and Tuple actions: their conversion, their distribution, and their masks."""
 
 from contextlib import closing
 
@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 import torch
 from gymnasium import spaces
+from gymnasium.vector import VectorEnv
 from torch import distributions
 
 from batched_environments import describe, make_collector
@@ -15,7 +16,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MaskChecker
-from gala_worker.environments.spaces.tensors import map_leaves, select_action
+from gala_worker.environments.spaces.tensors import DeviceAdapter, map_leaves, select_action
 from gala_worker.model import make_policy
 from gala_worker.model.numpy import numpy_mlp
 
@@ -71,7 +72,7 @@ def test_the_mixed_distribution_is_the_product_of_torchs():
     ],
 )
 def test_a_mask_is_flat_or_has_the_structure_of_the_actions(space, mask, flat):
-    checker = MaskChecker("env", space)
+    checker, flat = MaskChecker("env", space), flat + [1] * 4 * (space is MIXED)
     assert checker.convert_one(mask).tolist() == flat
     assert checker.convert_any(mask, 2).tolist() == [flat] * 2
 
@@ -88,7 +89,13 @@ def test_an_observations_mask_entry_may_have_the_keys_of_the_actions():
     observations = spaces.Dict(seen=VECTOR, action_mask=spaces.Dict(gear=spaces.MultiBinary(3)))
     given = {"seen": np.zeros((2, 3)), "action_mask": {"gear": np.array([[1, 0, 0], [0, 1, 1]])}}
     rows, _ = SpaceAdapter(observations, MIXED).convert_input(given)
-    assert rows[:, 3:].tolist() == [[1, 0, 0, *[1] * 6], [0, 1, 1, *[1] * 6]]
+    assert rows[:, 3:].tolist() == [[1, 0, 0, *[1] * 10], [0, 1, 1, *[1] * 10]]
+
+
+@pytest.mark.parametrize(("dtype", "high", "given"), [(np.float64, 0.1, 0.1), (np.int32, 3, 2.9)])
+def test_actions_that_stay_on_their_device_are_clipped_and_rounded_too(dtype, high, given):
+    adapter = DeviceAdapter("env", VECTOR, spaces.Box(0, high, (1,), dtype))
+    assert adapter.convert_actions(torch.tensor([[given]])).item() == high
 
 
 def test_an_unsupported_part_is_named():
@@ -106,26 +113,51 @@ def test_single_batched_and_multi_agent_environments_get_legal_actions(name):
         assert sum(simulators.step(sample_actions(simulators, rng)).rewards.sum() for _ in range(20)) > 0
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("space", [MIXED, CHOICES])
-def test_an_exported_model_gives_each_part_of_the_greedy_action(space):
-    import onnxruntime
+@pytest.mark.parametrize("as_given", [np.array, list])
+def test_a_part_that_one_simulator_of_gymnasiums_vector_environment_omits_is_not_restricted(as_given):
+    vector, infos = VectorEnv(), {}
+    vector.num_envs = 2
+    for index, mask in enumerate([{"gear": as_given([1, 1, 0])}, {}]):
+        vector._add_info(infos, mask, index)
+    checker = MaskChecker("env", spaces.Dict(gear=spaces.Discrete(3), wheel=VECTOR))
+    assert checker.convert(infos, 2).tolist() == [[1, 1, 0], [1, 1, 1]]
 
-    from gala_worker.environments.spaces.actions import list_parts
-    from gala_worker.model.onnx_export import make_onnx, to_bytes
 
-    adapter, policy = build(space, masked=True)
-    torch.nn.init.normal_(policy.policy_head.weight, std=0.2)
-    observations, masks = np.random.default_rng(1).normal(size=(5, 3)).astype(np.float32), np.ones((5, 9), np.bool_)
-    masks = masks[:, : adapter.observation_space.mask_size]
-    masks[:, 0] = False
-    parameters = policy(torch.from_numpy(adapter.convert_observations(observations, masks))).parameters
-    expected = adapter.convert_actions(policy.actions.to_environment(policy.actions.mode(parameters)))
-    model = onnxruntime.InferenceSession(to_bytes(make_onnx(policy, adapter.observation_space, space)))
-    for part in list_parts(space):
-        wanted = expected
-        for key in part.keys:
-            wanted = wanted[key]
-        (found,) = model.run([f"action/{part.name}"], {"observation": observations, "action_mask": masks})
-        assert (found.shape, found.dtype) == (wanted.shape, wanted.dtype)
-        np.testing.assert_allclose(found, wanted, rtol=1e-5)
+def test_a_batched_mask_may_be_that_of_the_batched_space():
+    checker = MaskChecker("env", spaces.Dict(gear=spaces.Discrete(2)))
+    assert checker.convert({"gear": (np.int8([1, 1]), np.int8([0, 1]))}, 2).tolist() == [[1, 1], [0, 1]]
+
+
+@pytest.mark.parametrize(
+    ("mask", "flags"),
+    [
+        (np.int8([1, 0]), [0, 1, 1, 0]),
+        ([2, 0], [1, 1, 1, 0]),
+        ([True, True, True, False], [1, 1, 1, 0]),
+        ([True, False], None),
+        ([2, 3], None),
+        ("text", None),
+    ],
+)
+def test_a_mask_of_binary_actions_is_applied_or_named(mask, flags, caplog):
+    checker = MaskChecker(f"env {mask}", spaces.Dict(mode=spaces.Discrete(2), switches=spaces.MultiBinary(2)))
+    assert checker.convert_one({"mode": [0, 1], "switches": mask}).tolist() == [0, 1, *(flags or [1] * 4)]
+    assert ("ignored for 'switches'" in caplog.text) == (flags is None)
+
+
+def test_a_mask_entry_that_cannot_say_either_stays_an_observation_and_forces_no_binary_action(caplog):
+    observations = spaces.Dict(seen=VECTOR, action_mask=spaces.MultiBinary(2))
+    adapter = SpaceAdapter(observations, spaces.MultiBinary(2), environment_id="lamps")
+    rows, _ = adapter.convert_input({"seen": [0, 0, 0], "action_mask": np.int8([1, 0])})
+    assert rows.tolist() == [[0, 0, 0, 1, 0, 1, 1, 1, 1]]
+    assert "mask is ignored" in caplog.text
+
+
+@pytest.mark.parametrize("is_in_reset", [True, False])
+def test_binary_actions_may_have_a_mask_only_sometimes(is_in_reset, caplog):
+    environment = describe("composite_actions:Lamps").with_kwargs(is_in_reset=is_in_reset)
+    with closing(make_simulators(environment, 2, seed=1)) as simulators:
+        policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
+        actions = make_collector(simulators, policy, 2).collect().actions
+    assert [bool(each.any()) for each in actions] == [not is_in_reset, True]
+    assert ("mask is ignored" in caplog.text) != is_in_reset

@@ -8,7 +8,7 @@ would see different inputs without them.
 
 The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
 `network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
-The optional `observations` is null, or their layout (`environments.spaces.layout`), which serves only a warning.
+The optional `observations` and `actions` are null, or their layouts (`environments.spaces.layout`).
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from gala.spec import Policy, RunSpec
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
 from gala_worker.checkpointing.state import Counters
+from gala_worker.environments.spaces.layout import report_other_order
 from gala_worker.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
@@ -42,7 +43,9 @@ from gala_worker.system import files
 FORMAT: Final = "gala-model/2"
 """The oldest format that plays a new model. A key that a reader may ignore needs no newer one."""
 THIRD_FORMAT: Final = "gala-model/3"
-"""Still read. It has the same content."""
+"""For Dict and Tuple actions, which the readers of `FORMAT` cannot play. It has the same keys."""
+FOURTH_FORMAT: Final = "gala-model/4"
+"""Likewise for hidden layers in the heads."""
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
 MAX_SHOWN_BOUNDS: Final = 6
@@ -122,8 +125,9 @@ def save_model(
 ) -> Path:
     """Write a model file atomically, creating its folder. `description` is that of the policy's schema."""
     description = description or ModelDescription()
+    has_layers = spec.trainer is None and (spec.policy.head_sizes or spec.policy.value_head_sizes)
     metadata = {
-        "format": FORMAT,
+        "format": FOURTH_FORMAT if has_layers else THIRD_FORMAT if description.actions else FORMAT,
         "schema": schema_hash,
         "spec": json.dumps(without_secrets(spec)),
         "record": json.dumps(record),
@@ -131,6 +135,7 @@ def save_model(
         "network": json.dumps(dict(description.network)),
         "actionBounds": json.dumps(_serialise_bounds(description)),
         "observations": json.dumps(description.observations),
+        "actions": json.dumps(description.actions),
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     atomic.replace(path, safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata))
@@ -178,6 +183,9 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
         raise CheckpointError(f"{path} holds values that are not finite numbers, in {name} ({tensors[name].dtype})")
     if schema is not None and (difference := schema.describe_mismatch(tensors)):
         raise CheckpointError(f"{path} is of another network: {difference}")
+    if schema is not None and description is not None:
+        report_other_order(path, "observations", description.observations, schema.description.observations)
+        report_other_order(path, "actions", description.actions, schema.description.actions)
     spec, record = (part if isinstance(part, dict) else {} for part in (spec, record))
     return Model(
         tensors=tensors,
@@ -214,8 +222,8 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (FORMAT, THIRD_FORMAT):
-        known = f"{ORIGINAL_FORMAT} to {THIRD_FORMAT}"
+    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT):
+        known = f"{ORIGINAL_FORMAT} to {FOURTH_FORMAT}"
         raise CheckpointError(f"{path} is of format {name}, this GALA reads {known}; upgrade it")
     version = int(metadata["conventions"])
     if not conventions.ORIGINAL <= version <= conventions.LATEST:
@@ -228,12 +236,15 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
     if metadata["format"] == ORIGINAL_FORMAT:
         return None
     network = safe_json.json_object(metadata["network"]) or {}
-    observations = safe_json.items(json.loads(metadata.get("observations", "null"))) or None
+    observations, actions = (
+        safe_json.items(json.loads(metadata.get(key, "null"))) or None for key in ("observations", "actions")
+    )
     if (bounds := json.loads(metadata["actionBounds"])) is None:
-        return ModelDescription(network=network, observations=observations)
+        return ModelDescription(network=network, observations=observations, actions=actions)
     return ModelDescription(
         network=network,
         observations=observations,
+        actions=actions,
         action_low=tuple(-math.inf if bound is None else float(bound) for bound in bounds["low"]),
         action_high=tuple(math.inf if bound is None else float(bound) for bound in bounds["high"]),
     )

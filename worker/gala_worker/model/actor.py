@@ -50,7 +50,9 @@ def copy_actor(tensors: Mapping[str, Tensor], actor: ActorCritic) -> None:
     """
     for name, target in read_tensors(actor).items():
         source = tensors.get(name)
-        if name.startswith(("critic_trunk.", "value_head.")) or (source is None and name in actor.frozen_tensors):
+        if name.startswith(("critic_trunk.", "value_layers.", "value_head.")) or (
+            source is None and name in actor.frozen_tensors
+        ):
             continue
         if source is not None and name.startswith("normalisation.") and source.ndim == 1:
             source = source[: len(target)]

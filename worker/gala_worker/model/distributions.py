@@ -30,12 +30,19 @@ MIN_VARIANCE = 1e-6
 """Added to a state-dependent variance, as in Stable-Baselines3, since all features may be 0."""
 
 
-def mask_logits(logits: Tensor, mask: Tensor) -> Tensor:
+def mask_logits(logits: Tensor, mask: Tensor, switches: int = 0) -> Tensor:
     """Return float32 logits [..., A] that give no probability and no gradient to actions where bool `mask` is false.
 
     A choice without any legal action has a constant log-probability, and its first action is taken, as in Gymnasium's
     `sample(mask)`. Parameters beyond the mask's length, those of the other parts of a mixed action, are kept.
+    The mask ends with two flags for each of the `switches`, the binary actions, which have one logit each.
     """
+    if switches:
+        first = mask.shape[-1] - 2 * switches
+        own = torch.where(mask[..., first::2], logits[..., first : first + switches], -MASKED_LOGIT)
+        own = torch.where(mask[..., first + 1 :: 2], own, MASKED_LOGIT)
+        choices = [mask_logits(logits[..., :first], mask[..., :first])] if first else []
+        return torch.cat((*choices, own, logits[..., first + switches :]), -1)
     if (size := mask.shape[-1]) < logits.shape[-1]:
         return torch.cat((mask_logits(logits[..., :size], mask), logits[..., size:]), -1)
     # The clamp keeps legal actions ahead even if the network has diverged.
@@ -52,6 +59,8 @@ class ActionDistribution(ABC):
     event_shape: tuple[int, ...]
     """Shape of one action as a tensor."""
     action_dtype: torch.dtype
+    num_switches = 0
+    """The number of binary actions."""
 
     @abstractmethod
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
@@ -102,7 +111,7 @@ class Categorical(ActionDistribution):
 
     def __init__(self, space: gymnasium.spaces.Discrete) -> None:
         self.num_outputs = self.num_parameters = int(space.n)
-        self.start = int(space.start)
+        self.start, self._dtype = int(space.start), getattr(torch, str(space.dtype))
 
     @torch.no_grad()
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
@@ -122,7 +131,7 @@ class Categorical(ActionDistribution):
         return -(log_probs.exp() * log_probs).sum(-1)
 
     def to_space(self, actions: Tensor) -> Tensor:
-        return actions if self.start == 0 else actions + self.start
+        return (actions if self.start == 0 else actions + self.start).to(self._dtype)
 
     def contains(self, actions: np.ndarray) -> bool:
         return bool(actions.min() >= 0 and actions.max() < self.num_parameters)
@@ -296,7 +305,7 @@ class Bernoulli(ActionDistribution):
     action_dtype = torch.float32
 
     def __init__(self, space: gymnasium.spaces.MultiBinary) -> None:
-        self.num_outputs = self.num_parameters = int(np.prod(space.shape))
+        self.num_outputs = self.num_parameters = self.num_switches = int(np.prod(space.shape))
         self.event_shape = (self.num_outputs,)
         self._shape = space.shape
 
@@ -336,6 +345,7 @@ class Product(ActionDistribution):
         self._widths = [math.prod(part.event_shape) for part in parts]
         self.num_outputs = sum(part.num_outputs for part in parts)
         self.num_parameters = sum(part.num_parameters for part in parts)
+        self.num_switches = sum(part.num_switches for part in parts)
         self.event_shape = (sum(self._widths),)
 
     def split(self, parameters: Tensor) -> Iterator[tuple[ActionDistribution, Tensor]]:

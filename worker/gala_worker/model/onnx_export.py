@@ -3,8 +3,9 @@
 The graph is traced from the policy's forward pass and accepts any batch size B.
 
 Inputs: `observation` as the run's simulators return it, or one named input per part of a packed observation, or, per
-key, each entry as the environment gives it; for a masked environment `action_mask`, bool [B, A]; for a recurrent policy
-also `state` [B, H] and `episode_start`. The metadata `inputs` describe them all, as JSON.
+key, each entry as the environment gives it; for a masked environment `action_mask`, bool [B, A], for its choices and
+the optional `binary_mask`, int8 [B, S]; for a recurrent policy also `state` [B, H] and `episode_start`.
+The metadata `inputs` describe them all, as JSON.
 Outputs: `action` in the environment's action space, the tensors of `ActionDistribution.describe_parameters`, `value` in
 the learner's reward units and, for a recurrent policy, `next_state`. Dict and Tuple actions have the first ones for
 each part, such as `action/gear` and `logits/gear`.
@@ -49,6 +50,7 @@ _OTHER_INPUTS: Final = {
     "state": "the next_state of the previous call; anything where episode_start is true",
     "episode_start": "true for the first observation of an episode",
     "action_mask": "true for the legal actions",
+    "binary_mask": "optional; for each binary action 0 for off, 1 for on and 2 for either",
 }
 
 
@@ -96,9 +98,14 @@ class ExportedPolicy(nn.Module):
         state: Tensor | None = None,
         episode_start: Tensor | None = None,
         action_mask: Tensor | None = None,
+        binary_mask: Tensor | None = None,
     ) -> tuple[Tensor, ...]:
         """Return the tensors that `outputs` names. `parts` are the inputs that hold the observation."""
         policy = self.policy
+        if binary_mask is not None:  # its default has one row for any batch
+            pins = binary_mask.to(torch.int32)[torch.arange(parts[0].shape[0]).clamp(max=binary_mask.shape[0] - 1)]
+            flags = torch.stack((pins != 1, pins != 0), -1).flatten(1)
+            action_mask = flags if action_mask is None else torch.cat((action_mask, flags), 1)
         if isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw:
             output = policy.apply_heads(
                 policy.trunk.forward_raw([part.clone() for part in parts]), None, state, episode_start
@@ -162,13 +169,17 @@ def make_onnx(
     Raises:
         SimulatorError: a custom network does something that ONNX cannot express.
     """
+    import onnx_ir
     from onnx_ir.passes.common import ClearMetadataAndDocStringPass, NameFixPass
 
     other_inputs = {}
     if (state := policy.initial_state(2)) is not None:
         other_inputs = {"state": state, "episode_start": torch.ones(2, dtype=torch.bool)}
     if isinstance(observation_space, MaskedSpace):
-        other_inputs["action_mask"] = torch.ones(2, observation_space.mask_size, dtype=torch.bool)
+        if options := observation_space.mask_size - 2 * policy.actions.num_switches:
+            other_inputs["action_mask"] = torch.ones(2, options, dtype=torch.bool)
+        if policy.actions.num_switches:
+            other_inputs["binary_mask"] = torch.full((2, policy.actions.num_switches), 2, dtype=torch.int8)
         observation_space = observation_space.inner
     assert isinstance(observation_space, gymnasium.spaces.Box)
     entries = list_entries(observation_space)
@@ -187,6 +198,8 @@ def make_onnx(
     example = {"parts": [_make_example(part) for part in parts.values()], **other_inputs}
     batch = {0: torch.export.Dim("batch")}
     axes = {"parts": [batch] * len(parts), **dict.fromkeys(other_inputs, batch)}
+    if "binary_mask" in axes:
+        axes["binary_mask"] = {0: torch.export.Dim("batch_or_1")}
     try:
         with _silence(), torch.no_grad():
             # Trace first: `torch.onnx.export` alone would accept a network that only works with the example's batch
@@ -216,6 +229,9 @@ def make_onnx(
     program.model.metadata_props[INPUTS_KEY] = json.dumps(inputs)
     for value in program.model.graph.inputs:
         value.doc_string = inputs[str(value.name)]["description"]
+        if value.name == "binary_mask" and value.name in other_inputs:
+            value.const_value = onnx_ir.tensor(other_inputs[value.name][:1].numpy(), name=value.name)
+            program.model.graph.register_initializer(value)
     return program.model
 
 

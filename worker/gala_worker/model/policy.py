@@ -11,8 +11,8 @@ from torch import Tensor, nn
 
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import UNWRAPPED
-from gala_worker.environments.spaces.actions import list_choice_sizes
-from gala_worker.environments.spaces.layout import describe_layout
+from gala_worker.environments.spaces.actions import count_mask_flags
+from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.flat import ModelDescription
 from gala_worker.model.distributions import (
@@ -52,7 +52,7 @@ class PolicyOutput(NamedTuple):
 
 
 class ActorCritic(nn.Module):
-    """A trunk, an optional GRU, a policy head and a value head.
+    """A trunk, an optional GRU, a policy head and a value head. Each head may have hidden layers of its own.
 
     Both heads share an image trunk, a custom trunk, or the trunk of a recurrent policy. A feed-forward MLP policy has
     one trunk per head, as is usual, and so has any policy with `spec.policy.critic`. A separate critic has no GRU. The
@@ -82,6 +82,9 @@ class ActorCritic(nn.Module):
         critic_trunk: Trunk | None = None,
         feeds: Sequence[Feed] = (),
         recurrent: bool = False,
+        head_sizes: Sequence[int] = (),
+        value_head_sizes: Sequence[int] = (),
+        activation: str = "tanh",
         initial_log_std: float = 0.0,
         noise_steps: int | None = None,
         normalisation: RunningNormalisation | None = None,
@@ -108,8 +111,11 @@ class ActorCritic(nn.Module):
         self.trunk = trunk
         self.critic_trunk = critic_trunk
         self.memory = _make_gru(size) if recurrent else None
-        self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
         critic_size = size if critic_trunk is None else critic_trunk.num_features
+        self.policy_layers = Mlp(size, head_sizes, activation) if head_sizes else None
+        self.value_layers = Mlp(critic_size, value_head_sizes, activation) if value_head_sizes else None
+        size, critic_size = (size, *head_sizes)[-1], (critic_size, *value_head_sizes)[-1]
+        self.policy_head = init_orthogonal(nn.Linear(size, actions.num_outputs), POLICY_GAIN)
         self.value_head = init_orthogonal(nn.Linear(critic_size, 1), VALUE_GAIN)
         if not (num_gaussian := actions.num_parameters - actions.num_outputs):
             self.log_std = None
@@ -195,10 +201,9 @@ class ActorCritic(nn.Module):
         """Return the legal actions, bool [..., A], of observations [..., N], or None if the environment has no mask."""
         return None if self._masked is None else observations[..., -self._masked.mask_size :] != 0
 
-    @staticmethod
-    def apply_mask(parameters: Tensor, mask: Tensor | None) -> Tensor:
+    def apply_mask(self, parameters: Tensor, mask: Tensor | None) -> Tensor:
         """Restrict the distributions with parameters [..., A'] to the legal actions from `extract_mask`."""
-        return parameters if mask is None else mask_logits(parameters, mask)
+        return parameters if mask is None else mask_logits(parameters, mask, self.actions.num_switches)
 
     def _strip_mask(self, observations: Tensor) -> Tensor:
         """Return observations [B, ...] as they would be without an action mask."""
@@ -245,6 +250,8 @@ class ActorCritic(nn.Module):
         nearest 0.5.
         """
         with torch.autocast(features.device.type, enabled=False):
+            if self.policy_layers is not None:
+                features = self.policy_layers(features.to(torch.float32))
             parameters: Tensor = self.policy_head(features.to(torch.float32))
             if isinstance(self.actions, StateDependentGaussian):
                 return self.actions.make_parameters(parameters, features.to(torch.float32))
@@ -255,6 +262,8 @@ class ActorCritic(nn.Module):
     def compute_values(self, features: Tensor) -> Tensor:
         """Return the float32 values [...] for the critic's features [..., H]."""
         with torch.autocast(features.device.type, enabled=False):
+            if self.value_layers is not None:
+                features = self.value_layers(features.to(torch.float32))
             values: Tensor = self.value_head(features.to(torch.float32))
         return values.squeeze(-1)
 
@@ -346,7 +355,7 @@ def make_policy(
         )
     masked_space = observation_space if isinstance(observation_space, MaskedSpace) else None
     space = observation_space if masked_space is None else masked_space.inner
-    if masked_space is not None and masked_space.mask_size != sum(list_choice_sizes(action_space)):
+    if masked_space is not None and masked_space.mask_size != count_mask_flags(action_space):
         raise SimulatorError(
             f"an action mask of {masked_space.mask_size} entries does not fit the actions {action_space}; return one "
             "entry for each value of a Discrete or MultiDiscrete action space"
@@ -369,6 +378,9 @@ def make_policy(
             critic_trunk=trunks[1] if len(trunks) > 1 else None,
             feeds=[plan.feed for plan in distinct],
             recurrent=policy.recurrent,
+            head_sizes=policy.head_sizes or (),
+            value_head_sizes=(policy.head_sizes or ()) if policy.value_head_sizes is None else policy.value_head_sizes,
+            activation=policy.activation,
             initial_log_std=policy.initial_log_std,
             noise_steps=None if exploration is None else exploration.sample_every_steps or rollout_length,
             normalisation=RunningNormalisation(vector_size) if normalises else None,
@@ -392,6 +404,7 @@ def make_policy(
         smallest=actor.smallest,
         conventions=conventions,
         further_notes=([f"{num_frozen:,} are frozen and not sent"] if num_frozen else [])
+        + ([f"the policy head has the hidden layers {list(policy.head_sizes)}"] if policy.head_sizes else [])
         + describe_trunks(plans, policy),
     )
     low = high = None
@@ -399,7 +412,11 @@ def make_policy(
         low, high = (tuple(map(float, bound.flat)) for bound in (action_space.low, action_space.high))
     described = {"name": network, "parameters": model.summary.parameters, "description": model.summary.text}
     model.model_description = ModelDescription(
-        network=described, action_low=low, action_high=high, observations=describe_layout(actor.space)
+        network=described,
+        action_low=low,
+        action_high=high,
+        observations=describe_layout(actor.space),
+        actions=describe_action_layout(action_space),
     )
     return model
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
-from gala_worker.environments.spaces.actions import MixedSpace
+from gala_worker.environments.spaces.actions import MixedSpace, count_switches
 from gala_worker.environments.spaces.observations import describe_encoding
 from gala_worker.environments.spaces.packing import EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
 from gala_worker.model.scaling import describe_bounds, find_scaled_actions
@@ -45,7 +45,7 @@ def summarise_network(
         subject = "images" if smallest == math.inf else f"images under {smallest} pixels a side"
         notes.append(f"{subject} are flattened, without convolutions")
     if isinstance(observations, MaskedSpace):
-        notes.append("action masks are applied")
+        notes.append("action masks are applied" + " (1 forces a binary action on)" * bool(count_switches(actions)))
     if isinstance(actions, MixedSpace):
         actions = actions.groups[-1]
     if isinstance(actions, gymnasium.spaces.Box):

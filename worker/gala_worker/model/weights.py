@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 DEFAULT_COUNT: Final = 1_000_000.0
 """The number of observations that given statistics stand for, unless the file has `normalisation.count`."""
 _MEAN, _VARIANCE, _COUNT = (f"normalisation.{name}" for name in ("mean", "variance", "count"))
-_LINEAR: Final = re.compile(r"(trunk\.layers\.\d+|policy_head)\.weight")
+_LINEAR: Final = re.compile(r"((trunk|policy_layers)\.layers\.\d+|policy_head)\.weight")
 _IMAGE_STATISTICS: Final = re.compile(r"(critic_)?trunk\.(eyes\.\d+\.)?normalisation\.\w+")
 _MAX_LISTED: Final = 12
 
@@ -67,7 +67,7 @@ def load_weights(given: Mapping[str, Tensor], flat: FlatState, policy: Policy) -
             own[_COUNT].fill_(DEFAULT_COUNT)
     flat.load(own | tensors)
     notes = [f"loaded {len(tensors)} of the network's {len(own)} tensors, and the others start from the seed"]
-    if any(name.startswith("trunk.layers.") for name in tensors):
+    if any(name.startswith(("trunk.layers.", "policy_layers.")) for name in tensors):
         notes.append(f"the layers must have been trained with {policy.activation} (spec.policy.activation)")
     if is_policy and flat.schema.description.action_low is not None and "policy_head.weight" in tensors:
         notes.append("the outputs -1 and 1 stand for the bounds of the actions")
@@ -100,7 +100,11 @@ def _match_layers(given: Mapping[str, Tensor], free: set[str], own: Mapping[str,
 
 def _check_actor(loaded: set[str], flat: FlatState, own: Mapping[str, Tensor]) -> None:
     """Refuse a trained head on untrained layers."""
-    missing = [name for name in flat.trainable_names if name.startswith(("trunk.", "memory.")) and name not in loaded]
+    missing = [
+        name
+        for name in flat.trainable_names
+        if name.startswith(("trunk.", "memory.", "policy_layers.")) and name not in loaded
+    ]
     if missing and "policy_head.weight" in loaded:
         raise ValueError(
             f"holds a policy head, but not {_list(missing, own)} below it; describe your network with spec.policy."

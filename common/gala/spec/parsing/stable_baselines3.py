@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from gala.algorithms import ALGORITHMS, GALA_PPO, PPO
-from gala.spec.defaults import DEFAULT_SIMULATORS, MIN_DERIVED_ROLLOUT
+from gala.spec.defaults import DEFAULT_SIMULATORS, MIN_DERIVED_ROLLOUT, trains_on_images
 from gala.support.arguments import Placeholder, is_python, spell_fields
-from gala.support.safe_json import count, mapping
+from gala.support.safe_json import count, mapping, text
 
 _FIELDS: Final = {
     "nsteps": "hyperparameters.rolloutLength",
@@ -60,10 +61,41 @@ def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: M
         return ""
     if reason := _UNNEEDED.get(_fold(name)):
         return f"remove it: {reason}"
-    settings = dict(_convert(_fold(name), value, spec))
-    if not settings:
-        return ""
-    return f"write {spell_fields(settings)}" + "".join(_NOTES.get(path, "") for path in settings)
+    is_policy = _fold(name) == "policykwargs"
+    given = _read_keywords(value) if is_policy else {name: value}
+    if not given:
+        return f"write its entries as fields of the policy, such as {spell_fields({'policy.hiddenSizes': [64, 64]})}"
+    # An extractor decides the meaning of the other keys, so they are converted as if they stood beside it.
+    context = {**spec, "hyperparameters": {**mapping(spec, "hyperparameters"), **given}} if is_policy else spec
+    converted = {key: dict(_convert(_fold(key), inner, context)) for key, inner in given.items()}
+    settings = {path: inner for fields in converted.values() for path, inner in fields.items()}
+    if "policy.critic.hiddenSizes" in settings:
+        settings.pop("policy.critic", None)
+    remedy = f"write {spell_fields(settings)}" + "".join(_NOTES.get(path, "") for path in settings) if settings else ""
+    if is_policy and (lost := [f"{key!s:.40}" for key, fields in converted.items() if not fields]):
+        return f"{remedy or 'remove it'}; GALA has no equivalent of {', '.join(lost)} as given"
+    return remedy
+
+
+def _read_keywords(value: Any) -> Mapping[Any, Any]:
+    """Return `policy_kwargs`, which the zoo writes as Python in a string, without running it; {} if unreadable."""
+
+    def read(node: Any) -> Any:
+        if isinstance(node, ast.Call) and ast.unparse(node.func) == "dict":
+            return {each.arg: read(each.value) for each in node.keywords}
+        if isinstance(node, ast.Dict):
+            return dict(zip(map(read, node.keys), map(read, node.values), strict=True))
+        if isinstance(node, ast.List):
+            return list(map(read, node.elts))
+        return (
+            ast.literal_eval(node) if isinstance(node, ast.Constant | ast.UnaryOp) else Placeholder(ast.unparse(node))
+        )
+
+    try:
+        value = read(ast.parse(value.strip()[:2000], mode="eval").body) if isinstance(value, str) else value
+    except (SyntaxError, ValueError, TypeError, AttributeError, RecursionError):
+        return {}
+    return value if isinstance(value, Mapping) else {}
 
 
 def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
@@ -77,6 +109,9 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         yield "hyperparameters.stepsPerUpdate", steps
     elif name in _FIELDS:
         yield _FIELDS[name], _show(value)
+        is_nature = str(getattr(value, "__name__", value)).endswith("NatureCNN")  # the only one without default layers
+        if name == "featuresextractorclass" and _gather(spec).get("netarch") is None and not is_nature:
+            yield "policy.headSizes", [64, 64]
     elif name in ("batchsize", "minibatchsize", "sgdminibatchsize"):
         length = _find(spec, "nsteps", "rolloutlength") or ALGORITHMS[GALA_PPO].defaults["rollout_length"]
         steps = (
@@ -86,13 +121,13 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         )
         size = count(value) or 0
         yield "hyperparameters.minibatches", max(1, round(steps / size)) if size > 0 else Placeholder("N")
-    elif name == "policykwargs":
-        for key, inner in value.items() if isinstance(value, Mapping) else [("net_arch", [64, 64])]:
-            yield from _convert(_fold(key), inner, spec)
     elif name == "netarch":
-        actor, critic = (value.get(key) for key in ("pi", "vf")) if isinstance(value, Mapping) else (value, value)
-        yield "policy.hiddenSizes", _show(actor)
-        yield from [("policy.critic.hiddenSizes", _show(critic))] * (critic != actor)
+        yield from _convert_layers(value, spec)
+    elif name == "sharefeaturesextractor":
+        yield "policy.critic", None if value else {}
+    elif name == "optimizerkwargs" and isinstance(value, Mapping) and set(value) == {"eps"}:
+        field = "adamEpsilon" if spec.get("algorithm") in (GALA_PPO, PPO) else "rmsPropEpsilon"
+        yield f"hyperparameters.{field}", _show(value["eps"])
     elif name == "activationfn":
         activation = str(getattr(value, "__name__", value)).rpartition(".")[2].lower()[:20]
         yield "policy.activation", activation.replace("leakyrelu", "leaky_relu")
@@ -106,6 +141,19 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
     elif name == "framestack":
         kwargs = {"stack_size": _show(value), "padding_type": "zero"}
         yield "environment.wrappers", [{"id": "FrameStackObservation", "kwargs": kwargs}]
+
+
+def _convert_layers(value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield the fields for `net_arch`: the mlp itself, or the layers behind another network."""
+    if isinstance(value, list | tuple) and len(value) == 1 and isinstance(value[0], Mapping):
+        (value,) = value
+    actor, critic = (value.get(key, []) for key in ("pi", "vf")) if isinstance(value, Mapping) else (value, value)
+    has_extractor = "featuresextractorclass" in _gather(spec) or ":" in text(spec, "policy", "network")
+    is_behind = has_extractor or trains_on_images(spec) or text(spec, "policy").startswith("Cnn")
+    if value is not None and (is_behind or (actor and critic)):
+        yield "policy.headSizes" if is_behind else "policy.hiddenSizes", _show(actor)
+        if critic != actor:
+            yield "policy.valueHeadSizes" if is_behind else "policy.critic.hiddenSizes", _show(critic)
 
 
 def _convert_steps(spec: Mapping[str, Any]) -> int | None:
@@ -127,9 +175,11 @@ def _show(value: Any) -> Any:
 
 def _find(spec: Mapping[str, Any], *names: str) -> int | None:
     """Return the first count that one of the sections gives under one of these names."""
-    sections = (mapping(spec, *place[1:]) for place in _OWN_PLACES)
-    given = {_fold(key): count(value) for section in sections for key, value in section.items()}
-    return next(filter(None, map(given.get, names)), None)
+    return next(filter(None, (count(_gather(spec), name) for name in names)), None)
+
+
+def _gather(spec: Mapping[str, Any]) -> dict[str, Any]:
+    return {_fold(key): value for place in _OWN_PLACES for key, value in mapping(spec, *place[1:]).items()}
 
 
 def _fold(name: object) -> str:

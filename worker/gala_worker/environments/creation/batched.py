@@ -127,9 +127,7 @@ class SafeVectorEnv(VectorEnv[Any, Any, Any]):
         else:
             masks = [info.get(MASK_KEY) if isinstance(info, Mapping) else None for info in _as_list(infos)]
             is_present = np.array([mask is not None for mask in masks], np.bool_)
-            masks = (
-                [np.ones(self._masks.size) if each is None else each for each in masks] if is_present.any() else None
-            )
+            masks = masks if is_present.any() else None
         if masks is None:
             return {}
         masks = self._masks.convert(to_host(masks), self.num_envs)

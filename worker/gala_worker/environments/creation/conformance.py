@@ -88,6 +88,7 @@ class ObservationChecker:
 
     def _build_discrete(self, space: spaces.Discrete[Any], path: str) -> Conform:
         first, end = int(space.start), int(space.start) + int(space.n)
+        kind: Any = int if space.dtype == np.int64 else np.dtype(space.dtype).type
 
         def conform(value: Any) -> Any:
             if not isinstance(value, int | np.integer):
@@ -97,7 +98,7 @@ class ObservationChecker:
                     f"{self._id}: observation{path} {value} is not in {space}, whose values are the integers from "
                     f"{first} to {end - 1}; return one of these, or declare the true range as Discrete(n, start=first)"
                 )
-            return int(value)
+            return kind(value)
 
         return conform
 

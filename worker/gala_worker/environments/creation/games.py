@@ -100,6 +100,8 @@ class GameEnv(gymnasium.Env[Any, Any]):
         if warns:
             report_text_entries(self._id, self._checker)
         self._masks = MaskChecker(self._id, actions)
+        self._agent_masks = [MaskChecker(self._id, game.action_space(name), actions) for name in self._names]
+        """Equal Dicts may differ in the order of their keys, and so of a flat mask."""
         self._reads_masks = masks and self._masks.size > 0
         num = len(self._names)
         self.observation_space = GameSpace(num, self._checker.space, actions, self._masks.size)
@@ -247,7 +249,7 @@ class GameEnv(gymnasium.Env[Any, Any]):
                 raise SimulatorError(f"{self._id} returned no observation for {name!r}, which is in agents; add it")
             shown[row] = self._checker.conform(observations[name])
             if self._reads_masks and isinstance(info := infos.get(name), Mapping) and info.get(MASK_KEY) is not None:
-                masks[row], has_mask[row] = self._masks.convert_one(info[MASK_KEY]), True
+                masks[row], has_mask[row] = self._agent_masks[row].convert_one(info[MASK_KEY]), True
         # Nothing depends on an idle row, but it must be in the space.
         rows = [shown[int(acting.argmax())] if each is None else each for each in shown]
         empty: Any = create_empty_array(space, len(rows))

@@ -310,4 +310,5 @@ class UnbatchedEnv(gymnasium.Env[Any, Any]):
 
 
 def _select_mask(masks: Any) -> Any:
-    return map_leaves(lambda part: part if part is None else part[0], masks) if isinstance(masks, Mapping) else masks[0]
+    has_parts = masks is None or isinstance(masks, Mapping) or (isinstance(masks, tuple) and len(masks) > 1)
+    return map_leaves(lambda part: part if part is None else part[0], masks) if has_parts else masks[0]

@@ -73,8 +73,21 @@ def list_choice_sizes(space: gymnasium.Space[Any]) -> list[int]:
     return sizes
 
 
+def count_switches(space: gymnasium.Space[Any]) -> int:
+    """Return the number of binary actions in an environment's or a policy's action."""
+    parts = space.groups if isinstance(space, MixedSpace) else (part for _, part in walk_space(space))
+    return sum(math.prod(part.shape) for part in parts if isinstance(part, spaces.MultiBinary))
+
+
+def count_mask_flags(space: gymnasium.Space[Any]) -> int:
+    """Return the length of the actions' `masks.Masks`."""
+    return sum(list_choice_sizes(space)) + 2 * count_switches(space)
+
+
 def adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gymnasium.Space[Any], Adapter]:
     """Return the policy's action space, and a function that converts a batch of its actions to one of `space`.
+
+    The policy's space for a Dict or Tuple has that as its attribute `original`.
 
     Raises:
         SimulatorError: the space or one of its parts is not supported.
@@ -97,7 +110,7 @@ def adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gym
         flat.append(own)
         converters[keys] = _read_columns(slice(end, end := end + math.prod(own.shape or ())), own, convert)
     groups: list[Any] = [spaces.MultiDiscrete(sizes)] if (sizes := list_choice_sizes(space)) else []
-    if switches := sum(each.shape[0] for each in flat if isinstance(each, spaces.MultiBinary)):
+    if switches := count_switches(space):
         groups.append(spaces.MultiBinary(switches))
     if boxes := [(each.low, each.high) for each in flat if isinstance(each, spaces.Box)]:
         groups.append(make_float_box(*map(np.concatenate, zip(*boxes, strict=True))))
@@ -109,7 +122,9 @@ def adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gym
             return tuple(assemble(batch, part, (*keys, index)) for index, part in enumerate(inner))
         return converters[keys](batch)
 
-    return MixedSpace(groups) if groups[1:] else groups[0], assemble
+    joined: Any = MixedSpace(groups) if groups[1:] else groups[0]
+    joined.original = space
+    return joined, assemble
 
 
 def _read_columns(columns: slice, flat: Any, convert: Adapter) -> Adapter:
@@ -118,11 +133,12 @@ def _read_columns(columns: slice, flat: Any, convert: Adapter) -> Adapter:
 
 def _adapt_part(space: Any) -> tuple[gymnasium.Space[Any], Adapter]:
     if isinstance(space, spaces.Discrete):
-        start = space.start
-        return spaces.Discrete(space.n), (lambda batch: batch + start) if start else (lambda batch: batch)
+        if not space.start and space.dtype == np.int64:
+            return spaces.Discrete(space.n), lambda batch: batch
+        return spaces.Discrete(space.n), lambda batch: batch.astype(space.dtype) + space.start
     if isinstance(space, spaces.MultiDiscrete):
         first, kind, choices = space.start, space.dtype, spaces.MultiDiscrete(space.nvec.reshape(-1))
-        return choices, lambda batch: (batch.reshape(-1, *first.shape) + first).astype(kind)
+        return choices, lambda batch: batch.reshape(-1, *first.shape).astype(kind) + first
     if isinstance(space, spaces.MultiBinary):
         switches = space.shape
         return spaces.MultiBinary(math.prod(switches)), lambda batch: batch.reshape(-1, *switches).astype(np.int8)

@@ -14,6 +14,7 @@ from gymnasium import spaces
 from gala.errors import SimulatorError
 from gala_worker.environments.base import Flags, Observations
 from gala_worker.environments.spaces.actions import adapt_actions
+from gala_worker.environments.spaces.layout import Layout, reorder
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, Masks
 from gala_worker.environments.spaces.observations import (
     abbreviate_space,
@@ -37,6 +38,7 @@ class SpaceAdapter:
         masked: bool = False,
         raw: bool = False,
         environment_id: str = "the environment",
+        layouts: tuple[Layout | None, Layout | None] = (None, None),
     ) -> None:
         """Create the adapter for the spaces of one environment.
 
@@ -46,6 +48,7 @@ class SpaceAdapter:
                 found without this.
             raw: `spec.policy.rawObservations`. Such an adapter remembers its last batch, to replace terminal rows.
             environment_id: for messages.
+            layouts: those of a trained policy's observations and actions, whose order of keys then applies.
         Raises:
             SimulatorError: a space is not supported.
         """
@@ -54,19 +57,24 @@ class SpaceAdapter:
             "masked": masked,
             "raw": raw,
             "environment_id": environment_id,
+            "layouts": layouts,
         }
         self.environment_observation_space = observation_space
         self.environment_action_space = action_space
-        self._checker = MaskChecker(environment_id, action_space)
+        observation_space, action_space = map(reorder, (observation_space, action_space), layouts)
+        self._checker = MaskChecker(environment_id, self.environment_action_space, action_space)
+        self.has_choices = bool(self._checker.sizes)
+        """Without any, a mask may be missing at times, and a mask entry is also an observation."""
         self.can_mask = conventions >= 2 and self._checker.size > 0
         """Whether masks apply, should the environment give any."""
         self.has_mask_entry = False
         """Whether the observations are a Dict with the entry `action_mask`."""
         if self.can_mask and isinstance(observation_space, spaces.Dict) and MASK_KEY in observation_space.spaces:
             self.has_mask_entry = True
-            self._checker.check_space(observation_space[MASK_KEY])
+            self._entry_space = observation_space[MASK_KEY]
+            self._checker.check_space(self._entry_space)
             others = [(key, part) for key, part in observation_space.items() if key != MASK_KEY and not is_text(part)]
-            if others:  # otherwise the mask is all that the policy can see
+            if others and self.has_choices:  # without others, the mask is all that the policy can see
                 observation_space = spaces.Dict(others)
         inner, self._observe = adapt_observations(environment_id, observation_space, conventions, raw=raw)
         self.masked = self.has_mask_entry or (masked and self.can_mask)
@@ -116,10 +124,7 @@ class SpaceAdapter:
         """
         masks = given
         if self.has_mask_entry:
-            flags = self._checker.join_batch(observations[MASK_KEY])
-            if ended is not None:
-                flags[ended] = 1
-            masks = self._checker.convert(flags, len(flags))
+            masks = self._checker.convert_entry(self._entry_space, observations[MASK_KEY], ended)
             if given is not None:
                 masks &= given
         if masks is None:

@@ -1,11 +1,12 @@
-"""The layout of a policy's observations, which a model file records so that `gala.load` can compare an environment's.
+"""The layouts of a policy's observations and actions, which a model file records to match them with an environment's.
 
-It lists the entries in the order in which the policy reads them. Each has its `key`, the kind of its `space`, its
+A layout lists the entries in the order that they had in training. Each has its `key`, the kind of its `space`, its
 `shape`, and as `bounds` the CRC-32 of its lower and upper bounds as little-endian float32, which an image has many of.
 """
 
 from __future__ import annotations
 
+import logging
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -13,7 +14,10 @@ from typing import Any, Final
 import numpy as np
 from gymnasium import spaces
 
-from gala_worker.environments.spaces.packing import list_entries
+from gala_worker.environments.spaces.observations import walk_space
+from gala_worker.environments.spaces.packing import Keys, list_entries
+
+log = logging.getLogger(__name__)
 
 Layout = Sequence[Mapping[str, Any]]
 
@@ -23,19 +27,58 @@ _KINDS: Final = (spaces.Box, spaces.Discrete, spaces.MultiDiscrete, spaces.Multi
 
 def describe_layout(space: spaces.Box) -> Layout:
     """Return the layout of a policy's observation space without its mask."""
-    return [
-        {
-            "key": name,
-            "space": next(kind.__name__ for kind in _KINDS if isinstance(entry.original, kind)),
-            "shape": list(map(int, entry.original.shape or ())),
-            "bounds": _hash_bounds(entry.original),
-        }
-        for name, entry in list_entries(space).items()
-    ]
+    return [_describe_entry(entry.keys, entry.original) for entry in list_entries(space).values()]
+
+
+def describe_action_layout(space: spaces.Space[Any]) -> Layout | None:
+    """Return the layout of the Dict or Tuple behind a policy's action space; None for other actions."""
+    original = getattr(space, "original", None)
+    return None if original is None else [_describe_entry(*each) for each in walk_space(original)]
+
+
+def _describe_entry(keys: Keys, space: spaces.Space[Any]) -> dict[str, Any]:
+    return {
+        "key": "/".join(map(str, keys)),
+        "space": next(kind.__name__ for kind in _KINDS if isinstance(space, kind)),
+        "shape": list(map(int, space.shape or ())),
+        "bounds": _hash_bounds(space),
+    }
+
+
+def reorder(space: spaces.Space[Any], layout: Layout | None) -> spaces.Space[Any]:
+    """Return the space with the keys of its Dicts in the order of `layout`; unchanged if it lacks one of those."""
+    places = {"/".join(map(str, keys)): keys for keys, _ in walk_space(space)}
+    names = [str(each.get("key")) for each in layout or ()]
+    if not names or not places.keys() >= set(names):
+        return space
+
+    def arrange(inner: Any, keys: Keys) -> Any:
+        if isinstance(inner, spaces.Tuple):
+            return spaces.Tuple(arrange(part, (*keys, index)) for index, part in enumerate(inner))
+        if not isinstance(inner, spaces.Dict):
+            return inner
+        first = [places[name][len(keys)] for name in names if places[name][: len(keys)] == keys]
+        return spaces.Dict([(key, arrange(inner[key], (*keys, key))) for key in dict.fromkeys([*first, *inner])])
+
+    arranged: spaces.Space[Any] = arrange(space, ())
+    return arranged
+
+
+def report_other_order(path: object, what: str, trained: Layout | None, given: Layout | None) -> None:
+    """Log a warning if a model's observations or actions have the environment's entries in another order."""
+    there, here = ([str(each.get("key")) for each in layout or ()] for layout in (trained, given))
+    if there != here and sorted(there) == sorted(here):
+        log.warning(
+            "%s was trained with its %s in another order, so it may confuse them; give spaces.Dict a list of pairs in "
+            "the order %s",
+            path,
+            what,
+            ", ".join(there),
+        )
 
 
 def describe_difference(trained: Layout, given: Layout, *, compares_bounds: bool) -> str:
-    """Return the first difference between the observations of a training and those of an environment, or ""."""
+    """Return the first difference between the layout of a training and that of an environment, or ""."""
     there, here = map(_format_entries, (trained, given))
     if there != here:
         shown = (

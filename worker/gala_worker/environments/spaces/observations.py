@@ -133,7 +133,7 @@ def _keep_leaf(space: gymnasium.Space[Any]) -> _Leaf | None:
     box: Any = space
     if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
         sizes = space.n if isinstance(space, spaces.Discrete) else space.nvec
-        low, high = (np.asarray(bound, space.dtype) for bound in (space.start, space.start + sizes - 1))
+        low, high = (np.asarray(bound, space.dtype) for bound in (space.start, space.start + (sizes - 1)))
         box = spaces.Box(low, high, dtype=low.dtype.type)
     elif isinstance(space, spaces.MultiBinary):
         box = spaces.Box(0, 1, space.shape, np.int8)

@@ -115,7 +115,7 @@ class MaskedSpace(spaces.Box):
         self.inner = inner
         """The space without the mask: a vector, an image, a `PackedSpace` or a `RawSpace`."""
         self.mask_size = mask_size
-        """M, the number of options of all choices."""
+        """M, the length of `masks.Masks`."""
         self._inner_size = math.prod(inner.shape)
         low = np.concatenate((inner.low.reshape(-1), np.zeros(mask_size, inner.dtype)))
         high = np.concatenate((inner.high.reshape(-1), np.ones(mask_size, inner.dtype)))

@@ -84,6 +84,7 @@ class DeviceAdapter:
         self._entries = [(entry, getattr(torch, str(entry.space.dtype))) for entry in list_entries(rows).values()]
         self._action_type = getattr(torch, str(actions.dtype))
         self._start: Tensor | None = None
+        self._bounds: list[Tensor] = []
         self._previous: Tensor | None = None
         """The last raw rows, which stand in for terminal ones."""
 
@@ -130,6 +131,11 @@ class DeviceAdapter:
             if self._start is None:
                 self._start = upload(space.start, actions.device)
             actions = actions + self._start
+        if isinstance(space, spaces.Box) and space.dtype == np.float64:  # float32 may round a bound outwards
+            self._bounds = self._bounds or [upload(bound, actions.device) for bound in (space.low, space.high)]
+            actions = actions.double().clamp(*self._bounds)
+        elif isinstance(space, spaces.Box) and not self._action_type.is_floating_point:
+            actions = actions.round()
         return actions.to(self._action_type, copy=True)
 
     def _select(self, batch: Any, keys: Keys, shape: tuple[int, ...]) -> Tensor:

@@ -45,6 +45,8 @@ def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
     obstacles = {
         "policy.recurrent": policy.memory is not None,
         "policy.critic": type(policy.critic_trunk) is not Mlp or len(policy.feeds) > 1,  # other inputs
+        "policy.headSizes": policy.policy_layers is not None,
+        "policy.valueHeadSizes": policy.value_layers is not None,
         "policy.activation": policy.trunk.activation not in (torch.tanh, torch.relu),
         "policy.stateDependentExploration": isinstance(policy.actions, StateDependentGaussian),
         "actions of several kinds": isinstance(policy.actions, Product),
@@ -190,6 +192,8 @@ class NumpyMlp:
 
     def to_parameters(self, outputs: Array, masks: npt.NDArray[np.bool_] | None) -> Array:
         """Return the action-distribution parameters [A', N] for the policy head's outputs and the masks [A, N]."""
+        if masks is not None and self.policy.actions.num_switches:
+            return np.where(masks[1::2], np.where(masks[::2], outputs, -MASKED_LOGIT), MASKED_LOGIT)
         if masks is not None:
             return np.where(masks, np.maximum(outputs, MASKED_LOGIT / 2), MASKED_LOGIT)
         if self._log_std is None:
