@@ -7,10 +7,10 @@ from typing import Final
 from gala import names
 from gala.algorithms import ALGORITHMS, GALA_PPO
 from gala.spec.batch import FIELD, derive_batch
+from gala.spec.checks.unused import describe_unused_fields
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults, names_atari_game
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
-from gala.spec.supervision import Supervision
 from gala.support.arguments import spell_fields
 
 MIN_PPO_UPDATES: Final = 10
@@ -34,28 +34,12 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
             f" set it to {per_pod}, or raise spec.worker.learnersPerPod and spec.learners to use more GPUs"
         )
     warnings += choose_mode(run.spec, Traits.guess(run.spec)).warnings
-    gossip = run.spec.gossip
-    if gossip.max_bytes_per_second and (gossip.max_staleness is not None or not ALGORITHMS[run.spec.algorithm].gossips):
-        warnings.append(
-            "spec.gossip.maxBytesPerSecond: has no effect, because these learners wait for each other's messages;"
-            " remove it, or use gossip without maxStaleness"
-        )
-    limits, environment = run.spec.supervision or Supervision(), run.spec.environment
-    has_restarts = limits.max_restarts not in (0, Supervision().max_restarts)
-    if (
-        limits.step_timeout_seconds or has_restarts or environment.threads_per_process
-    ) and not environment.num_processes:
-        field = "environment.threadsPerProcess" if environment.threads_per_process else "supervision"
-        warnings.append(
-            f"spec.{field}: has no effect on steps, because the simulators are in the learner's process; set"
-            " spec.environment.processes"
-        )
     return warnings + (_storage_warnings(run.spec) if in_cluster else [])
 
 
 def list_training_advice(spec: RunSpec) -> list[str]:
-    """Return the warnings about settings with which a run is unlikely to learn."""
-    warnings = describe_default_algorithm(spec), _describe_few_updates(spec)
+    """Return the warnings about settings that have no effect, or with which a run is unlikely to learn."""
+    warnings = describe_default_algorithm(spec), _describe_few_updates(spec), *describe_unused_fields(spec)
     return list(filter(None, warnings))
 
 
