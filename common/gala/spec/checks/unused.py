@@ -125,9 +125,9 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         ),
         (
             not environment.num_processes,
-            "environment.threadsPerProcess supervision.stepTimeoutSeconds"
+            "environment.threadsPerProcess supervision.stepTimeoutSeconds supervision.failurePenalty"
             + " supervision.maxRestarts" * bool(spec.supervision and spec.supervision.max_restarts),
-            "on steps, because the simulators are in the learner's process; set spec.environment.processes",
+            "on training steps, because the simulators are in the learner's process; set spec.environment.processes",
         ),
         (
             spec.gossip.max_staleness is not None,
