@@ -19,7 +19,7 @@ from gala_worker.config import WorkerConfig
 from gala_worker.environments import Episode
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.outcomes import FailedEpisode, PlayedEpisode, summarise_info
-from gala_worker.observability import prometheus, tensorboard
+from gala_worker.observability import prometheus, servers, tensorboard
 from gala_worker.observability.metrics import PPO_KEYS, RESTART_EVENT
 from gala_worker.transport.stats import EdgeStats
 from gala_worker.worker import Worker
@@ -33,7 +33,7 @@ START_EVENTS = ("seeded", "pretrained", "resumed", "joined")
 """Logged by one call, with the name in a variable."""
 EPISODE = Episode(1.0, 1, success=True, info={"<key>": 1.0})
 INFO = summarise_info([EPISODE])
-OUTCOMES = [PlayedEpisode(EPISODE, is_cut=True), FailedEpisode(0, "error")]
+OUTCOMES = [PlayedEpisode(EPISODE, is_cut=True), FailedEpisode(0, "error", earned=0.0)]
 EVALUATION = EvaluationResult.from_outcomes("", "greedy", OUTCOMES).document()
 
 
@@ -118,6 +118,7 @@ def test_events_and_their_keys_are_documented(learner):
     logged = [(record["event"], set(record) - common) for record in records if record["kind"] == "event"]
     logged += [(name, logged[0][1]) for name in START_EVENTS]
     logged += [*events_in_source(), (RESTART_EVENT, {"simulators", "failure", "text", "traceback"})]
+    logged += [(servers.EVENT, {"address"})]
     assert documented("Event records") == {name for name, _ in logged}
     for name, keys in logged:
         assert any(row[0] == [name] and keys <= set(row[1]) for row in rows("Event records")), (name, keys)
