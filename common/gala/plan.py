@@ -41,6 +41,8 @@ FEATURES: Final[Mapping[str, int]] = {
     "environment.infoMeans": FEATURES_FORMAT,
     "policy.critic": FEATURES_FORMAT,
     "policy.rawObservations": FEATURES_FORMAT,
+    "policy.headSizes": FEATURES_FORMAT,
+    "policy.valueHeadSizes": FEATURES_FORMAT,
     "policy.initialization": FEATURES_FORMAT,
     "policy.stateDependentExploration": FEATURES_FORMAT,
     "evaluation.maxTimeShare": FEATURES_FORMAT,

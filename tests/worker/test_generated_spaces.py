@@ -20,6 +20,7 @@ from gala import spec
 from gala_worker.checkpointing import model_file
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import sample_actions
+from gala_worker.environments.spaces.masks import MaskChecker
 from gala_worker.environments.spaces.observations import walk_space
 from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
@@ -71,11 +72,12 @@ def get_sizes(space):
     return space.n if isinstance(space, spaces.Discrete) else space.nvec
 
 
-def draw_mask(rng, space, _):
+def draw_mask(rng, space, keys):
     if isinstance(space, spaces.Box):
         return None
     if isinstance(space, spaces.MultiBinary):
-        return rng.integers(3, size=space.shape, dtype=np.int8)
+        mask = rng.integers(3, size=space.shape, dtype=np.int8)
+        return mask if keys or 2 in mask else 2 * mask  # the mask of a whole action needs a 2 to force anything on
     return map_choices(lambda n: np.int8((rng.random(n) < 0.3) | (np.arange(n) == rng.integers(n))), get_sizes(space))
 
 
@@ -220,6 +222,12 @@ def test_a_loaded_model_acts_as_in_training_whatever_the_order_of_the_keys(playe
     masks = list(played.masks) if has_switches else join_masks(played, actions, spaces.Discrete | spaces.MultiDiscrete)
     batch, _ = model.predict(played.batch, action_masks=masks)
     assert_same(played, lambda row, keys: at(batch, keys)[row])
+
+
+def test_ones_in_the_mask_of_binary_actions_force_nothing_until_it_has_a_two(caplog):
+    checker = MaskChecker("Switches", spaces.MultiBinary(2))
+    found = [checker.convert_one(np.int8(mask)).tolist() for mask in ([1, 0], [1, 2], [1, 0])]
+    assert (found, caplog.text.count("until it has a 2")) == ([[1, 1, 1, 0], [0, 1, 1, 1], [0, 1, 1, 0]], 1)
 
 
 @pytest.mark.slow

@@ -29,6 +29,7 @@ from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
 from gala.plan import RunPlan
 from gala.processes.restarts import REFUSAL
 from gala.spec.checks.advice import describe_defaults_on_images, list_training_advice
+from gala.spec.checks.unused import describe_unused_fields
 from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
@@ -301,6 +302,10 @@ class Learner:
             self.monitor.metrics.event("network", **network)
         self._announce_mode()
         self.monitor.notices.add(describe_conventions(self._plan))
+        for warning in describe_unused_fields(
+            self._plan.spec, self._agent.findings if isinstance(self._agent, Agent) else None
+        ):
+            self.monitor.notices.add(warning)
         if isinstance(self._agent, Agent) and self._agent.sees_images:
             self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
         if isinstance(self._agent, Agent):

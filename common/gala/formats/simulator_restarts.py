@@ -11,8 +11,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from gala.formats.notices import KINDS
-from gala.support.safe_json import count, items, number
+from gala.formats.notices import MAX_KEPT_NOTICES, read_notices
+from gala.support.safe_json import count, number
 
 KEY: Final = "simulatorFailures"
 """Absent without restarts."""
@@ -104,7 +104,7 @@ def find_checked_return(card: Mapping[str, Any]) -> float | None:
     keys = "meanReturn", "episodes", "interruptedReturn", "interruptedEpisodes"
     score, ended, earned, cut = (number(card, "evaluation", "greedy", key) for key in keys)
     share = number(card, KEY, LATE_SHARE) or 0.0
-    if earned is None and RISE_KIND in items(card, KINDS):
+    if earned is None and RISE_KIND in dict(read_notices(card, MAX_KEPT_NOTICES)):
         earned = 0.0
     if share < LARGE_SHARE or score is None or earned is None or earned >= score:
         return None

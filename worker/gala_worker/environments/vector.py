@@ -37,9 +37,9 @@ from gala_worker.environments.creation.registry import (
 )
 from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
-from gala_worker.environments.spaces.actions import Adapter
+from gala_worker.environments.spaces.actions import Adapter, count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.environments.spaces.masks import MASK_KEY, Masks
+from gala_worker.environments.spaces.masks import MASK_KEY, Masks, report_ignored_mask
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system import stop_signals
@@ -310,7 +310,9 @@ class VectorSimulators:
         if adapter.masked:
             self.action_masks = adapter.read_masks(observations, self._read_info_masks(infos, ended), ended)
         elif MASK_KEY in infos and adapter.can_mask:
-            raise self._missing_mask_error("the first reset()")
+            if adapter.has_choices:
+                raise self._missing_mask_error("the first reset()")
+            report_ignored_mask(self._id, "unless the first reset() gives one; return it there too")
         rows: Observations = self._convert(observations, self.num_simulators, self.action_masks, terminated)
         return rows
 
@@ -321,7 +323,9 @@ class VectorSimulators:
         if not is_missing.any():
             return masks
         if not self.adapter.has_mask_entry and (is_missing if ended is None else is_missing & ~ended).any():
-            raise self._missing_mask_error("a later call")
+            if self.adapter.has_choices:
+                raise self._missing_mask_error("a later call")
+            masks = np.ones(count_mask_flags(self.action_space), np.bool_) if masks is None else masks
         return None if masks is None else masks | is_missing[:, None]
 
     def _missing_mask_error(self, call: str) -> SimulatorError:

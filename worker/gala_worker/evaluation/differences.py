@@ -42,6 +42,6 @@ def compare_outputs(actions: ActionDistribution, expected: Tensor, found: Tensor
     chosen = actions.sample_independently(expected, torch.Generator().manual_seed(0))
     log_ratio = (actions.log_prob(found, chosen) - actions.log_prob(expected, chosen)).double().clamp(max=10.0)
     heads = [each[:, : actions.num_outputs].double() for each in (expected, found)]
-    one, other = (head.masked_fill(head <= MASKED_LOGIT / 2, 0.0) for head in heads)
+    one, other = (head.masked_fill(head.abs() >= -MASKED_LOGIT / 2, 0.0) for head in heads)
     error = (one - other).norm() / torch.maximum(one.norm(), other.norm()).clamp(min=1e-12)
     return Difference(float((log_ratio.expm1() - log_ratio).mean()), float(error))

@@ -21,6 +21,7 @@ from gala.algorithms import ALGORITHMS
 from gala.formats.conventions import UNWRAPPED
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
+from gala.spec.checks.unused import Findings
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates import auxiliary
@@ -33,6 +34,7 @@ from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.networks.network import Mlp, SmallCnn
@@ -154,6 +156,8 @@ class Agent:
             takes_index=not is_atari(environment.id) and bool(list_indices(environment)),
             rows=self._simulators.num_simulators,
         )
+        is_scene = getattr(self._simulators, "is_batched", False) and not has_independent_instances(environment)
+        self.findings = Findings(self.network.name, policy.log_std is not None, is_scene)
         self.threads = choose_threads(threads, images=self.sees_images and not _is_tiny_cnn(policy), device=device)
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)

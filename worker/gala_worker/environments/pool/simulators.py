@@ -149,7 +149,7 @@ class PooledSimulators:
             self._members.append(_Member(process, slice(num, num := num + process.description.num_simulators)))
             process.on_step = partial(self._end_step, self._members[-1])
             process.on_loss = partial(self._assess_loss, self._members[-1])
-        self.num_simulators, self._is_batched, self._num_agents = num, first.is_batched, first.num_agents
+        self.num_simulators, self.is_batched, self._num_agents = num, first.is_batched, first.num_agents
         if self._penalty is not None and (first.is_batched or first.num_agents > 1):
             self._penalty = None
             log.warning(
@@ -371,7 +371,7 @@ class PooledSimulators:
         """See `Simulators.set_attr`. It applies from each simulator's next step, and waits only for a new name."""
         processes = self._supervisor.processes
         num = processes[-1].simulators.stop
-        if not isinstance(value, list | tuple) or self._is_batched:
+        if not isinstance(value, list | tuple) or self.is_batched:
             contents = [encode("set_attr", name, value)] * len(processes)
         elif len(value) == num:
             contents = [

@@ -76,6 +76,8 @@ class MaskChecker:
             self.size += count_mask_flags(space)
         self._columns[()] = np.array([i for keys, _ in list_parts(action_space) for i in self._columns[keys]], np.intp)
         self._is_flat = np.array_equal(self._columns[()], np.arange(self._num_options))
+        self._forces_on = not isinstance(action_space, spaces.MultiBinary)
+        """Whether 1 is known to mean "on". Released programs with only such actions may mean "legal" by it."""
 
     def check_space(self, space: gymnasium.Space[Any]) -> None:
         """Raise SimulatorError unless `space`, that of the observations' mask entry, can hold a mask."""
@@ -98,7 +100,7 @@ class MaskChecker:
     def convert_entry(self, space: gymnasium.Space[Any], entry: Any, ended: Masks | None = None) -> Masks:
         """Return [B, M] for a batch of the observations' mask entry in `space`. The rows `ended` may hold anything."""
         entry = _prepare_entry(space, entry, ended)
-        batch = (len(list_leaves(entry)[0]),)
+        batch, self._forces_on = (len(list_leaves(entry)[0]),), True  # it is int8 only if its space has the 2
         return self._accept([partial(self._read_parts, self._whole, entry, batch)], batch, space)
 
     def _convert(self, masks: Any, *batches: _Batch) -> Masks:
@@ -184,7 +186,10 @@ class MaskChecker:
             is_binary = isinstance(part.space, spaces.MultiBinary) and 2 * array.shape[-1] == len(columns)
             # Other zeros and ones than Gymnasium's int8 may mean "legal" rather than "on".
             if is_binary and (array.dtype == np.int8 or (array == 2).any()) and ((array >= 0) & (array <= 2)).all():
-                array = np.stack((array != 1, array != 0), -1).reshape(*batch, -1)
+                self._forces_on |= bool((array == 2).any())
+                if not self._forces_on and array.any():
+                    report_ignored_mask(self._id, "where it is 1, until it has a 2; give 1 for on and 2 for either")
+                array = np.stack(((array != 1) | (not self._forces_on), array != 0), -1).reshape(*batch, -1)
             has_length = len(columns) and array.shape[-1] in (len(columns), sum(sizes))
             if not has_length or not (sizes or (array == array.astype(np.bool_)).all()):
                 raise _Misfit(f"shape {list(array.shape)}" + (f" for {batch[0]} simulators" if batch else ""))

@@ -11,6 +11,7 @@ import torch
 from torch import Tensor
 
 from gala.errors import SimulatorError
+from gala.processes.restarts import REFUSAL
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ class ObservationSurvey:
         lost = {index: found for index in varying if (found := _describe_loss(sample[:, index]))}
         if self.is_sole_input and lost and len(lost) == len(varying):
             first = next(iter(lost))
-            raise SimulatorError(f"spec.environment: nothing can be learned: {_name([first])} {lost[first]}")
+            raise SimulatorError(f"spec.environment: nothing can be learned: {_name([first])} {lost[first]}{REFUSAL}")
         noticeable = [index for index in lost if not np.abs(sample[:, index]).max() < NOISE]
         if noticeable:
             others = f"; see also {_name(noticeable[1:])}" if noticeable[1:] else ""
