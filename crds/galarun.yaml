@@ -1246,9 +1246,10 @@ spec:
                           description: Source of the value, instead of `value`.
                           type: object
                           x-kubernetes-validations:
-                          - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given,
+                          - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef), has(self.resourceFieldRef)].exists_one(given,
                               given)'
-                            message: must have exactly one of secretKeyRef, configMapKeyRef and fieldRef; keep one of them
+                            message: must have exactly one of secretKeyRef, configMapKeyRef, fieldRef and resourceFieldRef;
+                              keep one of them
                           properties:
                             secretKeyRef:
                               description: A key of a Secret.
@@ -1304,6 +1305,42 @@ spec:
                                   description: Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank'].
                                   type: string
                                   maxLength: 512
+                                apiVersion:
+                                  description: The version of a Pod.
+                                  type: string
+                                  enum:
+                                  - v1
+                            resourceFieldRef:
+                              description: A request or limit.
+                              type: object
+                              required:
+                              - resource
+                              properties:
+                                resource:
+                                  description: The amount to read.
+                                  type: string
+                                  enum:
+                                  - limits.cpu
+                                  - limits.memory
+                                  - limits.ephemeral-storage
+                                  - requests.cpu
+                                  - requests.memory
+                                  - requests.ephemeral-storage
+                                containerName:
+                                  description: The container; unset = the variable's.
+                                  type: string
+                                  maxLength: 63
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                divisor:
+                                  description: The unit, such as 1Mi; unset = 1.
+                                  minimum: 0
+                                  anyOf:
+                                  - type: integer
+                                  - type: string
+                                  maxLength: 32
+                                  pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                  x-kubernetes-int-or-string: true
                     maxItems: 64
                     x-kubernetes-list-map-keys:
                     - name
@@ -1435,9 +1472,10 @@ spec:
                               - name
                               x-kubernetes-validations:
                               - rule: '[has(self.emptyDir), has(self.configMap), has(self.secret), has(self.persistentVolumeClaim),
-                                  has(self.ephemeral), has(self.nfs), has(self.csi)].filter(present, present).size() == 1'
+                                  has(self.ephemeral), has(self.nfs), has(self.csi), has(self.downwardAPI), has(self.projected)].filter(present,
+                                  present).size() == 1'
                                 message: must have exactly one source; keep one of emptyDir, configMap, secret, persistentVolumeClaim,
-                                  ephemeral, nfs, csi
+                                  ephemeral, nfs, csi, downwardAPI, projected
                               - rule: '!self.name.startsWith(''gala-'')'
                                 message: 'must not begin with gala-; use another name: these are reserved for the operator''s
                                   volumes'
@@ -1736,6 +1774,181 @@ spec:
                                       description: Mount without write access.
                                       type: boolean
                                       default: false
+                                downwardAPI:
+                                  description: Fields of the pod.
+                                  type: object
+                                  required:
+                                  - items
+                                  properties:
+                                    items:
+                                      description: The files.
+                                      type: array
+                                      items:
+                                        description: A file with a field of the pod.
+                                        type: object
+                                        required:
+                                        - path
+                                        properties:
+                                          path:
+                                            description: Its relative path.
+                                            type: string
+                                            maxLength: 1024
+                                            minLength: 1
+                                          fieldRef:
+                                            description: A field of the pod's metadata.
+                                            type: object
+                                            required:
+                                            - fieldPath
+                                            properties:
+                                              fieldPath:
+                                                description: Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank'].
+                                                type: string
+                                                maxLength: 512
+                                              apiVersion:
+                                                description: The version of a Pod.
+                                                type: string
+                                                enum:
+                                                - v1
+                                          resourceFieldRef:
+                                            description: A request or limit.
+                                            type: object
+                                            required:
+                                            - resource
+                                            properties:
+                                              resource:
+                                                description: The amount to read.
+                                                type: string
+                                                enum:
+                                                - limits.cpu
+                                                - limits.memory
+                                                - limits.ephemeral-storage
+                                                - requests.cpu
+                                                - requests.memory
+                                                - requests.ephemeral-storage
+                                              containerName:
+                                                description: The container; unset = the variable's.
+                                                type: string
+                                                maxLength: 63
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                              divisor:
+                                                description: The unit, such as 1Mi; unset = 1.
+                                                minimum: 0
+                                                anyOf:
+                                                - type: integer
+                                                - type: string
+                                                maxLength: 32
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
+                                      maxItems: 16
+                                projected:
+                                  description: Several Secrets and ConfigMaps.
+                                  type: object
+                                  required:
+                                  - sources
+                                  properties:
+                                    sources:
+                                      description: The objects.
+                                      type: array
+                                      items:
+                                        description: One source of a projected volume. A ServiceAccount's token is not allowed.
+                                        type: object
+                                        x-kubernetes-validations:
+                                        - rule: '[has(self.configMap), has(self.secret)].exists_one(given, given)'
+                                          message: must have exactly one of configMap and secret; keep one of them
+                                        properties:
+                                          configMap:
+                                            description: The files of a ConfigMap.
+                                            type: object
+                                            required:
+                                            - name
+                                            properties:
+                                              name:
+                                                description: Its name, in the run's namespace.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                              optional:
+                                                description: Start the pod even if it does not exist.
+                                                type: boolean
+                                                default: false
+                                              items:
+                                                description: Empty = all keys.
+                                                type: array
+                                                default: []
+                                                items:
+                                                  description: A key that is projected to a file.
+                                                  type: object
+                                                  required:
+                                                  - key
+                                                  - path
+                                                  properties:
+                                                    key:
+                                                      description: The key.
+                                                      type: string
+                                                      maxLength: 253
+                                                      minLength: 1
+                                                    path:
+                                                      description: Path of the file, relative to the volume.
+                                                      type: string
+                                                      maxLength: 1024
+                                                      minLength: 1
+                                                    mode:
+                                                      description: Permissions of the file, 0 to 511 (octal 0777).
+                                                      type: integer
+                                                      minimum: 0
+                                                      maximum: 511
+                                                maxItems: 64
+                                          secret:
+                                            description: The files of a Secret.
+                                            type: object
+                                            required:
+                                            - name
+                                            properties:
+                                              name:
+                                                description: Its name, in the run's namespace.
+                                                type: string
+                                                maxLength: 253
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                              optional:
+                                                description: Start the pod even if it does not exist.
+                                                type: boolean
+                                                default: false
+                                              items:
+                                                description: Empty = all keys.
+                                                type: array
+                                                default: []
+                                                items:
+                                                  description: A key that is projected to a file.
+                                                  type: object
+                                                  required:
+                                                  - key
+                                                  - path
+                                                  properties:
+                                                    key:
+                                                      description: The key.
+                                                      type: string
+                                                      maxLength: 253
+                                                      minLength: 1
+                                                    path:
+                                                      description: Path of the file, relative to the volume.
+                                                      type: string
+                                                      maxLength: 1024
+                                                      minLength: 1
+                                                    mode:
+                                                      description: Permissions of the file, 0 to 511 (octal 0777).
+                                                      type: integer
+                                                      minimum: 0
+                                                      maximum: 511
+                                                maxItems: 64
+                                      maxItems: 16
+                                    defaultMode:
+                                      description: Permissions of the files, 0 to 511 (octal 0777).
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 511
                             maxItems: 32
                             x-kubernetes-list-map-keys:
                             - name
@@ -1769,6 +1982,10 @@ spec:
                                   pattern: ^(/([^/:.]|\.[^/:.]|\.\.[^/:])[^/:]*)+/?$
                                 subPath:
                                   description: Path inside the volume; unset = its root.
+                                  type: string
+                                  maxLength: 1024
+                                subPathExpr:
+                                  description: 'In place of subPath: one with variables, such as $(POD_NAME).'
                                   type: string
                                   maxLength: 1024
                                 readOnly:
@@ -1915,7 +2132,26 @@ spec:
                           securityContext:
                             description: User and groups of the pods.
                             type: object
+                            x-kubernetes-validations:
+                            - rule: '!has(self.runAsNonRoot) || self.runAsNonRoot == true'
+                              message: 'must be true; remove it: every pod is confined as the restricted Pod Security Standard
+                                requires'
+                              fieldPath: .runAsNonRoot
                             properties:
+                              runAsNonRoot:
+                                description: Only true. A container that sets it keeps its image's user, which must be a number.
+                                type: boolean
+                              seccompProfile:
+                                description: The seccomp profile.
+                                type: object
+                                required:
+                                - type
+                                properties:
+                                  type:
+                                    description: The container runtime's profile, which every pod has.
+                                    type: string
+                                    enum:
+                                    - RuntimeDefault
                               runAsUser:
                                 description: User id of the learner; never 0 (root). Unset = the image's user.
                                 type: integer
@@ -1931,6 +2167,21 @@ spec:
                                 type: integer
                                 minimum: 1
                                 maximum: 2147483647
+                              fsGroupChangePolicy:
+                                description: When the kubelet gives a volume's files to that group.
+                                type: string
+                                enum:
+                                - OnRootMismatch
+                                - Always
+                              supplementalGroups:
+                                description: Further groups of all containers.
+                                type: array
+                                items:
+                                  description: One entry.
+                                  type: integer
+                                  minimum: 1
+                                  maximum: 2147483647
+                                maxItems: 32
                           initContainers:
                             description: Containers that start in turn before the learners, and before the final evaluation.
                               Those with restartPolicy Always are sidecars, which keep running.
@@ -1950,9 +2201,9 @@ spec:
                                   a learner'
                                 fieldPath: .command
                               - rule: has(self.restartPolicy) || !(has(self.resources) || has(self.startupProbe) || has(self.livenessProbe)
-                                  || has(self.readinessProbe))
-                                message: must be Always if there are resources or probes; set it to make the container a sidecar,
-                                  or remove them
+                                  || has(self.readinessProbe) || has(self.lifecycle))
+                                message: must be Always if there are resources, probes or hooks; set it to make the container
+                                  a sidecar, or remove them
                                 fieldPath: .restartPolicy
                               properties:
                                 name:
@@ -2016,6 +2267,10 @@ spec:
                                         description: Path inside the volume; unset = its root.
                                         type: string
                                         maxLength: 1024
+                                      subPathExpr:
+                                        description: 'In place of subPath: one with variables, such as $(POD_NAME).'
+                                        type: string
+                                        maxLength: 1024
                                       readOnly:
                                         description: Mount without write access.
                                         type: boolean
@@ -2055,10 +2310,10 @@ spec:
                                         description: Source of the value, instead of `value`.
                                         type: object
                                         x-kubernetes-validations:
-                                        - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given,
+                                        - rule: '[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef), has(self.resourceFieldRef)].exists_one(given,
                                             given)'
-                                          message: must have exactly one of secretKeyRef, configMapKeyRef and fieldRef; keep
-                                            one of them
+                                          message: must have exactly one of secretKeyRef, configMapKeyRef, fieldRef and resourceFieldRef;
+                                            keep one of them
                                         properties:
                                           secretKeyRef:
                                             description: A key of a Secret.
@@ -2114,10 +2369,229 @@ spec:
                                                 description: Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank'].
                                                 type: string
                                                 maxLength: 512
+                                              apiVersion:
+                                                description: The version of a Pod.
+                                                type: string
+                                                enum:
+                                                - v1
+                                          resourceFieldRef:
+                                            description: A request or limit.
+                                            type: object
+                                            required:
+                                            - resource
+                                            properties:
+                                              resource:
+                                                description: The amount to read.
+                                                type: string
+                                                enum:
+                                                - limits.cpu
+                                                - limits.memory
+                                                - limits.ephemeral-storage
+                                                - requests.cpu
+                                                - requests.memory
+                                                - requests.ephemeral-storage
+                                              containerName:
+                                                description: The container; unset = the variable's.
+                                                type: string
+                                                maxLength: 63
+                                                minLength: 1
+                                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                              divisor:
+                                                description: The unit, such as 1Mi; unset = 1.
+                                                minimum: 0
+                                                anyOf:
+                                                - type: integer
+                                                - type: string
+                                                maxLength: 32
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
                                   maxItems: 32
                                   x-kubernetes-list-map-keys:
                                   - name
                                   x-kubernetes-list-type: map
+                                envFrom:
+                                  description: Secrets and ConfigMaps of variables, after the learner's.
+                                  type: array
+                                  items:
+                                    description: A Secret or ConfigMap whose keys become environment variables.
+                                    type: object
+                                    x-kubernetes-validations:
+                                    - rule: has(self.secretRef) != has(self.configMapRef)
+                                      message: must have exactly one of secretRef and configMapRef; keep one of the two
+                                    - rule: '!has(self.prefix) || !self.prefix.startsWith(''GALA_'')'
+                                      message: 'must not begin with GALA_; use another name: the launcher configures its workers
+                                        with these variables'
+                                      fieldPath: .prefix
+                                    properties:
+                                      secretRef:
+                                        description: A Secret.
+                                        type: object
+                                        required:
+                                        - name
+                                        properties:
+                                          name:
+                                            description: Its name, in the run's namespace.
+                                            type: string
+                                            maxLength: 253
+                                            minLength: 1
+                                            pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                          optional:
+                                            description: Start the pod even if it does not exist.
+                                            type: boolean
+                                            default: false
+                                      configMapRef:
+                                        description: A ConfigMap.
+                                        type: object
+                                        required:
+                                        - name
+                                        properties:
+                                          name:
+                                            description: Its name, in the run's namespace.
+                                            type: string
+                                            maxLength: 253
+                                            minLength: 1
+                                            pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                          optional:
+                                            description: Start the pod even if it does not exist.
+                                            type: boolean
+                                            default: false
+                                      prefix:
+                                        description: Put before each key.
+                                        type: string
+                                        maxLength: 256
+                                        minLength: 1
+                                        pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                                  maxItems: 16
+                                imagePullPolicy:
+                                  description: Unset = the learners'.
+                                  type: string
+                                  enum:
+                                  - Always
+                                  - IfNotPresent
+                                  - Never
+                                workingDir:
+                                  description: Its working directory; unset = the image's.
+                                  type: string
+                                  maxLength: 1024
+                                  pattern: ^(/([^/:.]|\.[^/:.]|\.\.[^/:])[^/:]*)+/?$
+                                ports:
+                                  description: Its ports. The run's NetworkPolicy does not open them to other pods.
+                                  type: array
+                                  items:
+                                    description: A port that a container listens on.
+                                    type: object
+                                    required:
+                                    - containerPort
+                                    properties:
+                                      containerPort:
+                                        description: The port's number.
+                                        type: integer
+                                        minimum: 1
+                                        maximum: 65535
+                                      name:
+                                        description: A name for probes and Services.
+                                        type: string
+                                        maxLength: 15
+                                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      protocol:
+                                        description: Unset = TCP.
+                                        type: string
+                                        enum:
+                                        - TCP
+                                        - UDP
+                                        - SCTP
+                                  maxItems: 64
+                                securityContext:
+                                  description: Its user and confinement.
+                                  type: object
+                                  x-kubernetes-validations:
+                                  - rule: '!has(self.runAsNonRoot) || self.runAsNonRoot == true'
+                                    message: 'must be true; remove it: every pod is confined as the restricted Pod Security
+                                      Standard requires'
+                                    fieldPath: .runAsNonRoot
+                                  - rule: '!has(self.allowPrivilegeEscalation) || self.allowPrivilegeEscalation == false'
+                                    message: 'must be false; remove it: every pod is confined as the restricted Pod Security
+                                      Standard requires'
+                                    fieldPath: .allowPrivilegeEscalation
+                                  - rule: '!has(self.privileged) || self.privileged == false'
+                                    message: 'must be false; remove it: every pod is confined as the restricted Pod Security
+                                      Standard requires'
+                                    fieldPath: .privileged
+                                  properties:
+                                    runAsNonRoot:
+                                      description: Only true. A container that sets it keeps its image's user, which must
+                                        be a number.
+                                      type: boolean
+                                    seccompProfile:
+                                      description: The seccomp profile.
+                                      type: object
+                                      required:
+                                      - type
+                                      properties:
+                                        type:
+                                          description: The container runtime's profile, which every pod has.
+                                          type: string
+                                          enum:
+                                          - RuntimeDefault
+                                    runAsUser:
+                                      description: User id; never 0 (root). Unset = the learner's.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    runAsGroup:
+                                      description: Group id.
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 2147483647
+                                    readOnlyRootFilesystem:
+                                      description: Whether its image's files are read-only; unset = true.
+                                      type: boolean
+                                    allowPrivilegeEscalation:
+                                      description: Only false.
+                                      type: boolean
+                                    privileged:
+                                      description: Only false.
+                                      type: boolean
+                                    capabilities:
+                                      description: Its capabilities; unset = none.
+                                      type: object
+                                      properties:
+                                        add:
+                                          description: Capabilities to keep.
+                                          type: array
+                                          default: []
+                                          items:
+                                            description: One entry.
+                                            type: string
+                                            enum:
+                                            - NET_BIND_SERVICE
+                                          maxItems: 1
+                                        drop:
+                                          description: All others are dropped in any case.
+                                          type: array
+                                          default: []
+                                          items:
+                                            description: One entry.
+                                            type: string
+                                            maxLength: 32
+                                          maxItems: 64
+                                stdin:
+                                  description: Whether its standard input stays open.
+                                  type: boolean
+                                tty:
+                                  description: Whether it has a terminal.
+                                  type: boolean
+                                terminationMessagePath:
+                                  description: A file with the cause of its exit.
+                                  type: string
+                                  maxLength: 1024
+                                  pattern: ^(/([^/:.]|\.[^/:.]|\.\.[^/:])[^/:]*)+/?$
+                                terminationMessagePolicy:
+                                  description: Unset = FallbackToLogsOnError, with which the run's status quotes its log.
+                                  type: string
+                                  enum:
+                                  - File
+                                  - FallbackToLogsOnError
                                 restartPolicy:
                                   description: 'Always makes it a sidecar: it keeps running, is restarted when it exits, and
                                     ends with the pod.'
@@ -2157,6 +2631,29 @@ spec:
                                         maxLength: 32
                                         pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                                         x-kubernetes-int-or-string: true
+                                    claims:
+                                      description: The resource claims whose devices it gets.
+                                      type: array
+                                      items:
+                                        description: A container's use of one of the pod's resource claims.
+                                        type: object
+                                        required:
+                                        - name
+                                        properties:
+                                          name:
+                                            description: A name in the pod's resourceClaims, or in the worker's to share its
+                                              GPUs.
+                                            type: string
+                                            maxLength: 63
+                                            minLength: 1
+                                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          request:
+                                            description: One request of the claim; unset = all.
+                                            type: string
+                                            maxLength: 63
+                                            minLength: 1
+                                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                      maxItems: 8
                                 startupProbe:
                                   description: The next container starts once this has succeeded.
                                   type: object
@@ -2172,10 +2669,15 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                     httpGet:
                                       description: The port must answer an HTTP request.
                                       type: object
@@ -2183,15 +2685,45 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                         path:
                                           description: The request's path.
                                           type: string
                                           default: /
                                           maxLength: 1024
+                                        scheme:
+                                          description: Unset = HTTP.
+                                          type: string
+                                          enum:
+                                          - HTTP
+                                          - HTTPS
+                                        httpHeaders:
+                                          description: The request's headers.
+                                          type: array
+                                          items:
+                                            description: A header of a request.
+                                            type: object
+                                            required:
+                                            - name
+                                            - value
+                                            properties:
+                                              name:
+                                                description: Its name.
+                                                type: string
+                                                maxLength: 1024
+                                              value:
+                                                description: Its value.
+                                                type: string
+                                                maxLength: 1024
+                                          maxItems: 16
                                     grpc:
                                       description: The port must answer gRPC's health check.
                                       type: object
@@ -2203,6 +2735,10 @@ spec:
                                           type: integer
                                           minimum: 1
                                           maximum: 65535
+                                        service:
+                                          description: The service to ask about.
+                                          type: string
+                                          maxLength: 1024
                                     exec:
                                       description: A command in the container must succeed.
                                       type: object
@@ -2235,6 +2771,11 @@ spec:
                                       maximum: 2147483647
                                     failureThreshold:
                                       description: Failed checks in a row that count; unset = 3.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                    successThreshold:
+                                      description: The same for passed checks; unset = 1.
                                       type: integer
                                       minimum: 1
                                       maximum: 2147483647
@@ -2253,10 +2794,15 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                     httpGet:
                                       description: The port must answer an HTTP request.
                                       type: object
@@ -2264,15 +2810,45 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                         path:
                                           description: The request's path.
                                           type: string
                                           default: /
                                           maxLength: 1024
+                                        scheme:
+                                          description: Unset = HTTP.
+                                          type: string
+                                          enum:
+                                          - HTTP
+                                          - HTTPS
+                                        httpHeaders:
+                                          description: The request's headers.
+                                          type: array
+                                          items:
+                                            description: A header of a request.
+                                            type: object
+                                            required:
+                                            - name
+                                            - value
+                                            properties:
+                                              name:
+                                                description: Its name.
+                                                type: string
+                                                maxLength: 1024
+                                              value:
+                                                description: Its value.
+                                                type: string
+                                                maxLength: 1024
+                                          maxItems: 16
                                     grpc:
                                       description: The port must answer gRPC's health check.
                                       type: object
@@ -2284,6 +2860,10 @@ spec:
                                           type: integer
                                           minimum: 1
                                           maximum: 65535
+                                        service:
+                                          description: The service to ask about.
+                                          type: string
+                                          maxLength: 1024
                                     exec:
                                       description: A command in the container must succeed.
                                       type: object
@@ -2319,8 +2899,13 @@ spec:
                                       type: integer
                                       minimum: 1
                                       maximum: 2147483647
+                                    successThreshold:
+                                      description: The same for passed checks; unset = 1.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
                                 readinessProbe:
-                                  description: The pod is not ready while this fails.
+                                  description: The run's status says so while this fails.
                                   type: object
                                   x-kubernetes-validations:
                                   - rule: '[has(self.tcpSocket), has(self.httpGet), has(self.grpc), has(self.exec)].exists_one(given,
@@ -2334,10 +2919,15 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                     httpGet:
                                       description: The port must answer an HTTP request.
                                       type: object
@@ -2345,15 +2935,45 @@ spec:
                                       - port
                                       properties:
                                         port:
-                                          description: The port's number.
-                                          type: integer
+                                          description: The port's number, or its name in `ports`.
                                           minimum: 1
                                           maximum: 65535
+                                          anyOf:
+                                          - type: integer
+                                          - type: string
+                                          maxLength: 15
+                                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                          x-kubernetes-int-or-string: true
                                         path:
                                           description: The request's path.
                                           type: string
                                           default: /
                                           maxLength: 1024
+                                        scheme:
+                                          description: Unset = HTTP.
+                                          type: string
+                                          enum:
+                                          - HTTP
+                                          - HTTPS
+                                        httpHeaders:
+                                          description: The request's headers.
+                                          type: array
+                                          items:
+                                            description: A header of a request.
+                                            type: object
+                                            required:
+                                            - name
+                                            - value
+                                            properties:
+                                              name:
+                                                description: Its name.
+                                                type: string
+                                                maxLength: 1024
+                                              value:
+                                                description: Its value.
+                                                type: string
+                                                maxLength: 1024
+                                          maxItems: 16
                                     grpc:
                                       description: The port must answer gRPC's health check.
                                       type: object
@@ -2365,6 +2985,10 @@ spec:
                                           type: integer
                                           minimum: 1
                                           maximum: 65535
+                                        service:
+                                          description: The service to ask about.
+                                          type: string
+                                          maxLength: 1024
                                     exec:
                                       description: A command in the container must succeed.
                                       type: object
@@ -2400,6 +3024,210 @@ spec:
                                       type: integer
                                       minimum: 1
                                       maximum: 2147483647
+                                    successThreshold:
+                                      description: The same for passed checks; unset = 1.
+                                      type: integer
+                                      minimum: 1
+                                      maximum: 2147483647
+                                lifecycle:
+                                  description: A sidecar's hooks.
+                                  type: object
+                                  properties:
+                                    postStart:
+                                      description: Runs after each start.
+                                      type: object
+                                      x-kubernetes-validations:
+                                      - rule: '[has(self.exec), has(self.httpGet), has(self.sleep)].exists_one(given, given)'
+                                        message: must have exactly one of exec, httpGet and sleep; keep one of them
+                                      properties:
+                                        exec:
+                                          description: A command in the container.
+                                          type: object
+                                          required:
+                                          - command
+                                          properties:
+                                            command:
+                                              description: The program and its arguments.
+                                              type: array
+                                              items:
+                                                description: One entry.
+                                                type: string
+                                                maxLength: 32768
+                                              maxItems: 64
+                                              minItems: 1
+                                        httpGet:
+                                          description: An HTTP request.
+                                          type: object
+                                          required:
+                                          - port
+                                          properties:
+                                            port:
+                                              description: The port's number, or its name in `ports`.
+                                              minimum: 1
+                                              maximum: 65535
+                                              anyOf:
+                                              - type: integer
+                                              - type: string
+                                              maxLength: 15
+                                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                              x-kubernetes-int-or-string: true
+                                            path:
+                                              description: The request's path.
+                                              type: string
+                                              default: /
+                                              maxLength: 1024
+                                            scheme:
+                                              description: Unset = HTTP.
+                                              type: string
+                                              enum:
+                                              - HTTP
+                                              - HTTPS
+                                            httpHeaders:
+                                              description: The request's headers.
+                                              type: array
+                                              items:
+                                                description: A header of a request.
+                                                type: object
+                                                required:
+                                                - name
+                                                - value
+                                                properties:
+                                                  name:
+                                                    description: Its name.
+                                                    type: string
+                                                    maxLength: 1024
+                                                  value:
+                                                    description: Its value.
+                                                    type: string
+                                                    maxLength: 1024
+                                              maxItems: 16
+                                        sleep:
+                                          description: A pause; it needs Kubernetes 1.30.
+                                          type: object
+                                          required:
+                                          - seconds
+                                          properties:
+                                            seconds:
+                                              description: Its length.
+                                              type: integer
+                                              minimum: 1
+                                              maximum: 2147483647
+                                    preStop:
+                                      description: Runs before it is stopped.
+                                      type: object
+                                      x-kubernetes-validations:
+                                      - rule: '[has(self.exec), has(self.httpGet), has(self.sleep)].exists_one(given, given)'
+                                        message: must have exactly one of exec, httpGet and sleep; keep one of them
+                                      properties:
+                                        exec:
+                                          description: A command in the container.
+                                          type: object
+                                          required:
+                                          - command
+                                          properties:
+                                            command:
+                                              description: The program and its arguments.
+                                              type: array
+                                              items:
+                                                description: One entry.
+                                                type: string
+                                                maxLength: 32768
+                                              maxItems: 64
+                                              minItems: 1
+                                        httpGet:
+                                          description: An HTTP request.
+                                          type: object
+                                          required:
+                                          - port
+                                          properties:
+                                            port:
+                                              description: The port's number, or its name in `ports`.
+                                              minimum: 1
+                                              maximum: 65535
+                                              anyOf:
+                                              - type: integer
+                                              - type: string
+                                              maxLength: 15
+                                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                              x-kubernetes-int-or-string: true
+                                            path:
+                                              description: The request's path.
+                                              type: string
+                                              default: /
+                                              maxLength: 1024
+                                            scheme:
+                                              description: Unset = HTTP.
+                                              type: string
+                                              enum:
+                                              - HTTP
+                                              - HTTPS
+                                            httpHeaders:
+                                              description: The request's headers.
+                                              type: array
+                                              items:
+                                                description: A header of a request.
+                                                type: object
+                                                required:
+                                                - name
+                                                - value
+                                                properties:
+                                                  name:
+                                                    description: Its name.
+                                                    type: string
+                                                    maxLength: 1024
+                                                  value:
+                                                    description: Its value.
+                                                    type: string
+                                                    maxLength: 1024
+                                              maxItems: 16
+                                        sleep:
+                                          description: A pause; it needs Kubernetes 1.30.
+                                          type: object
+                                          required:
+                                          - seconds
+                                          properties:
+                                            seconds:
+                                              description: Its length.
+                                              type: integer
+                                              minimum: 1
+                                              maximum: 2147483647
+                            maxItems: 8
+                            x-kubernetes-list-map-keys:
+                            - name
+                            x-kubernetes-list-type: map
+                          resourceClaims:
+                            description: Claims on devices that only sidecars use.
+                            type: array
+                            items:
+                              description: A claim on GPUs through Dynamic Resource Allocation, as in a Pod's spec.
+                              type: object
+                              required:
+                              - name
+                              x-kubernetes-validations:
+                              - rule: has(self.resourceClaimTemplateName) != has(self.resourceClaimName)
+                                message: must have exactly one of resourceClaimTemplateName and resourceClaimName; name a
+                                  template to give each pod its own GPUs
+                              properties:
+                                name:
+                                  description: Name of the claim within the pod.
+                                  type: string
+                                  maxLength: 63
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                                resourceClaimTemplateName:
+                                  description: 'A ResourceClaimTemplate in the run''s namespace: each pod gets GPUs of its
+                                    own.'
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                                resourceClaimName:
+                                  description: 'A ResourceClaim in the run''s namespace: all pods share its GPUs, on their
+                                    node.'
+                                  type: string
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                             maxItems: 8
                             x-kubernetes-list-map-keys:
                             - name
@@ -2879,6 +3707,43 @@ spec:
                     - None
                     - Running
                     - All
+              commonMetadata:
+                description: Labels and annotations of all the run's objects in a cluster, such as the label app.
+                type: object
+                x-kubernetes-validations:
+                - rule: self.labels.all(key, !key.startsWith('gala.dev/'))
+                  message: 'must not have keys under gala.dev/; use another prefix: the operator identifies its objects by
+                    these keys'
+                  fieldPath: .labels
+                - rule: self.annotations.all(key, !key.startsWith('gala.dev/'))
+                  message: 'must not have keys under gala.dev/; use another prefix: the operator identifies its objects by
+                    these keys'
+                  fieldPath: .annotations
+                - rule: self.annotations.all(key, !key.startsWith('container.apparmor.security.beta.kubernetes.io/') && !key.startsWith('container.seccomp.security.alpha.kubernetes.io/')
+                    && !key.startsWith('seccomp.security.alpha.kubernetes.io/'))
+                  message: 'must not choose AppArmor or seccomp profiles; remove them: every pod is confined as the restricted
+                    Pod Security Standard requires'
+                  fieldPath: .annotations
+                properties:
+                  labels:
+                    description: Labels. Keys under gala.dev/ are reserved for the operator.
+                    type: object
+                    default: {}
+                    maxProperties: 64
+                    additionalProperties:
+                      description: One entry.
+                      type: string
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$
+                  annotations:
+                    description: Annotations. Keys under gala.dev/ are reserved for the operator.
+                    type: object
+                    default: {}
+                    maxProperties: 64
+                    additionalProperties:
+                      description: One entry.
+                      type: string
+                      maxLength: 4096
           status:
             description: Observed state of the run. Written only by the operator.
             type: object
@@ -2962,6 +3827,10 @@ spec:
                 description: Label selector of the learners' pods, for the scale subresource.
                 type: string
                 maxLength: 1024
+              originalUID:
+                description: 'For a restored run: the UID that it started with, which its labels, files and trackers keep.'
+                type: string
+                maxLength: 63
               epoch:
                 description: Epoch of the current plan; it increases when the plan changes.
                 type: integer

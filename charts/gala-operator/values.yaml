@@ -43,6 +43,20 @@ worker:
     # -- Additional memory for each Atari or asynchronous simulator
     memoryPerSimulator: 16Mi
 
+runDefaults:
+  # -- Labels of every object that the operator creates for a run. In all of runDefaults, a run's own values win
+  labels: {}
+  # -- Annotations of those objects
+  annotations: {}
+  # -- Node selector of every run's new pods
+  nodeSelector: {}
+  # -- Tolerations of those pods
+  tolerations: []
+  # -- PriorityClass of those pods
+  priorityClassName: ""
+  # -- Pull secrets of those pods, which must exist in each run's namespace: [{name: ...}]
+  imagePullSecrets: []
+
 storage:
   # -- Object storage of new runs without spec.storage, such as s3://bucket/prefix: a run is kept under <uri>/<namespace>/<name>/. Empty = none
   uri: ""

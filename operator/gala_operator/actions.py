@@ -1,6 +1,6 @@
 """The output of `decide`: every action that the controller can take on a run.
 
-The controller performs `create_secret`, then `apply` in order, `pod_groups`, then `delete_claims`, then `delete`,
+The controller performs `adopt`, `create_secret`, `apply` in order, `pod_groups`, `delete_claims`, then `delete`,
 `create` and `annotate`, then `release`, `finalize` and `requests`, and then writes the status and posts the Events. A
 failed request ends the reconcile, and the next one decides afresh. A refused claim or disruption budget does not end
 it; only the pod of that claim is skipped.
@@ -123,3 +123,7 @@ class Actions:
     """If a request is refused, reconcile again at `requeue_at` instead of after the work queue's back-off."""
     pod_groups: tuple[Manifest, ...] = ()
     """The run's PodGroups, for server-side apply. They are not watched, since most clusters lack their kind."""
+    adopt: tuple[tuple[str, str], ...] = ()
+    """The kinds and names of objects without an owner, which become the run's."""
+    final_status: str | None = None
+    """A new value for `names.ANNOTATION_FINAL_STATUS`."""

@@ -19,7 +19,7 @@ from typing import Any, Final
 from gala import names
 from gala.crd.status_schema import SERVED, CopyFailure, ResultArchive, RunStatus
 from gala.formats import access
-from gala_operator import credentials, result_copy
+from gala_operator import adoption, credentials, result_copy
 from gala_operator.actions import (
     Actions,
     AnnotatePod,
@@ -39,6 +39,7 @@ from gala_operator.kube.patches import compute_merge_patch, without_nulls
 from gala_operator.kube.pod_events import PodEvents
 from gala_operator.kube.workloads import Workloads
 from gala_operator.logs import run_context
+from gala_operator.manifests import defaults
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
 from gala_operator.manifests.kueue import put_in_queue
 from gala_operator.metrics import Metrics
@@ -46,6 +47,7 @@ from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.base.conditions import NAME_TAKEN, REFUSED
+from gala_operator.reconcile.children import children
 from gala_operator.reconcile.ended import quota
 from gala_operator.reconcile.learners import queueing
 from gala_operator.reconcile.status.status import with_problem
@@ -160,7 +162,7 @@ class Controller:
             self._pod_events.forget(key)
             self._workloads.forget(key)
             return _do_nothing
-        now, version = self._clock(), self._cache.version(key)
+        run, now, version = defaults.with_metadata(run, self._settings), self._clock(), self._cache.version(key)
         observed = self._workloads.add_to(key, self._pod_events.add_warnings(key, self._cache.observed(key)))
         if run.recorded.has_ended and quota.is_wanted(run, observed.pods, self._list_neighbours(run)):
             observed = replace(observed, is_quota_wanted=True)
@@ -180,7 +182,7 @@ class Controller:
             # A refusal may last as long as a quota is full, so keep updating the status and report it there.
             refusal = error
             reason = NAME_TAKEN if isinstance(error, NameTakenError) else REFUSED
-            message = conditions.choose_refusal_message(run.recorded, error.message)
+            message = conditions.choose_refusal_message(run.recorded, defaults.add_remedy(error.message))
             decided = with_problem(actions.status, reason, message, generation=run.generation, now=now)
             decided = quota.with_holders(decided, self._list_neighbours(run))
             if decided["message"] != run.recorded.message:
@@ -248,6 +250,10 @@ class Controller:
 
     async def _apply_actions(self, key: Key, run: RunObject, actions: Actions) -> bool:
         """Perform the actions. Return whether a pod has rejected a token."""
+        if actions.adopt:
+            await adoption.adopt(self._cluster, self._cache, run, actions.adopt)
+        if actions.final_status is not None:
+            await self._record_final_status(key, run, actions.final_status)
         if actions.create_secret:
             await self._create_secret(run)
         refusals: list[ApiError] = []
@@ -286,13 +292,23 @@ class Controller:
             raise refusals[0]
         return is_rejected
 
+    async def _record_final_status(self, key: Key, run: RunObject, record: str) -> None:
+        if (plan := children.find_plan_child(run, self._cache.observed(key))) is None:
+            return
+        metadata = {"uid": plan.uid, "annotations": {names.ANNOTATION_FINAL_STATUS: record}}
+        try:
+            if patched := await self._cluster.patch_metadata(plan.kind, run.namespace, plan.name, metadata):
+                self._cache.put(plan.kind, patched)
+        except ApiError as error:  # it must not hold up the cleanup, and the next reconcile tries again
+            log.warning("cannot record the final status on ConfigMap %s: %s", plan.name, error.message)
+
     async def _remove_queue_finalizers(self, key: Key) -> None:
         """Let deleted pods leave their pod group of Kueue. This is not in `Actions`, since the run may be gone."""
         pods = self._workloads.add_to(key, Observed(pods=self._cache.pods(key))).pods
         run = self._cache.run(key)
         held = {each.name for each in queueing.read_held(run.recorded)} if run is not None else set()
         for pod in queueing.select_released_pods(run, pods):
-            if run is not None and pod.queue_group in held and pod.run_uid == run.uid:
+            if run is not None and pod.queue_group in held and pod.run_uid == run.identity:
                 await self._own_workload(run, pod.queue_group, is_owner=True)
             log.info("removing Kueue's finalizer from pod %s", pod.name)
             left = await self._cluster.remove_pod_finalizer(key[0], pod.name, pod.uid, names.KUEUE_FINALIZER)
@@ -318,14 +334,14 @@ class Controller:
 
     async def _create_secret(self, run: RunObject) -> None:
         if await self._cluster.create(credentials.build_secret(run)) is not None:
-            log.info("created Secret %s", names.secret_name(run.name, run.uid))
+            log.info("created Secret %s", names.secret_name(run.name, run.identity))
 
     async def _restore_secret(self, key: Key, run: RunObject) -> None:
         """Create the run's Secret again when a node begins to prepare a pod that mounts it.
 
         Somebody may have deleted it, and a creation is the operator's only way to find out.
         """
-        name = names.secret_name(run.name, run.uid)
+        name = names.secret_name(run.name, run.identity)
         starting = frozenset(
             pod.uid for pod in self._cache.pods(key) if pod.is_preparing and name in pod.secrets and not run.deleting
         )
@@ -348,7 +364,10 @@ class Controller:
         guarded = [
             pod
             for pod in self._cache.pods(key)
-            if pod.ip in addressed and pod.operator_digest is not None and pod.run_uid == run.uid and not pod.has_exited
+            if pod.ip in addressed
+            and pod.operator_digest is not None
+            and pod.run_uid == run.identity
+            and not pod.has_exited
         ]
         tokens = {pod.ip: self._tokens.for_pod(pod.uid) for pod in guarded}
         await _gather_all(*(self._announce_token(run, pod, tokens[pod.ip]) for pod in guarded))
@@ -452,5 +471,5 @@ def _name_taken_error(kind: str, name: str, run: RunObject) -> NameTakenError:
         409,
         "NameTaken",
         f"there is a {kind} {name} in namespace {run.namespace} that does not belong to this run; "
-        "remove it, or use another name for the run",
+        + children.advise_on_taken_name(kind),
     )

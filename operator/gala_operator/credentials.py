@@ -35,7 +35,7 @@ def build_secret(run: RunObject) -> Manifest:
     return {
         "apiVersion": "v1",
         "kind": "Secret",
-        "metadata": build_metadata(run, names.secret_name(run.name, run.uid), build_labels(run)),
+        "metadata": build_metadata(run, names.secret_name(run.name, run.identity), build_labels(run)),
         "type": "kubernetes.io/tls",
         "data": {key: base64.b64encode(value).decode() for key, value in data.items()},
     }

@@ -143,7 +143,7 @@ class _RunCollector(Collector):
             states[state] += 1
             spec = mapping(run.document, "spec")
             environment = text(spec, "environment", "id") or text(spec, "trainer", "id")
-            info.add_metric([*key, run.uid, environment, text(spec, "algorithm"), state], 1)
+            info.add_metric([*key, run.identity, environment, text(spec, "algorithm"), state], 1)
             learner_states = collections.Counter(entry.state or "unknown" for entry in run.recorded.learner_statuses)
             for learner_state, count in learner_states.items():
                 learners.add_metric([*key, learner_state], count)
@@ -151,7 +151,7 @@ class _RunCollector(Collector):
                 isolated.add_metric(list(key), sum(bool(entry.isolated) for entry in run.recorded.learner_statuses))
                 for reason in _list_complaints(run.recorded):
                     complaints.add_metric([*key, reason], 1)
-            notices.add_metric([*key, run.uid], len(run.recorded.notices or ()))
+            notices.add_metric([*key, run.identity], len(run.recorded.notices or ()))
             if (rollback := run.recorded.last_rollback) is not None and rollback.time is not None:
                 rollbacks.add_metric(list(key), rollback.time.timestamp())
             # Export 0 steps for learners that never answer, so that the alert on stalled runs fires.

@@ -55,6 +55,15 @@ class RunObject:
     """The labels of its queue, which are passed on to its pods."""
     shared_labels: Mapping[str, str] = field(default_factory=dict)
     """The labels that are passed on to all its objects."""
+    own_labels: Mapping[str, str] = field(default_factory=dict)
+    """All of `metadata.labels`."""
+    shared_annotations: Mapping[str, str] = field(default_factory=dict)
+    created: datetime | None = None
+
+    @property
+    def identity(self) -> str:
+        """The uid in its labels, plan and files. After a restore, only owner references and Events have the new one."""
+        return self.recorded.original_uid or self.uid
 
     @cached_property
     def recorded(self) -> RunStatus:
@@ -93,13 +102,29 @@ class AwaitedContainer:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class Sidecar:
+    """A container beside the worker's that has begun, and has exited or is not ready."""
+
+    name: str
+    is_ready: bool = False
+    is_running: bool = False
+    restarts: int = 0
+    last_exit: str = ""
+    """The reason, the exit code and the last line of the log; empty if it has never exited."""
+    since: datetime | None = None
+    """Time of that exit, or else of its start."""
+    waiting: str = ""
+    """The kubelet's reason for not restarting it yet, with the length of a back-off."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class ObservedPod:
     """A pod that carries a run's label."""
 
     name: str
     uid: str
     run_uid: str
-    """The owning run's uid, which tells it from a pod of an earlier run of the same name."""
+    """Its run's `identity`, which tells it from a pod of an earlier run of the same name."""
     role: str
     """The rank's role when the pod was created, or `names.ROLE_RESULTS`."""
     rank: int | None
@@ -112,6 +137,7 @@ class ObservedPod:
     phase: PodPhase
     """Succeeded or Failed as soon as the worker's container has exited, even if a sidecar is still running."""
     ready: bool
+    """Whether the worker's container is ready, whatever its sidecars do."""
     ip: str | None
     scheduling_problem: str | None = None
     """The scheduler's message while the pod is unschedulable."""
@@ -123,6 +149,7 @@ class ObservedPod:
     """The container's waiting reason, such as ErrImagePull or ContainerCreating."""
     waiting_message: str | None = None
     awaited_container: AwaitedContainer | None = None
+    troubled_sidecars: tuple[Sidecar, ...] = ()
     exit_code: int | None = None
     termination_reason: str | None = None
     """The container's reason (OOMKilled, Error, Completed), or the cluster's (such as Evicted) if it gives one."""
@@ -185,6 +212,9 @@ class ObservedPod:
     """It counts against a queue of Kueue, which may pre-empt it."""
     workload: Workload | None = None
     """While it `is_queued` or `was_deactivated`: its Workload, once that has been read."""
+    owner_uid: str | None = None
+    is_orphan: bool = False
+    """For both see `ObservedChild`."""
 
     @property
     def is_live(self) -> bool:
@@ -242,6 +272,12 @@ class ObservedChild:
     created: datetime | None = None
     node: str | None = None
     """For a claim: the node that its volume was provisioned for, if it waited for a pod."""
+    run_uid: str = ""
+    """See `ObservedPod`."""
+    is_orphan: bool = False
+    """It has no owner of any kind."""
+    planned_storage: Mapping[str, Any] | None = None
+    """For an orphan with a plan: that plan's `spec.storage`."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

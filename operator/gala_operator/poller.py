@@ -252,7 +252,7 @@ class Poller:
     async def _ask_supervisor(self, key: Key, pod: ObservedPod) -> bool:
         answer = await self._fetch(pod.ip or "", names.PORT_SUPERVISOR)
         run = self._cache.run(key)
-        if answer is None or run is None or answer.get(pod_status.UID) != run.uid:
+        if answer is None or run is None or answer.get(pod_status.UID) != run.identity:
             return False
         # Another pod of the run may have this address by now; its ranks give it away.
         first, learners = pod.rank or 0, pod_status.parse_learners(answer)
@@ -270,7 +270,7 @@ class Poller:
             return False
         # Pod IPs are reused, so check the run's uid. Older learners do not report one.
         uid = answer.get(worker_status.UID, None if pod.role == names.ROLE_RESULTS else pod.run_uid)
-        if uid != run.uid:
+        if uid != run.identity:
             return False
         if pod.role == names.ROLE_RESULTS:
             results = parse_results_progress(answer, pod_uid=pod.uid)
@@ -337,7 +337,7 @@ def _read_capacity(run: RunObject) -> int:
 
 
 def _can_answer(pod: ObservedPod, run: RunObject) -> bool:
-    return pod.run_uid == run.uid and pod.phase == "Running" and not pod.deleting and pod.ip is not None
+    return pod.run_uid == run.identity and pod.phase == "Running" and not pod.deleting and pod.ip is not None
 
 
 def _select_round_robin(learners: list[_Target], count: int, turn: int) -> list[_Target]:

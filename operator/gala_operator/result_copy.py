@@ -25,6 +25,8 @@ from gala import names
 from gala.crd.status_schema import MAX_CAUSE, CopyFailure, ResultArchive
 from gala.formats import access, result_archive
 from gala.formats.result_archive import MAX_PARTS, MAX_TAR_BYTES, MAX_TOTAL_PARTS, PART_BYTES
+from gala.names import LABEL_RESULTS
+from gala.placement.labels import build_recommended_labels
 from gala.support import http_client, tar
 from gala.support.safe_json import items, mapping
 from gala_operator.actions import CopyResult, Manifest
@@ -39,8 +41,6 @@ log = logging.getLogger(__name__)
 TIMEOUT: Final = aiohttp.ClientTimeout(total=30, sock_connect=3)
 MAX_FILES: Final = 50_000
 """As many as `gala fetch` accepts."""
-LABEL_RESULTS: Final = f"{names.GROUP}/results-of"
-"""The run's name. With `names.LABEL_RUN` the operator's watch would receive the content."""
 
 
 async def copy_result(
@@ -62,7 +62,7 @@ async def _copy(
     def fail(reason: str, message: str) -> CopyFailure:
         return CopyFailure(reason=reason, message=message[:MAX_CAUSE], time=now)
 
-    no_room = f"the results of all runs would exceed {MAX_TOTAL_PARTS} ConfigMaps; delete runs that were fetched"
+    no_room = f"the results of all runs would exceed {MAX_TOTAL_PARTS} ConfigMaps; fetch others and delete them"
     if room <= 0:
         return fail(NO_ROOM, no_room)
     try:
@@ -153,7 +153,9 @@ def _build_config_map(run: RunObject, name: str, part: bytes) -> Manifest:
     return {
         "apiVersion": "v1",
         "kind": "ConfigMap",
-        "metadata": build_metadata(run, name, {LABEL_RESULTS: run.name}),
+        "metadata": build_metadata(
+            run, name, {**build_recommended_labels(run.name, names.ROLE_RESULTS), LABEL_RESULTS: run.name}
+        ),
         "immutable": True,
         "binaryData": {result_archive.KEY: base64.b64encode(part).decode()},
     }

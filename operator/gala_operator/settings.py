@@ -7,9 +7,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
 from typing import Annotated, Any, Final, get_type_hints
 
-from gala.errors import MISSING, Problem, UsageError
+from gala import names
+from gala.errors import MISSING, Problem, SpecError, UsageError
 from gala.placement.resources import BUILT_IN, ResourceDefaults
 from gala.spec.base import QUANTITY, STORAGE_URI, is_dns_subdomain
+from gala.spec.checks.admission import validate
+from gala.spec.pod.worker import Worker
+from gala.support.safe_json import json_object
 
 PREFIX: Final = "GALA_OPERATOR_"
 
@@ -75,6 +79,8 @@ class OperatorSettings:
     memory_per_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_learner
     memory_per_gpu_learner: Annotated[str, _parse_amount] = BUILT_IN.memory_per_gpu_learner
     memory_per_simulator: Annotated[str, _parse_amount] = BUILT_IN.memory_per_simulator
+    run_defaults: Annotated[Worker | None, _parse_run_defaults] = None
+    """The chart's `runDefaults` as JSON; see `manifests.defaults`."""
 
     @property
     def resource_defaults(self) -> ResourceDefaults | None:
@@ -107,7 +113,7 @@ class OperatorSettings:
                 values[name] = hints[name].__metadata__[0](text.strip())
             except ValueError as error:
                 # A refused URI may have a password or a signature in it.
-                value = MISSING if name == "default_storage_uri" else text
+                value = MISSING if name in ("default_storage_uri", "run_defaults") else text
                 problems.append(str(Problem(path=variable, value=value, message=str(error))))
         settings = cls(**values)
         if settings.restart_seconds_max < settings.restart_seconds:
@@ -189,6 +195,22 @@ def _parse_amount(text: str) -> str:
     if len(text) > 32 or re.fullmatch(QUANTITY, text) is None:
         raise ValueError("must be a quantity, such as 2, 500m or 4Gi")
     return text
+
+
+def _parse_run_defaults(text: str) -> Worker:
+    """Validate them as the same fields of a run, so that a default allows nothing that a run may not set."""
+    known = ("labels", "annotations", "nodeSelector", "tolerations", "priorityClassName", "imagePullSecrets")
+    if (given := json_object(text.encode())) is None or not given.keys() <= set(known):
+        raise ValueError(f"must be a JSON object with some of the keys {', '.join(known)}")
+    worker = {key: given.get(key) or None for key in known}
+    metadata = {key: worker.pop(key) for key in ("labels", "annotations")}
+    worker["podTemplate"] = {"metadata": metadata, "spec": {"imagePullSecrets": worker.pop("imagePullSecrets")}}
+    run = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "any"}}
+    try:
+        return validate({**run, "spec": {"environment": {"id": "any"}, "worker": worker}}).spec.worker
+    except SpecError as error:
+        problems = "; ".join(map(str, error.problems))
+        raise ValueError(re.sub(r"spec\.worker(\.podTemplate\.\w+)?", "runDefaults", problems)) from error
 
 
 def _parse_log_format(text: str) -> str:

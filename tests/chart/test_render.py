@@ -250,19 +250,18 @@ def test_the_operators_rules_match_the_kinds_that_it_manages(render: Render) -> 
 
     expected = verbs(POD, "get", "create", "patch", "delete") | verbs("Event", "list", "create", "patch")
     expected |= verbs("Secret", "create") | {("kueue.x-k8s.io", "workloads", verb) for verb in ("get", "patch")}
-    expected |= verbs("ConfigMap", "delete")
     expected |= verbs(RUN, "get", "delete") | verbs(RUN, "patch", subresource="/status")
-    expected |= verbs(RUN, "update", subresource="/finalizers") | verbs("PersistentVolumeClaim", "delete")
-    expected |= {right for kind in CHILD_KINDS for right in verbs(kind, "get", "create", "patch")}
+    expected |= verbs(RUN, "update", subresource="/finalizers")
+    expected |= {right for kind in CHILD_KINDS for right in verbs(kind, "get", "create", "patch", "delete")}
     expected |= {right for kind in WATCHED_KINDS for right in verbs(kind, "list", "watch")}
     assert rules(one(render(), "ClusterRole", "gala-operator")) == expected
 
 
-def test_the_operator_cannot_create_runs_and_can_delete_only_runs_pods_claims_and_config_maps(render: Render) -> None:
+def test_the_operator_cannot_create_runs_and_can_delete_only_the_kinds_that_it_watches(render: Render) -> None:
     allowed = rules(one(render(), "ClusterRole", "gala-operator"))
     assert not {("gala.dev", "galaruns", verb) for verb in ("create", "update", "deletecollection")} & allowed
     deletable = {resource for _, resource, verb in allowed if verb == "delete"}
-    assert deletable == {"galaruns", "pods", "persistentvolumeclaims", "configmaps"}
+    assert deletable == {RESOURCES[kind].plural for kind in WATCHED_KINDS}
 
 
 def test_leases_are_granted_only_for_leader_election(render: Render) -> None:

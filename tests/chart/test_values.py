@@ -255,6 +255,11 @@ def test_the_default_storage_and_resources_become_the_operators_settings(render:
     assert settings(render({}, "--set", "worker.defaultResources.enabled=false")).resource_defaults is None
 
 
+def test_the_defaults_of_runs_reach_the_operator(render: Render) -> None:
+    found = settings(render({"runDefaults": {"nodeSelector": {"pool": "a"}, "labels": {"app": "b"}}})).run_defaults
+    assert (found.node_selector, found.pod_template.metadata.labels) == ({"pool": "a"}, {"app": "b"})
+
+
 def test_gossip_is_encrypted_and_the_released_routes_are_open_unless_the_values_say_otherwise(render: Render) -> None:
     default, other = settings(render()), settings(render({"security": {"mutualTls": False, "requireToken": True}}))
     assert [(each.mutual_tls, each.require_token) for each in (default, other)] == [(True, False), (False, True)]

@@ -28,6 +28,7 @@ NO_REQUEST: dict[Right, str] = {
         )
         for verb, why in (
             ("get", "used when the name is taken, which this test does for the ConfigMap"),
+            ("delete", "checked by an admission plugin when a restored run adopts it"),
             ("patch", "used when the content changes, which this test does for the ConfigMap"),
         )
     },

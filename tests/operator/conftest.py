@@ -185,7 +185,13 @@ class RunScenario:
                 uid=f"{metadata['name']} of {self.seconds}",
                 created=self.now,
                 node="its first node",
+                run_uid=metadata["labels"][names.LABEL_RUN_UID],
             )
+        if actions.final_status is not None:
+            self.children["ConfigMap/pong-plan"].annotations[names.ANNOTATION_FINAL_STATUS] = actions.final_status
+        for kind, name in actions.adopt:
+            objects, key = (self.pods, name) if kind == "Pod" else (self.children, f"{kind}/{name}")
+            objects[key] = dataclasses.replace(objects[key], owner_uid=self.run.uid, is_orphan=False)
         self.run = dataclasses.replace(self.run, status=copy.deepcopy(dict(actions.status)))
         return actions
 

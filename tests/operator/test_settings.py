@@ -5,6 +5,7 @@ from dataclasses import fields
 import pytest
 
 from gala.errors import UsageError
+from gala.spec.pod.worker import Worker
 from gala_operator.settings import OperatorSettings
 
 SERVICE_LINKS = {
@@ -64,9 +65,11 @@ def test_every_setting_is_read() -> None:
         "GALA_OPERATOR_MEMORY_PER_LEARNER": "1Gi",
         "GALA_OPERATOR_MEMORY_PER_GPU_LEARNER": "4Gi",
         "GALA_OPERATOR_MEMORY_PER_SIMULATOR": "0",
+        "GALA_OPERATOR_RUN_DEFAULTS": '{"priorityClassName": "low"}',
     }
     assert len(environment) == len(fields(OperatorSettings))
     assert OperatorSettings.from_environment(environment) == OperatorSettings(
+        run_defaults=Worker(priority_class_name="low", pod_template={}),
         namespaces=("a", "b-2"),
         namespace="gala-system",
         identity="gala-operator-abc",

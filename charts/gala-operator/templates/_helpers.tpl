@@ -66,19 +66,16 @@ app.kubernetes.io/component: operator
   verbs: [get, list, watch, create, patch, delete]  # a claim is deleted when its node is lost
 - apiGroups: [""]
   resources: [services, configmaps]
-  verbs: [get, list, watch, create, patch]
-- apiGroups: [""]
-  resources: [configmaps]
-  verbs: [delete]  # the parts of a copy of results that has failed
+  verbs: [get, list, watch, create, patch, delete]  # delete: a failed copy of results; that plugin demands it for adoption
 - apiGroups: [""]
   resources: [secrets]
   verbs: [create]  # each run's certificate and token. With any other verb it could read Secrets
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create, patch]  # list: why a pod's container is not created

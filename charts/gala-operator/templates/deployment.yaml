@@ -138,6 +138,8 @@ spec:
               value: {{ get $requests "memoryPerGpuLearner" | quote }}
             - name: GALA_OPERATOR_MEMORY_PER_SIMULATOR
               value: {{ get $requests "memoryPerSimulator" | quote }}
+            - name: GALA_OPERATOR_RUN_DEFAULTS
+              value: {{ empty (.Values.runDefaults | default dict | values | compact) | ternary "" (toJson .Values.runDefaults) | quote }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

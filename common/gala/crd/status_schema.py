@@ -355,6 +355,9 @@ class RunStatus(Record):
     ready_learners: Count32 | None = field("Number of learners that are ready.")
     ready: str | None = field("readyLearners out of learners, such as 3/4.", maxLength=16)
     selector: str | None = field("Label selector of the learners' pods, for the scale subresource.", maxLength=1024)
+    original_uid: str | None = field(
+        "For a restored run: the UID that it started with, which its labels, files and trackers keep.", maxLength=63
+    )
     epoch: Count64 | None = field("Epoch of the current plan; it increases when the plan changes.")
     steps: Count64 | None = field("Environment steps so far, over all learners.")
     steps_per_second: Number | None = field("Environment steps per second, over all learners.")

@@ -61,7 +61,7 @@ class ClusterSource:
         if document is None:
             warnings.append("this version of gala cannot read the run's spec; use the operator's version")
         else:
-            run_plan = plan.plan(document, uid=run.uid)
+            run_plan = plan.plan(document, uid=run.identity)
             running = self._list_running(run, run_plan, snapshot, mirror)
             mirror.ask_learners(run, run_plan, running)
             rows = [_refine(run, it, running.get(it.rank), mirror.answers.get(it.rank)) for it in snapshot.learners]
@@ -137,7 +137,7 @@ class ClusterSource:
     ) -> dict[int, Pod]:
         """Return the pod of each learner that may answer, by rank."""
         try:
-            found = [] if run.ended else self._cluster.list_pods(run.name, run.uid)
+            found = [] if run.ended else self._cluster.list_pods(run.name, run.identity)
         except ForbiddenError as error:
             mirror.refusal, found = str(error), []
         by_rank = {pod.rank: pod for pod in found if pod.running}

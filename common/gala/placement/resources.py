@@ -16,7 +16,7 @@ from gala.placement import pods
 from gala.spec import Environment, RunSpec
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.worker import Resources, Worker, is_extended_resource
+from gala.spec.pod.worker import GPU_RESOURCE, Resources, Worker, is_extended_resource
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -81,9 +81,10 @@ def resolve_sidecars(worker: Worker, defaults: ResourceDefaults | None) -> Worke
 
 
 def list_sidecar_devices(worker: Worker) -> list[str]:
-    """Return the extended resources, such as GPUs, that sidecars ask for."""
+    """Return the extended resources, such as GPUs, that sidecars ask for. A resource claim counts as a GPU."""
     limits = (name for each in worker.sidecars if each.resources for name in each.resources.limits)
-    return sorted(set(filter(is_extended_resource, limits)))
+    claimed = (GPU_RESOURCE for each in worker.sidecars if each.claim_names)
+    return sorted({*filter(is_extended_resource, limits), *claimed})
 
 
 def describe_default_cpu(spec: RunSpec, rank: int, defaults: ResourceDefaults | None) -> str:

@@ -87,7 +87,7 @@ def check_availability(cluster: RemoteCluster, run: RunView) -> ModelAvailabilit
     if reported.reason != SERVED:
         return reported
     try:
-        pods = cluster.list_pods(run.name, run.uid)
+        pods = cluster.list_pods(run.name, run.identity)
     except UsageError:
         return reported
     if any(pod.name == reported.pod and pod.running for pod in pods):
@@ -112,6 +112,7 @@ def describe_deadline(run: RunView, now: datetime) -> str:
     ttl, end = count(run.spec, "runPolicy", "ttlSecondsAfterFinished"), iso_time(run.status, "completionTime")
     if ttl is None or end is None or run.is_model_stored:
         return ""
+    end = max(end, run.created or end) if run.recorded.original_uid else end
     remaining = (end + timedelta(seconds=max(ttl, MIN_TTL_SECONDS)) - now).total_seconds()
     when = f"in {format_duration(remaining)}" if remaining >= 1 else "at any moment"
     return f" (spec.runPolicy.ttlSecondsAfterFinished deletes the run {when})"

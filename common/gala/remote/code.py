@@ -18,8 +18,9 @@ from gala.code import Bundle, modules, pack_run, pod_checks, requirements
 from gala.code.bundle import SIZE_REMEDY, format_size, locate
 from gala.code.manifest import Manifest
 from gala.errors import Problem, SpecError, UsageError
+from gala.names import LABEL_CODE
 from gala.pickled import code_file
-from gala.placement.labels import select_shared_labels
+from gala.placement.labels import build_recommended_labels, select_shared_labels
 from gala.remote.view import RunView
 from gala.spec.code import MAX_PARTS, list_cluster_problems
 from gala.storage.backend.uri import parse_uri
@@ -29,8 +30,6 @@ PART_BYTES: Final = 180 * 1024
 """Bytes in one printed ConfigMap. Client-side `kubectl apply` copies it, in base64, to an annotation of 256 KiB."""
 MAX_CONFIG_MAP_BYTES: Final = MAX_PARTS * PART_BYTES
 """The largest bundle that needs no storage. A ConfigMap holds at most 1 MiB."""
-LABEL_CODE: Final = f"{names.GROUP}/code-of"
-"""On a bundle's ConfigMap: the run's name. It is not `names.LABEL_RUN`, which marks the operator's own objects."""
 
 Echo = Callable[[str], None]
 
@@ -60,11 +59,15 @@ class Shipment:
         return self.section.config_map_name is None
 
     def build_config_maps(
-        self, run_name: str, namespace: str | None, owner_uid: str = "", *, labels: Mapping[str, Any] | None = None
+        self, run_name: str, namespace: str | None, owner_uid: str = "", *, run: Mapping[str, Any] | None = None
     ) -> list[dict[str, Any]]:
-        """Return the immutable ConfigMaps. With `owner_uid`, they are deleted with the run, which has `labels`."""
+        """Return the immutable ConfigMaps. With `owner_uid`, they are deleted with the `run`, whose labels they get."""
         metadata: dict[str, Any] = {"namespace": namespace} if namespace else {}
-        metadata["labels"] = {**select_shared_labels(labels or {}), LABEL_CODE: run_name}
+        common = mapping(run, "spec", "commonMetadata")
+        labels = {**select_shared_labels(mapping(run, "metadata", "labels")), **mapping(common, "labels")}
+        metadata["labels"] = {**labels, **build_recommended_labels(run_name, "code"), LABEL_CODE: run_name}
+        if annotations := mapping(common, "annotations"):
+            metadata["annotations"] = dict(annotations)
         if owner_uid:
             owner = {"apiVersion": names.API_VERSION, "kind": names.KIND, "name": run_name, "uid": owner_uid}
             metadata["ownerReferences"] = [owner]
@@ -215,9 +218,7 @@ def render_manifests(
                 raise UsageError(f"{shipment.describe_size()}; add --upload-code to put it into {base.uri} now")
             echo(f"code uploaded to {shipment.upload(storage.run_uri(base.uri, name))[0]}")
         document = with_bundle(document, shipment.section)
-        config_maps = shipment.build_config_maps(
-            name, document["metadata"].get("namespace"), labels=document["metadata"].get("labels")
-        )
+        config_maps = shipment.build_config_maps(name, document["metadata"].get("namespace"), run=document)
     check_document(document)
     warnings = [] if bundle is not None else check_without_files(document, no_code=no_code)
     # Not refused, since a tool such as Kustomize may yet add a volume to the manifest.

@@ -22,7 +22,6 @@ from gala.remote.summary import RunSummary, summarise_run
 from gala.remote.view import RunView
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.summaries import format_path
-from gala.support.safe_json import text
 
 STDOUT: Final = "-"
 
@@ -68,7 +67,7 @@ class Deliveries:
                 directory = RunDirectory(self.output / name)
                 if directory.is_live():
                     raise UsageError(f"{directory.path} belongs to an active local run; use another --output")
-                check_destination(directory, text(cluster.find(name), "metadata", "uid"), force=self.force)
+                check_destination(directory, RunView.from_document(cluster.find(name) or {}).identity, force=self.force)
 
     def write_summaries(self, summary: RunSummary) -> None:
         """Write the requested summaries, even if one of them fails. Raises: RunError."""

@@ -62,7 +62,7 @@ def fetch_run(cluster: RemoteCluster, name: str, *, output: Path, force: bool, e
 def fetch_known_run(cluster: RemoteCluster, run: RunView, *, output: Path, force: bool, echo: Echo) -> Path:
     """Like `fetch_run`, for a run that has been read. If it is in a storage, it may have been deleted since."""
     stored.check_not_source(run.storage_uri, output / run.name)
-    uid = stored.find_local_uid(run.storage_uri, run.uid, output / run.name)
+    uid = stored.find_local_uid(run.storage_uri, run.identity, output / run.name)
     with open_destination(output / run.name, uid, force=force) as destination:
         if run.ended:
             _download_ended(cluster, run, destination, echo)
@@ -71,7 +71,7 @@ def fetch_known_run(cluster: RemoteCluster, run: RunView, *, output: Path, force
         if run.final_model:
             _verify_model(destination.content, run)
         else:
-            _copy_best_model(destination.content, uid=None if run.storage_uri else run.uid)
+            _copy_best_model(destination.content, uid=None if run.storage_uri else run.identity)
         destination.commit(_build_record(run), echo)
     return _report(destination.directory, echo)
 
@@ -169,7 +169,7 @@ def _write_definition(directory: RunDirectory, run: RunView) -> None:
     document = live.require_document(run)
     directory.write_run(document)
     epoch, ends_at = count(run.status, "epoch") or 0, count(run.status, "endsAtSteps")
-    directory.write_plan(plan(document, epoch=epoch, uid=run.uid, ends_at=ends_at))
+    directory.write_plan(plan(document, epoch=epoch, uid=run.identity, ends_at=ends_at))
     if (version := count(run.status, "conventions") or conventions.ORIGINAL) != conventions.ORIGINAL:
         conventions.write(directory.path, version)
 
@@ -246,7 +246,7 @@ def _wait_for_source(cluster: RemoteCluster, run: RunView, echo: Echo) -> ModelA
         )
     problem = f"{run.name}: {availability.describe(run, datetime.now(UTC), cluster.cli_flags)}"
     if availability.reason == RESULT_GONE and not run.deleting:
-        problem += f"; to train it again, first delete the run: kubectl delete galarun {target}"
+        problem += f"; to train it again, first delete the run and any checkpoints: kubectl delete galarun {target}"
     raise UsageError(problem)
 
 
@@ -278,7 +278,7 @@ def _build_record(run: RunView) -> RunRecord:
     now = datetime.now(UTC)
     states: dict[str, State] = {"Suspended": "suspended", "Failed": "failed"}
     return RunRecord(
-        uid=run.uid,
+        uid=run.identity,
         state="finished" if run.final_model else states.get(run.state, "running"),
         start_time=(run.created or now).timestamp(),
         wall_seconds=run.wall_seconds(now),

@@ -325,7 +325,7 @@ def _is_permanent(error: GalaError | None) -> TypeGuard[GalaError]:
 
 
 def _list_selected(cluster: RemoteCluster, run: RunView, is_selected: Callable[[Pod], bool]) -> Sequence[Pod]:
-    return [pod for pod in cluster.list_pods(run.name, run.uid) if is_selected(pod)]
+    return [pod for pod in cluster.list_pods(run.name, run.identity) if is_selected(pod)]
 
 
 def _is_unused_rank(run: RunView, rank: str | None) -> bool:

@@ -164,10 +164,7 @@ def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], 
     if at(data, "spec", "code") is None:
         name = data["metadata"]["name"]
         try:
-            labels = data["metadata"].get("labels")
-            for config_map in code.Shipment.choose(bundle, name).build_config_maps(
-                name, cluster.namespace, labels=labels
-            ):
+            for config_map in code.Shipment.choose(bundle, name).build_config_maps(name, cluster.namespace, run=data):
                 cluster.apply_config_map(config_map, dry_run=True)
         except ForbiddenError as error:
             return str(error)
@@ -246,7 +243,7 @@ def _stage(
     if not shipment.needs_storage:
         if is_update and existing is not None:
             return _Staged(has_arrived=True, was_missing=_apply_config_maps(cluster, existing, shipment, echo))
-        for config_map in shipment.build_config_maps(name, cluster.namespace, labels=body["metadata"].get("labels")):
+        for config_map in shipment.build_config_maps(name, cluster.namespace, run=body):
             cluster.apply_config_map(config_map, dry_run=True)  # its owner has no uid yet
         return _Staged(has_arrived=False)
     if base := at(body, "spec", "storage", "uri"):
@@ -273,15 +270,17 @@ def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipme
         _upload(shipment, judged.storage_uri, echo)
     except (GalaError, KeyboardInterrupt):
         with contextlib.suppress(GalaError):  # without the right to delete, submitting again ships the code
-            cluster.delete(run.name, run.uid)
+            if RunView.from_document(cluster.get(run.name)).identity == run.uid:  # or adopted claims would go with it
+                cluster.delete(run.name, run.uid)
         raise
 
 
 def _apply_config_maps(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> bool:
     """Return whether one of them is new."""
+    document = {"metadata": {"labels": run.labels}, "spec": run.spec}
     are_new = [
         _retry_while_unreachable(partial(cluster.apply_config_map, config_map), UNREACHABLE_SECONDS)
-        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid, labels=run.labels)
+        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid, run=document)
     ]
     echo(f"code shipped in ConfigMap {shipment.section.config_map_name}")
     return any(are_new)
@@ -317,12 +316,13 @@ def _reject_if_ended(cluster: RemoteCluster, run: RunView) -> None:
         advice = f"{model}; {_advise_on_stored_run(cluster, run)}"
     elif availability.is_fetchable:
         advice = (
-            f"its results are kept: {model}; start over with {spell_switch('force')} (removes them) or keep both "
-            f"with {other_name}"
+            f"its results are kept: {model}; start over with {spell_switch('force')} (removes them and its "
+            f"checkpoints) or keep both with {other_name}"
         )
     else:
         advice = (
-            f"{model}; start over with {spell_switch('force')} (deletes the run) or submit another with {other_name}"
+            f"{model}; start over with {spell_switch('force')} (deletes the run and its checkpoints) or submit another "
+            f"with {other_name}"
         )
     raise UsageError(f"run {run.name} has ended ({run.state}), {advice}")
 
@@ -394,7 +394,7 @@ def _parse_stored(run: RunView) -> spec.GalaRun | None:
 
 def _has_learner_pods(cluster: RemoteCluster, run: RunView) -> bool:
     try:
-        return any(pod.rank is not None for pod in cluster.list_pods(run.name, run.uid))
+        return any(pod.rank is not None for pod in cluster.list_pods(run.name, run.identity))
     except UsageError:  # a role that may only submit cannot list pods
         return bool(run.status) and run.state != "Suspended"
 

@@ -82,6 +82,11 @@ class RunView:
         return RunStatus.read(self.status)
 
     @property
+    def identity(self) -> str:
+        """The uid in its pods' labels and in its files. It differs from `uid` after a restore."""
+        return self.recorded.original_uid or self.uid
+
+    @property
     def algorithm(self) -> str:
         """The algorithm's name."""
         return _text(self.spec, "algorithm") or GALA_A2C

@@ -226,6 +226,18 @@ class Rule:
     remedy: str
 
 
+def require_one_of(*fields: str) -> Rule:
+    """Return the rule that exactly one of these fields is set."""
+    keys = list(map(to_camel, fields))
+    return Rule(
+        path="",
+        holds=lambda section: sum(getattr(section, field) is not None for field in fields) == 1,
+        cel=f"[{', '.join(f'has(self.{key})' for key in keys)}].exists_one(given, given)",
+        message=f"must have exactly one of {', '.join(keys[:-1])} and {keys[-1]}",
+        remedy="keep one of them",
+    )
+
+
 def forbid_reserved_keys(part: str) -> Rule:
     """Return the rule that the labels or annotations in the field `part` have no key reserved for the operator."""
     return Rule(

@@ -42,7 +42,7 @@ from gala.spec.gossip import Gossip, Topology
 from gala.spec.hooks import Callbacks, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing import loader, problems
-from gala.spec.pod.worker import CheckpointVolume, Worker
+from gala.spec.pod.worker import CheckpointVolume, PodMetadata, Worker
 from gala.spec.policy import Policy, Trainer
 from gala.spec.storage import Storage
 from gala.spec.supervision import Supervision
@@ -245,6 +245,9 @@ class RunSpec(Section):
     evaluation: Evaluation = Field(default=Evaluation(), description="Evaluation schedule and score thresholds.")
     diagnostics: Diagnostics = Field(default=Diagnostics(), description="Recordings for analysing gossip.")
     run_policy: RunPolicy = Field(default=RunPolicy(), description="Suspension, failure handling and cleanup.")
+    common_metadata: PodMetadata | None = Field(
+        default=None, description="Labels and annotations of all the run's objects in a cluster, such as the label app."
+    )
 
     inferred_fields: ClassVar[frozenset[str]] = frozenset({"environment"})
 

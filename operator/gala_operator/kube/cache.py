@@ -254,7 +254,7 @@ class Cache:
 
     def _note_removal(self, key: Key | None, record: Record | None) -> None:
         run = None if key is None else self.run(key)
-        if key is None or run is None or not isinstance(record, ObservedPod) or record.run_uid != run.uid:
+        if key is None or run is None or not isinstance(record, ObservedPod) or record.run_uid != run.identity:
             return
         if record.disrupted:
             self._get_objects(key).disrupted_pods[record.name] = record

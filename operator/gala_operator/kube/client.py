@@ -220,6 +220,11 @@ class KubeClient:
                 return None
             raise
 
+    async def patch_metadata(self, kind: str, namespace: str, name: str, metadata: Raw) -> Raw | None:
+        """Merge-patch an object's metadata. Return the object; None if it is gone or has another resourceVersion."""
+        body = {"metadata": metadata}
+        return await self._request_unless_gone("patch", kind, namespace, name, query=[FIELD_MANAGER_QUERY], body=body)
+
     async def patch_status(self, namespace: str, name: str, version: str, patch: Mapping[str, Any]) -> Raw | None:
         """Merge-patch the status of this resourceVersion of a GalaRun. Return the run; None if it changed or is gone.
 

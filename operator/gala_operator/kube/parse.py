@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, cast, get_args
 
 from gala import names
 from gala.formats import pod_status
 from gala.placement.labels import select_shared_labels
-from gala.support.safe_json import iso_time, items, mapping, text
+from gala.support.safe_json import iso_time, items, json_object, mapping, text
 from gala_operator.manifests import kueue
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
@@ -27,6 +27,7 @@ from gala_operator.observed import (
     ObservedPod,
     PodPhase,
     RunObject,
+    Sidecar,
 )
 
 Raw = Mapping[str, Any]
@@ -36,6 +37,8 @@ Key = tuple[str, str]
 EPOCH: Final = datetime.fromtimestamp(0, UTC)
 MAX_MESSAGE: Final = 2000
 """Characters kept of a message from a container, the kubelet or the scheduler."""
+MAX_LINE: Final = 160
+"""The same for the last line of a sidecar's log."""
 DISRUPTIONS: Final = PREEMPTIONS | {
     "EvictionByEvictionAPI",
     "TerminationByKubelet",
@@ -109,8 +112,10 @@ def parse_run(raw: Raw) -> RunObject | None:
         deleting=bool(meta.get("deletionTimestamp")),
         document=document,
         status=mapping(raw, "status"),
+        created=iso_time(meta, "creationTimestamp"),
         finalizers=_finalizers(meta),
         labels={key: value for key in names.INHERITED_LABELS if (value := text(meta, "labels", key))},
+        own_labels=mapping(meta, "labels"),
         shared_labels=select_shared_labels(mapping(meta, "labels")),
     )
 
@@ -149,6 +154,11 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
     log_tail = (
         "" if disrupted else (text(ended, "message") if ended else _describe_failed_init(spec, status))[-MAX_MESSAGE:]
     )
+    sidecars = () if deleting or disrupted else tuple(_find_troubled_sidecars(spec, status, container))
+    if _exit_code(ended) and (last := next((each for each in sidecars if each.last_exit), None)):
+        log_tail = f"{log_tail.rstrip()}; earlier, sidecar {last.name} exited ({last.last_exit})"
+        log_tail = log_tail.removeprefix("; ")[-MAX_MESSAGE:]
+    marked_time = _find_marked_time(conditions) if phase == "Running" else None
     return ObservedPod(
         name=name,
         uid=uid,
@@ -161,7 +171,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         created=iso_time(meta, "creationTimestamp") or EPOCH,
         deleting=deleting,
         phase=phase,
-        ready=conditions.get("Ready", {}).get("status") == "True",
+        ready=text(conditions, "Ready", "status") == "True" or (container.get("ready") is True and not marked_time),
         ip=_optional_text(status.get("podIP")),
         scheduling_problem=_optional_text(scheduled.get("message"), "cannot be scheduled")
         if scheduled.get("status") == "False"
@@ -171,6 +181,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         waiting_reason=_optional_text(waiting.get("reason")),
         waiting_message=_optional_text(waiting.get("message")),
         awaited_container=_find_awaited_container(spec, status) if phase == "Pending" else None,
+        troubled_sidecars=sidecars,
         exit_code=_exit_code(ended),
         termination_reason=_optional_text(cause.get("reason")) or _optional_text(ended.get("reason")),
         termination_message=_optional_text(cause.get("message")) or log_tail or _optional_text(status.get("message")),
@@ -184,7 +195,7 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         deletion_deadline=iso_time(meta, "deletionTimestamp"),
         finalizers=_finalizers(meta),
         last_learners=pod_status.parse_termination(text(ended, "message")),
-        marked_time=_find_marked_time(conditions) if phase == "Running" else None,
+        marked_time=marked_time,
         is_forced=deleting and meta.get("deletionGracePeriodSeconds") == 0,
         incarnation=_read_incarnation(spec),
         claim=_optional_text(mapping(output, "persistentVolumeClaim").get("claimName")),
@@ -199,6 +210,8 @@ def parse_pod(raw: Raw) -> ObservedPod | None:
         was_deactivated=eviction.startswith(kueue.DEACTIVATED),
         was_evicted=eviction.startswith(kueue.EVICTED) and not eviction.startswith(kueue.DEACTIVATED),
         is_queue_managed=labels.get(kueue.MANAGED) == "true",
+        owner_uid=_find_owner(meta),
+        is_orphan=not meta.get("ownerReferences"),
     )
 
 
@@ -208,11 +221,12 @@ def parse_child(kind: ChildKind, raw: Raw) -> ObservedChild | None:
     name = meta.get("name")
     if not isinstance(name, str):
         return None
-    owners = (owner for owner in items(meta, "ownerReferences") if owner.get("kind") == names.KIND)
+    is_orphan = not meta.get("ownerReferences")
+    plan = json_object(text(raw, "data", names.PLAN_FILE).encode()) if is_orphan else None
     return ObservedChild(
         kind=kind,
         name=name,
-        owner_uid=next((_optional_text(owner.get("uid")) for owner in owners), None),
+        owner_uid=_find_owner(meta),
         annotations={
             sys.intern(key): value
             for key, value in mapping(meta, "annotations").items()
@@ -222,7 +236,15 @@ def parse_child(kind: ChildKind, raw: Raw) -> ObservedChild | None:
         uid=text(meta, "uid"),
         created=iso_time(meta, "creationTimestamp"),
         node=_optional_text(mapping(meta, "annotations").get(SELECTED_NODE)),
+        run_uid=sys.intern(text(meta, "labels", names.LABEL_RUN_UID)),
+        is_orphan=is_orphan,
+        planned_storage=mapping(plan, "spec", "storage") or None,
     )
+
+
+def _find_owner(meta: Raw) -> str | None:
+    owners = (owner for owner in items(meta, "ownerReferences") if owner.get("kind") == names.KIND)
+    return next((sys.intern(text(owner, "uid")) for owner in owners), None) or None
 
 
 def _find_marked_time(conditions: Mapping[str, Raw]) -> datetime | None:
@@ -262,10 +284,45 @@ def _find_awaited_container(spec: Raw, status: Raw) -> AwaitedContainer | None:
         name, last = text(each, "name"), _terminated_state(each) or mapping(each, "lastState", "terminated")
         is_done = each.get("started") is True if name in sidecars else bool(_terminated_state(each))
         if not is_done and (last or "running" in mapping(each, "state")):
-            line = text(last, "message").rstrip().rpartition("\n")[2][-MAX_MESSAGE:]
-            failure = f"{text(last, 'reason') or 'Error'}, exit code {_exit_code(last)}" + (f": {line}" if line else "")
-            return AwaitedContainer(name=name, is_sidecar=name in sidecars, failure=failure if last else "")
+            return AwaitedContainer(name=name, is_sidecar=name in sidecars, failure=_describe_exit(last))
     return None
+
+
+def _find_troubled_sidecars(spec: Raw, status: Raw, worker: Raw) -> Iterator[Sidecar]:
+    """Yield the native sidecars, and the containers that a webhook has added, that have exited or are not ready."""
+    sidecars, end = _list_sidecars(spec), _terminated_state(worker)
+    native = (each for each in items(status, "initContainerStatuses") if text(each, "name") in sidecars)
+    added = (each for each in items(status, "containerStatuses") if _exit_code(_terminated_state(each)) != 0)
+    for each in (*native, *added):
+        state, is_ready = mapping(each, "state"), each.get("ready") is True
+        exits = (_terminated_state(each), mapping(each, "lastState", "terminated"))
+        last = next(
+            (one for one in exits if one and not ((end or status.get("phase") == "Failed") and _is_stop(one, end))), {}
+        )
+        if each is not worker and (last or ("running" in state and not (is_ready or end))):
+            delay = re.search(r"back-off (\w+)", text(state, "waiting", "message"))
+            yield Sidecar(
+                name=text(each, "name"),
+                is_ready=is_ready,
+                is_running="running" in state,
+                restarts=_parse_integer(each.get("restartCount")),
+                last_exit=_describe_exit(last),
+                since=iso_time(last, "finishedAt") or iso_time(state, "running", "startedAt"),
+                waiting=text(state, "waiting", "reason") + (f" for {delay[1]}" if delay else ""),
+            )
+
+
+def _is_stop(sidecar_end: Raw, worker_end: Raw) -> bool:
+    """Return whether the kubelet has stopped a sidecar because its pod has ended. The times are whole seconds."""
+    own, workers = (iso_time(each, "finishedAt") or EPOCH for each in (sidecar_end, worker_end))
+    is_signalled = _exit_code(sidecar_end) in (0, 137, 143) and sidecar_end.get("reason") != "OOMKilled"
+    return own > workers or (own == workers and is_signalled)
+
+
+def _describe_exit(ended: Raw) -> str:
+    line = text(ended, "message").rstrip().rpartition("\n")[2][-MAX_LINE:]
+    cause = f"{text(ended, 'reason') or 'Error'}, exit code {_exit_code(ended)}" if ended else ""
+    return f"{cause}: {line}" if line else cause
 
 
 def _describe_failed_init(spec: Raw, status: Raw) -> str:

@@ -220,7 +220,7 @@ def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan) -> tuple[Manifes
                 "metadata": build_metadata(owner, name, own_labels),
                 "spec": spec,
             },
-            covers=[name, owner.uid],
+            covers=[name, owner.identity],
         )
         for name, own_labels in places
     )

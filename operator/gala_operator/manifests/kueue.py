@@ -15,7 +15,7 @@ from gala.placement import pods, resources
 from gala.spec import RunSpec
 from gala.support.safe_json import mapping
 from gala_operator.actions import Manifest
-from gala_operator.manifests import overlay
+from gala_operator.manifests import defaults, overlay
 from gala_operator.manifests.metadata import hash_json
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
@@ -72,13 +72,15 @@ def put_in_queue(manifest: Manifest, owner: RunObject, refusal: str) -> Manifest
 def hash_role(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> str:
     """Hash everything for which Kueue admits the pod that holds `rank`: its queue, its resources and its nodes."""
     labels = {**owner.labels, **overlay.get_pod_metadata(spec.worker)[0]}
-    sized = resources.resolve_sidecars(spec.worker, settings.resource_defaults)
+    sized = resources.resolve_sidecars(
+        defaults.resolve_worker(spec.worker, owner, settings), settings.resource_defaults
+    )
     return hash_json(
         [
             [labels.get(key) for key in names.INHERITED_LABELS],
             resources.resolve_resources(spec, rank, settings.resource_defaults).model_dump(mode="json"),
             pods.pod_gpus(spec, rank),
-            spec.worker.model_dump(mode="json", include=_ADMITTED_FIELDS, exclude_defaults=True),
+            sized.model_dump(mode="json", include=_ADMITTED_FIELDS, exclude_defaults=True),
             *(each.resources and each.resources.model_dump(mode="json") for each in sized.sidecars),
         ]
     )
@@ -86,4 +88,4 @@ def hash_role(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSett
 
 def build_group_prefix(owner: RunObject, roles: Sequence[str]) -> str:
     """Return the beginning, at most 50 characters, of the name of every group for pods with these roles."""
-    return f"{owner.name[:40]}-{hash_json([owner.uid, *roles])[:8]}-"
+    return f"{owner.name[:40]}-{hash_json([owner.identity, *roles])[:8]}-"

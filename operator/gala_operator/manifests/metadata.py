@@ -16,6 +16,7 @@ from pydantic.main import IncEx
 from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.formats import conventions
+from gala.placement.labels import build_recommended_labels
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
 from gala.spec.checks.changes import read_placement
@@ -47,14 +48,7 @@ _POD_FIELDS: Final[dict[str, Any]] = {
 
 def build_labels(owner: RunObject, component: str = "training") -> dict[str, str]:
     """Return the labels of every child of a run."""
-    return {
-        "app.kubernetes.io/name": "gala",
-        "app.kubernetes.io/instance": owner.name,
-        "app.kubernetes.io/component": component,
-        "app.kubernetes.io/managed-by": MANAGED_BY,
-        names.LABEL_RUN: owner.name,
-        names.LABEL_RUN_UID: owner.uid,
-    }
+    return build_recommended_labels(owner.name, component) | build_run_selector(owner)
 
 
 def build_pod_labels(owner: RunObject, role: str, rank: int | None = None) -> dict[str, str]:
@@ -65,7 +59,7 @@ def build_pod_labels(owner: RunObject, role: str, rank: int | None = None) -> di
 
 def build_run_selector(owner: RunObject) -> dict[str, str]:
     """Return labels that select all pods of this run, but none of an earlier run of the same name."""
-    return {names.LABEL_RUN: owner.name, names.LABEL_RUN_UID: owner.uid}
+    return {names.LABEL_RUN: owner.name, names.LABEL_RUN_UID: owner.identity}
 
 
 def build_learner_selector(owner: RunObject) -> dict[str, Any]:
@@ -84,7 +78,7 @@ def build_metadata(
         "name": name,
         "namespace": owner.namespace,
         "labels": {**owner.shared_labels, **labels},
-        "annotations": dict(annotations or {}),
+        "annotations": {**owner.shared_annotations, **(annotations or {})},
         "ownerReferences": [
             {
                 "apiVersion": names.API_VERSION,

@@ -12,6 +12,7 @@ from posixpath import normpath
 from typing import Any, Final
 
 from gala import names
+from gala.placement.labels import build_recommended_labels
 from gala.placement.resources import list_sidecar_devices
 from gala.spec.base import Section
 from gala.spec.pod.init_containers import SidecarResources
@@ -184,16 +185,18 @@ def build_init_containers(worker: Worker, main: Mapping[str, Any]) -> dict[str, 
         own = container.resources or SidecarResources()
         variables = {variable.name: variable for variable in (*worker.env, *(container.env or ()))}
         sized = {"resources": Resources.model_construct(**dict(own))} if container.restart_policy else {}
-        like = worker.model_copy(update={"env": tuple(variables.values()), **sized})
+        sources = (*(worker.env_from or ()), *(container.env_from or ()))
+        like = worker.model_copy(update={"env": tuple(variables.values()), "env_from": sources, **sized})
+        security = _dump(container.security_context) if container.security_context else {}
+        security["capabilities"] = _without_empty({**security.get("capabilities", {}), "drop": ["ALL"]})
+        has_user = not container.image or security.keys() & {"runAsUser", "runAsNonRoot"}
         fields = {
-            "image": main["image"],
+            **{key: main[key] for key in ("image", "imagePullPolicy", "terminationMessagePolicy")},
             **_dump(container),
-            "imagePullPolicy": main["imagePullPolicy"],
-            "env": build_environment(like, {}, gpus=sum(map(is_extended_resource, own.limits))),
-            **build_environment_sources(worker),
+            "env": build_environment(like, {}, gpus=sum(map(is_extended_resource, own.limits)) + len(own.claims or ())),
+            **build_environment_sources(like),
             "resources": _without_empty(_dump(own) if container.restart_policy else resources),
-            "securityContext": main["securityContext"] | (user if container.image else {}),
-            "terminationMessagePolicy": main["terminationMessagePolicy"],
+            "securityContext": main["securityContext"] | ({} if has_user else user) | security,
             "volumeMounts": list({normpath(mount["mountPath"]): mount for mount in mounts}.values()),
         }
         containers.append(_without_empty(fields))
@@ -244,11 +247,13 @@ def build_volumes(
         | ({"readOnly": True} if name in (PLAN_VOLUME, TLS_VOLUME, CODE_VOLUME) else {})
         for name, path, _ in kept
     ]
+    users = [_dump(volume) for volume in pod.volumes]
+    labels = {**owner.shared_labels, **build_recommended_labels(owner.name, "training")}
+    for metadata in (each["ephemeral"]["volumeClaimTemplate"]["metadata"] for each in users if "ephemeral" in each):
+        metadata["labels"] = labels | metadata["labels"]
+        metadata["annotations"] = {**owner.shared_annotations, **metadata["annotations"]}
     return {
-        "volumes": [
-            *({"name": name, **source} for name, _, source in kept),
-            *(_dump(volume) for volume in pod.volumes),
-        ],
+        "volumes": [*({"name": name, **source} for name, _, source in kept), *users],
         "volumeMounts": [*mounts, *users_mounts],
     }
 
@@ -279,13 +284,16 @@ def build_pod_fields(worker: Worker, *, gpus: int) -> dict[str, Any]:
     In a GPU run, a pod without a GPU gets no RuntimeClass, since it may run on a node without that runtime.
     """
     pod = _template(worker).spec
+    used = {name for sidecar in worker.sidecars for name in sidecar.claim_names}
+    claims = [claim for claim in worker.resource_claims or () if gpus or claim.name in used]
+    claims += [claim for claim in pod.resource_claims or () if claim.name in used]
     return {
         "terminationGracePeriodSeconds": pod.termination_grace_period_seconds,
         **_without_empty(
             {
                 "serviceAccountName": worker.service_account_name,
                 "imagePullSecrets": [_dump(secret) for secret in pod.image_pull_secrets],
-                "resourceClaims": [_dump(claim) for claim in worker.resource_claims or () if gpus],
+                "resourceClaims": [_dump(claim) for claim in claims],
                 "runtimeClassName": pod.runtime_class_name
                 if gpus == worker.gpus or list_sidecar_devices(worker)
                 else None,

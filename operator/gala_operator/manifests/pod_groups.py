@@ -16,6 +16,7 @@ from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec.pod.worker import PodTemplate
 from gala_operator.actions import Manifest
+from gala_operator.manifests.defaults import resolve_worker
 from gala_operator.manifests.metadata import build_labels, build_metadata
 from gala_operator.observed import ObservedPod, RunObject
 from gala_operator.settings import OperatorSettings
@@ -62,13 +63,13 @@ def build_pod_group(
     """Build the group of the essential pods; None if there are none, or the scheduler has no groups, or the pod
     template names a group of the user's.
     """
-    worker = plan.spec.worker
+    worker = resolve_worker(plan.spec.worker, owner, settings)
     template = worker.pod_template or PodTemplate()
     apis = {settings.coscheduling_scheduler: COSCHEDULING, settings.volcano_scheduler: VOLCANO}
     api = apis.get(template.spec.scheduler_name or DEFAULT_SCHEDULER)
     if api is None or api.key in getattr(template.metadata, api.section):
         return None
-    name = names.pod_group_name(owner.name, owner.uid)
+    name = names.pod_group_name(owner.name, owner.identity)
     essential = {names.learner_name(owner.name, pods.first_rank(plan.spec, rank)) for rank in plan.essential_ranks}
     # The scheduler would wait for ever for a pod from before the group.
     members = essential - {pod.name for pod in existing if pod.pod_group != name}
@@ -89,7 +90,7 @@ def build_remainder_group(owner: RunObject, created: Iterable[Manifest], setting
     ]
     if not left:
         return None
-    name = f"{names.pod_group_name(owner.name, owner.uid)}-other"
+    name = f"{names.pod_group_name(owner.name, owner.identity)}-other"
     queue, priority = left[0]["metadata"]["annotations"].get(VOLCANO_QUEUE), left[0]["spec"].get("priorityClassName")
     manifest = _build_manifest(VOLCANO, owner, name, 1, queue=queue, priority=priority)
     return PodGroup(api=VOLCANO, manifest=manifest, members=frozenset(pod["metadata"]["name"] for pod in left))

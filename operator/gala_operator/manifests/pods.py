@@ -1,6 +1,6 @@
 """Manifests of a run's learner pods and its results pod.
 
-Every pod without an NFS volume meets the restricted Pod Security Standard. All have a read-only root file system and no
+Every pod without an NFS volume meets the restricted Pod Security Standard. The worker has a read-only image and no
 API token. Apart from the image, its pull policy, the Secrets of the storage and the trackers, and the queue labels, all
 user-controlled fields come from `overlay`.
 """
@@ -21,7 +21,7 @@ from gala.spec import GalaRun, RunSpec, code
 from gala.spec.pod.worker import CheckpointVolume, Worker
 from gala.support.installation import installed_version
 from gala_operator.actions import Manifest
-from gala_operator.manifests import eviction, overlay, protection
+from gala_operator.manifests import defaults, eviction, overlay, protection
 from gala_operator.manifests.metadata import build_metadata, build_pod_labels, conventions_annotation, hash_pod_spec
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
@@ -54,7 +54,7 @@ def build_learner_pod(
     shared pod about its learners' earlier failures, in the format of `gala.formats.pod_status`, and `has_trained` that
     the run has made steps.
     """
-    worker, tls_secret = _size_worker(run.spec, rank, settings), protection.find_tls_secret(run.spec, owner)
+    worker, tls_secret = _resolve_worker(run.spec, owner, rank, settings), protection.find_tls_secret(run.spec, owner)
     capacity, gpus = pods.pod_capacity(run.spec), pods.pod_gpus(run.spec, rank)
     tls = {names.ENV_TLS_DIR: names.TLS_MOUNT, names.ENV_TLS_NAME: names.certificate_name(owner.namespace)}
     variant = _PodVariant(
@@ -96,6 +96,7 @@ def build_results_pod(
     copy_from: str | None = None,
     lost_ranks: Sequence[int] = (),
     with_gpu: bool = False,
+    with_sidecars: bool = True,
 ) -> Manifest:
     """Build the pod that collects, averages, evaluates and serves the learners' final models.
 
@@ -103,9 +104,9 @@ def build_results_pod(
     mounts `claim`, or copies the result from the address `copy_from`. It does not wait for `lost_ranks`. Only
     `with_gpu` does it request a GPU, and then a learner's resources too, since it holds a whole scene.
     """
-    worker, is_stored = _size_worker(run.spec, 0, settings), run.spec.storage is not None
+    worker, is_stored = _resolve_worker(run.spec, owner, 0, settings), run.spec.storage is not None
     volume = run.spec.checkpoint.volume if claim is None else CheckpointVolume.model_validate({"claimName": claim})
-    if copy_from is not None or (claim is not None and not lost_ranks):  # it evaluates nothing
+    if not with_sidecars or copy_from is not None or (claim is not None and not lost_ranks):  # it evaluates nothing
         worker = _without_sidecars(worker)
     if with_gpu and not worker.resource_claims:  # claims decide the number themselves
         worker = worker.model_copy(update={"gpus": 1})
@@ -142,7 +143,10 @@ def build_files_pod(
 
     It has the role, and with the keywords `size` the resources, of the results pod that downloads from it.
     """
-    worker, learner = _without_sidecars(_size_worker(run.spec, 0, settings)), names.learner_name(owner.name, rank)
+    worker, learner = (
+        _without_sidecars(_resolve_worker(run.spec, owner, 0, settings)),
+        names.learner_name(owner.name, rank),
+    )
     variant = _PodVariant(
         name=files_pod_name(owner.name, rank),
         hostname=learner,
@@ -167,10 +171,11 @@ def files_pod_name(run_name: str, rank: int) -> str:
     return f"{names.learner_name(run_name, rank)}-files"
 
 
-def _size_worker(spec: RunSpec, rank: int, settings: OperatorSettings) -> Worker:
-    """Return `spec.worker` with the resources of the pod that holds `rank`."""
+def _resolve_worker(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> Worker:
+    """Return `spec.worker` with the defaults, and the resources of the pod that holds `rank`."""
     sized = resources.resolve_resources(spec, rank, settings.resource_defaults)
-    return resources.resolve_sidecars(spec.worker, settings.resource_defaults).model_copy(update={"resources": sized})
+    worker = defaults.resolve_worker(spec.worker, owner, settings)
+    return resources.resolve_sidecars(worker, settings.resource_defaults).model_copy(update={"resources": sized})
 
 
 def _without_sidecars(worker: Worker) -> Worker:

@@ -26,13 +26,13 @@ def protections_annotation(owner: RunObject) -> dict[str, str]:
 
 def find_tls_secret(spec: RunSpec, owner: RunObject) -> str | None:
     """Return the name of the Secret with the learners' certificate: the user's, or the run's own; None without TLS."""
-    own = names.secret_name(owner.name, owner.uid) if MUTUAL_TLS in (owner.recorded.protections or ()) else None
+    own = names.secret_name(owner.name, owner.identity) if MUTUAL_TLS in (owner.recorded.protections or ()) else None
     return spec.gossip.tls.secret_name or own
 
 
 def has_own_secret(spec: RunSpec, owner: RunObject) -> bool:
     """Return whether any of the run's pods mounts the Secret that the operator makes."""
-    return _requires_token(owner) or find_tls_secret(spec, owner) == names.secret_name(owner.name, owner.uid)
+    return _requires_token(owner) or find_tls_secret(spec, owner) == names.secret_name(owner.name, owner.identity)
 
 
 def protect_pod(pod: Manifest, owner: RunObject, *, is_shared: bool) -> Manifest:
@@ -41,7 +41,7 @@ def protect_pod(pod: Manifest, owner: RunObject, *, is_shared: bool) -> Manifest
     # Separate volumes: a projected one would stop following the annotation if the Secret were deleted.
     if _requires_token(owner):
         items = [{"key": TOKEN_KEY, "path": TOKEN_KEY}]
-        secret = {"secretName": names.secret_name(owner.name, owner.uid), "items": items}
+        secret = {"secretName": names.secret_name(owner.name, owner.identity), "items": items}
         pod = _mount(pod, {"name": TOKEN_VOLUME, "secret": secret}, names.TOKEN_MOUNT, TOKEN_KEY, names.ENV_TOKEN_FILE)
     if _requires_token(owner) or (is_shared and owner.recorded.protections):
         annotations[names.ANNOTATION_OPERATOR_DIGEST] = "none"

@@ -27,9 +27,10 @@ from gala.placement import pods
 from gala.spec import find_cluster_problems, find_local_references
 from gala_operator import manifests
 from gala_operator.actions import Actions, AnnotatePod, DeletePod, Manifest, plan_deletions
+from gala_operator.manifests import defaults
 from gala_operator.manifests.pod_groups import PodGroup, build_pod_group, build_remainder_group
 from gala_operator.observed import Observed, RunObject
-from gala_operator.reconcile import results, storage
+from gala_operator.reconcile import restore, results, storage
 from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.children import children, protections
@@ -60,6 +61,9 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
         now: the current time, timezone-aware.
         settings: the operator's settings.
     """
+    run, observed = defaults.with_metadata(run, settings), restore.disown_foreign_pods(run, observed)
+    if not run.deleting and (adoption := restore.decide_adoption(run, observed, now)) is not None:
+        return adoption
     actions = _decide_by_state(protections.recall(run, observed), observed, now, settings)
     if (group := build_remainder_group(run, actions.create, settings)) is None:
         return actions
@@ -73,7 +77,8 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
     if run.recorded.has_ended:
         actions = cleanup.decide_cleanup(run, observed, now, settings)
         closings = queueing.plan_closings(context.select_learner_pods(run, observed))
-        return replace(actions, annotate=(*actions.annotate, *closings))
+        record = restore.record_final_status(run, observed, actions.status)
+        return replace(actions, annotate=(*actions.annotate, *closings), final_status=record)
     try:
         document = storage.resolve_storage(run, run.parse(), observed, settings)
         # These checks may be stricter than those that admitted a run which is already training.
@@ -144,6 +149,7 @@ def _decide_active(ctx: ReconcileContext, diff: children.ChildrenDiff) -> Action
     due = [planned.requeue_at, numbers_due, queueing.compute_deadline(ctx), *ctx.losses.due]
     due.append(pod_diagnosis.next_diagnosis_time(ctx.pods.values(), ctx.now))
     due += [pod.created + context.ADMISSION_DELAY for pod in ctx.pods.values() if pod.gates]
+    due += [pod.created + results.START_TIMEOUT for pod in ctx.pods.values() if pod.rank is None and pod.waiting_reason]
     if diff.conflict is not None or diff.claims:
         due.append(ctx.now + timedelta(seconds=5))
     return replace(

@@ -35,6 +35,8 @@ Only ranks that keep state are waited for. With worker images that cannot host, 
 """
 HOST_DELAY: Final = timedelta(seconds=10)
 """Time that the results pod may wait for the scheduler or a queue before a finished learner takes over its job."""
+START_TIMEOUT: Final = timedelta(minutes=5)
+"""The same for any other wait, such as for its image or a sidecar."""
 FREE_ROOM_INTERVAL: Final = timedelta(minutes=5)
 """Interval at which further learners are dropped, if other pods took the room freed for the results pod."""
 FINISHING: Final = "Finishing"
@@ -241,10 +243,10 @@ def _hosted_results(learner: LearnerAssessment) -> ResultsProgress | None:
 
 
 def _cannot_start(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
-    """Whether the results pod or its claim has been refused, or the pod finds no node."""
+    """Whether the results pod or its claim has been refused, or the pod finds no node or does not start there."""
     if pod is not None:
-        is_waiting = pod.phase == "Pending" and not pod.deleting and bool(pod.gates or pod.scheduling_problem)
-        return is_waiting and ctx.now >= pod.created + HOST_DELAY
+        patience = HOST_DELAY if pod.gates or pod.scheduling_problem else START_TIMEOUT
+        return pod.phase == "Pending" and not pod.deleting and ctx.now >= pod.created + patience
     status = ctx.recorded
     refusal = conditions.get_refusal(status)
     if not refusal or status.results.requested_size is None:
@@ -387,6 +389,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
             settings=ctx.settings,
             lost_ranks=[rank for rank in ctx.plan.ranks if ctx.losses.is_lost(ctx.pod_name(rank))],
             with_gpu=_needs_gpu(ctx),
+            with_sidecars=before.last is None or before.last.reason != pod_diagnosis.SIDECAR_FAILED,
             **chosen._asdict(),
         )
         free = not ctx.is_name_taken(names.results_name(ctx.run.name))
@@ -400,6 +403,10 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
         requeue_at = pod_diagnosis.next_diagnosis_time([pod], now)
         return FinishState(since=since, message=message, history=before, problem=problem, requeue_at=requeue_at)
     if failure_policy.has_failed(pod):
+        return _assess_failed_pod(ctx, since, pod, before)
+    if (awaited := pod.awaited_container) is not None and awaited.failure and _cannot_start(ctx, pod):
+        # No learner can host. The next pod has no sidecars, so that the model is at least saved.
+        pod = replace(pod, termination_reason=pod_diagnosis.SIDECAR_FAILED, termination_message=awaited.failure)
         return _assess_failed_pod(ctx, since, pod, before)
     if pod.phase in ("Failed", "Succeeded"):
         at = failure_policy.replaceable_at(pod)

@@ -316,6 +316,15 @@ CASES = {
     "patience without a server": {"evaluation": {"patience": 2, "servers": 0}},
     "a probe without a sidecar": with_init_container(name="a", image="a", startupProbe={"grpc": {"port": 1}}),
     "a probe without a check": with_init_container(name="a", image="a", restartPolicy="Always", startupProbe={}),
+    "a hook without an action": with_init_container(
+        name="a", image="a", restartPolicy="Always", lifecycle={"preStop": {}}
+    ),
+    "a privileged container": with_init_container(name="a", image="a", securityContext={"privileged": True}),
+    "escalation": with_init_container(name="a", image="a", securityContext={"allowPrivilegeEscalation": True}),
+    "a container that may be root": with_init_container(name="a", image="a", securityContext={"runAsNonRoot": False}),
+    "an empty projection": {
+        "worker": {"podTemplate": {"spec": {"volumes": [{"name": "a", "projected": {"sources": [{}]}}]}}}
+    },
     "tracking without a tracker": {"tracking": {"secretName": "tracker"}},
     "stopAtReturn without a periodic evaluation": {"totalSteps": 1000, "evaluation": {"stopAtReturn": 1}},
     "stopAtReturn with everySteps 0": {"evaluation": {"stopAtReturn": 1, "everySteps": 0}},

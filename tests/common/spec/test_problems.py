@@ -278,7 +278,9 @@ def test_the_nodes_namespaces_are_refused_with_the_reason(field: str) -> None:
         pytest.param({"securityContext": {"privileged": True}}, id="privileged"),
         pytest.param({"securityContext": {"runAsUser": 0}}, id="root"),
         pytest.param({"containers": [{"name": "a"}]}, id="containers"),
-        pytest.param({"initContainers": [{"name": "a", "image": "a", "securityContext": {}}]}, id="initContainers"),
+        pytest.param(
+            {"initContainers": [{"name": "a", "image": "a", "securityContext": {"runAsUser": 0}}]}, id="initContainers"
+        ),
         pytest.param({"automountServiceAccountToken": True}, id="token"),
     ],
 )

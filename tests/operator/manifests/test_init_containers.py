@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from gala.plan import plan
+from gala.spec import find_cluster_problems
 from gala_operator.manifests.pods import build_files_pod
 from pod_manifests import OWNER, SETTINGS, container_of, learner_of, results_of, run_with
 
@@ -84,3 +85,20 @@ def test_only_a_results_pod_that_evaluates_has_the_sidecars() -> None:
     run = make_run((SIDECAR, UNPACK))
     assert [each["name"] for each in results_of(run)["spec"]["initContainers"]] == ["world", "unpack"]
     assert "initContainers" not in results_of(run, copy_from="pong-0:7071")["spec"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "path"),
+    [
+        ({"ports": [{"containerPort": 7071}]}, "containerPort"),
+        ({"ports": [{"containerPort": 80, "name": "80"}]}, "name"),
+        ({"livenessProbe": {"httpGet": {"port": "web"}}}, "httpGet.port"),
+        ({"livenessProbe": {"grpc": {"port": 1}, "successThreshold": 2}}, "successThreshold"),
+        ({"resources": {"claims": [{"name": "gpu"}]}}, "resourceClaims"),
+        ({"envFrom": [{"secretRef": {"name": "a..b"}}]}, "secretRef.name"),
+        ({"volumeMounts": [{"name": "data", "mountPath": "/a", "subPathExpr": "../$(A)"}]}, "subPathExpr"),
+    ],
+)
+def test_a_sidecar_that_could_not_work_is_refused(fields: dict[str, Any], path: str) -> None:
+    [problem] = find_cluster_problems(make_run((SIDECAR | fields,)))
+    assert problem.path.endswith(path)

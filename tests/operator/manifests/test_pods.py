@@ -304,7 +304,10 @@ def test_learners_are_spread_among_themselves_unless_the_run_says_otherwise() ->
         ("hostPID", {"hostPID": True}),
         ("containers", {"containers": [{"name": "x"}]}),
         *((field, {"initContainers": [{"name": "x", "image": "x", field: {}}]})
-          for field in ("securityContext", "restartPolicy", "resources", "env", "ports", "volumeDevices", "lifecycle")),
+          for field in ("restartPolicy", "resources", "env", "ports", "volumeDevices")),
+        *((field, {"initContainers": [{"name": "x", "image": "x", "securityContext": {field: value}}]})
+          for field, value in (("runAsUser", 0), ("capabilities", {"add": ["SYS_ADMIN"]}), ("procMount", "Unmasked"))),
+        ("hostPort", {"initContainers": [{"name": "x", "image": "x", "ports": [{"containerPort": 1, "hostPort": 1}]}]}),
         ("mountPropagation", {"volumes": [{"name": "a", "emptyDir": {}}], "initContainers": [{"name": "x", "image": "x",
             "volumeMounts": [{"name": "a", "mountPath": "/a", "mountPropagation": "Bidirectional"}]}]}),
         ("dnsPolicy", {"dnsPolicy": "None"}),

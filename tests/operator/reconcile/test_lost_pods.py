@@ -117,6 +117,7 @@ def test_a_lost_results_pod_is_recreated_on_its_volume(scene: Any) -> None:
     assert {"name": "gala-output", "persistentVolumeClaim": {"claimName": "pong-results"}} in volumes
     assert (run.status["state"], run.status["message"]) == ("Succeeded", said)
     run.pod(None, uid="another")
+    run.step()
     assert run.step(after=100) == Actions(status=run.status)
 
 

@@ -74,8 +74,8 @@ def test_a_queue_admits_a_pod_for_its_sidecars_resources(scene):
 
 
 def test_a_runs_labels_reach_its_objects_and_those_of_its_queue_only_its_learners(scene):
-    others = {"app": "web", "argocd.argoproj.io/instance": "x", "app.kubernetes.io/part-of": "x"}
-    shared, run = {"team": "robots", "example.com/cost": "7"}, scene(checkpoint={"volume": {"size": "1Gi"}})
+    others = {"app": "web", "argocd.argoproj.io/instance": "x", "applyset.kubernetes.io/part-of": "x"}
+    shared, run = {"team": "robots", "app.kubernetes.io/part-of": "x"}, scene(checkpoint={"volume": {"size": "1Gi"}})
     parsed = parse_run({"metadata": {"name": "a", "namespace": "b", "uid": "c", "labels": shared | others | QUEUE}})
     run.run = dataclasses.replace(run.run, labels=parsed.labels, shared_labels=parsed.shared_labels)
     actions = run.decide()

@@ -1,7 +1,7 @@
 """A Hypothesis state machine that runs `decide` against a simulated cluster.
 
 The operator sees each kind of object with a lag, keeps no state between reconciles, and is replaced by other versions.
-Pods start late, fail, are disrupted, are deleted and vanish.
+Pods start late, fail, are disrupted, are deleted and vanish. Their sidecars exit, hang and come back.
 """
 
 from __future__ import annotations
@@ -14,10 +14,12 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.formats.worker_status import Score
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.decide import decide
+from sidecar_states import STATES, WORKER
 from simulated_cluster import SimulatedCluster
 
 pytestmark = pytest.mark.slow
@@ -44,6 +46,7 @@ class RunLifeCycle(RuleBasedStateMachine):
         self.cluster = SimulatedCluster(
             learners, min(least, learners), policy, limit, algorithm, volume, storage=storage
         )
+        self.cluster.edit({"worker": WORKER})
         if runs:
             self.cluster.settle()
         self.history = [self.snapshot()]
@@ -66,6 +69,8 @@ class RunLifeCycle(RuleBasedStateMachine):
         observed = dataclasses.replace(pods[1], children=children[1].children)
         # Deletions are checked against the newest spec, so the run must not lag behind it.
         run_object = dataclasses.replace(self.cluster.run, status=run[0].status)
+        if self.cluster.has_ended:  # the API server refuses a write that is based on an earlier status
+            run_object = self.cluster.run
         actions = decide(run_object, observed, self.cluster.now, self.cluster.settings)
         self.cluster.carry_out(actions, dies=dies)
         self.remember()
@@ -135,10 +140,35 @@ class RunLifeCycle(RuleBasedStateMachine):
     @rule()
     def quiet_time(self) -> None:
         """Let everything settle."""
-        self.cluster.settle()
+        self.check_that_no_run_waits_without_a_cause()
         self.cluster.check_settled()
         self.remember()
         self.seen = [len(self.history) - 1] * 3
+
+    @precondition(lambda self: self.cluster.pods)
+    @rule(which=st.integers(0, 4), state=st.sampled_from(["backing off", *STATES]))
+    def sidecar_changes(self, which: int, state: str) -> None:
+        pods = list(self.cluster.pods.values())
+        self.cluster.sidecars[pods[which % len(pods)].uid] = state
+        self.remember()
+
+    def check_that_no_run_waits_without_a_cause(self) -> None:
+        """Once all has settled, a run with a finished learner has ended, and any other names a sidecar that is down.
+
+        The pods that their sidecars hold are then let go.
+        """
+        cluster = self.cluster
+        cluster.settle()
+        cluster.now += timedelta(minutes=1)
+        cluster.settle()
+        live = [pod for pod in cluster.pods.values() if pod.is_live]
+        if not cluster.has_ended:
+            assert not any(pod.uid in cluster.finished and pod.role != names.ROLE_ACTOR for pod in live)
+            down = [pod for pod in live if not STATES[cluster.sidecars.get(pod.uid, "healthy")].get("ready")]
+            assert not down or any(f"logs {pod.name} -c world" in cluster.run.status["message"] for pod in down)
+        for pod in filter(cluster.is_held, live):
+            cluster.sidecars[pod.uid] = "restarted"
+        cluster.settle()
 
     @precondition(lambda self: "pong-results" in self.cluster.pods)
     @rule(fails=st.booleans())
@@ -243,7 +273,7 @@ class RunLifeCycle(RuleBasedStateMachine):
             cluster.results_state = "ready"
         cluster.settle()
         cluster.asked |= {pod.uid for pod in cluster.pods.values() if pod.ready}
-        cluster.settle()
+        self.check_that_no_run_waits_without_a_cause()
         if not cluster.finished or cluster.has_ended:
             cluster.check_settled()
         before = {pod.uid for pod in cluster.learners() if pod.phase == "Running"}

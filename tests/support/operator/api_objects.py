@@ -76,6 +76,7 @@ def pod_raw(rank: int = 0, *, run: str = "pong", uid: str | None = None, version
                 names.LABEL_ROLE: names.ROLE_ACTOR_LEARNER,
             },
             "annotations": {names.ANNOTATION_ATTEMPT: "2", names.ANNOTATION_PLAN_EPOCH: "3"},
+            "ownerReferences": [{"kind": names.KIND, "uid": RUN_UID, "controller": True}],
         },
         "spec": {"containers": [{"name": "learner"}]},
         "status": {"phase": "Pending", **status},
@@ -146,6 +147,12 @@ class FakeCluster:
     async def get(self, kind: str, namespace: str, name: str) -> Raw | None:
         self._called("get", kind, name)
         return copy.deepcopy(self.objects.get((kind, namespace, name)))
+
+    async def patch_metadata(self, kind: str, namespace: str, name: str, metadata: Raw) -> Raw | None:
+        self._called("patch", kind, name)
+        raw = self.objects[kind, namespace, name]
+        annotations = raw["metadata"]["annotations"] | metadata["annotations"]
+        return self.put(raw | {"metadata": raw["metadata"] | metadata | {"annotations": annotations}})
 
     async def apply(self, manifest: Mapping[str, Any]) -> Raw:
         self._called("apply", manifest["kind"], manifest["metadata"]["name"])

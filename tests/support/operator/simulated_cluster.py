@@ -19,6 +19,7 @@ from gala_operator.actions import Actions
 from gala_operator.observed import LearnerProgress, Observed, ObservedChild, ObservedPod, ResultsProgress
 from gala_operator.reconcile.decide import decide
 from gala_operator.settings import OperatorSettings
+from sidecar_states import STATES, observe
 
 ENDED = ("Succeeded", "Failed")
 
@@ -86,6 +87,8 @@ class SimulatedCluster:
         """Pods that the present operator has polled."""
         self.failures: dict[int, int] = {}
         """The true number of failed pods of each rank."""
+        self.sidecars: dict[str, str] = {}
+        """The key in `STATES` of each pod's sidecar, by uid."""
         self.results_state = "collecting"
         self.made = 0
         self.trace: list[str] = []
@@ -120,7 +123,7 @@ class SimulatedCluster:
 
     def observed(self) -> Observed:
         return Observed(
-            pods=tuple(self.pods.values()),
+            pods=tuple(map(self.with_sidecar, self.pods.values())),
             children=tuple(self.children.values()),
             progress={
                 pod.rank: self.progress(pod)
@@ -129,6 +132,16 @@ class SimulatedCluster:
             },
             results=self.results(),
         )
+
+    def with_sidecar(self, pod: ObservedPod) -> ObservedPod:
+        """Return the pod as the operator reads it from its kubelet's report."""
+        if pod.uid not in self.sidecars or not pod.is_live:
+            return pod
+        return dataclasses.replace(pod, **observe(STATES[self.sidecars[pod.uid]], phase=pod.phase, ready=pod.ready))
+
+    def is_held(self, pod: ObservedPod) -> bool:
+        """Return whether the pod's sidecar keeps it from starting."""
+        return pod.phase == "Pending" and self.sidecars.get(pod.uid) == "backing off"
 
     def progress(self, pod: ObservedPod) -> LearnerProgress:
         assert pod.rank is not None
@@ -253,7 +266,7 @@ class SimulatedCluster:
             return
         if pod.deleting:
             del self.pods[name]
-        elif pod.phase == "Pending":
+        elif pod.phase == "Pending" and not self.is_held(pod):
             self.replace(name, phase="Running", ip=f"10.0.0.{self.made % 250}{len(self.pods)}{pod.uid}")
             self.epochs[pod.uid] = self.plan_epoch
         elif pod.phase == "Running":

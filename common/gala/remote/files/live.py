@@ -73,7 +73,7 @@ def download_live(
         RunError: `folder` cannot be written.
     """
     spec = require_document(run).spec
-    running = {pod.rank: pod.name for pod in cluster.list_pods(run.name, run.uid) if pod.running}
+    running = {pod.rank: pod.name for pod in cluster.list_pods(run.name, run.identity) if pod.running}
     outcome = LiveDownload()
     for rank in range(spec.learners):
         pod = running.get(pods.first_rank(spec, rank))
@@ -126,7 +126,7 @@ def list_files(connection: PodConnection, run: RunView, rank: int) -> dict[str, 
             raise ClusterError("the worker image is too old to serve files during training; upgrade it") from error
         raise
     listing = json_object(body.getvalue())
-    if text(listing, "uid") != run.uid or count(listing, "rank") != rank:
+    if text(listing, "uid") != run.identity or count(listing, "rank") != rank:
         raise ClusterError(f"pod {connection.pod} does not answer as this learner of {run.name}")
     entries = {text(entry, live_files.PATH): entry for entry in items(listing, live_files.FILES)}
     entries = {path: entry for path, entry in entries.items() if live_files.is_live_path(path)}

@@ -57,7 +57,7 @@ def check_identity(run: RunView) -> None:
     content = storage.open_store(run.storage_uri).read(names.PLAN_FILE)
     if content is None:
         raise UsageError(f"nothing of {run.name} is at {run.storage_uri}, as this machine sees it")
-    if text(json_object(content), "runUid") != run.uid:
+    if text(json_object(content), "runUid") != run.identity:
         raise UsageError(
             f"{run.storage_uri} was last written by another run; to fetch that one: gala fetch {run.storage_uri}"
         )

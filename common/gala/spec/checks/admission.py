@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import PurePosixPath
 from posixpath import normpath
@@ -26,13 +26,13 @@ from gala.spec.parsing import problems
 from gala.spec.parsing.spellings import find_python_spellings
 from gala.spec.pod.affinity import PodSpecAffinity
 from gala.spec.pod.dns import DnsConfig
-from gala.spec.pod.init_containers import SidecarResources
+from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
-from gala.spec.pod.variables import EnvironmentVariable
 from gala.spec.pod.volumes import Volume, VolumeMount
 from gala.spec.pod.worker import PodSpec, Resources, Worker, is_extended_resource
 from gala.spec.run import GalaRun, RunSpec, parse
 from gala.spec.storage import find_credential_problems
+from gala.support.safe_json import at, text
 
 MAX_ANNOTATION_BYTES: Final = 256 * 1024
 """The API server's limit on the keys and values of one object's annotations together."""
@@ -91,6 +91,9 @@ def find_cluster_problems(run: GalaRun) -> list[Problem]:
         *_check_object_names("spec.gossip.tls", secretName=run.spec.gossip.tls.secret_name),
         *code.list_problems(run.spec.code),
     ]
+    if (common := run.spec.common_metadata) is not None:
+        for check in (_check_metadata, _check_pod_group):
+            found += check("spec.commonMetadata", common.labels, common.annotations)
     if run.spec.storage is not None:
         found += _check_object_names("spec.storage", secretName=run.spec.storage.secret_name)
     if run.spec.tracking is not None:
@@ -223,12 +226,7 @@ def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
     yield from _check_image(f"{path}.image", worker.image)
     yield from _check_resources(f"{path}.resources", worker.resources)
     yield from _check_key(f"{path}.gpuResourceName", worker.gpu_resource_name)
-    for index, claim in enumerate(worker.resource_claims or ()):
-        yield from _check_object_names(
-            f"{path}.resourceClaims[{index}]",
-            resourceClaimTemplateName=claim.resource_claim_template_name,
-            resourceClaimName=claim.resource_claim_name,
-        )
+    yield from _check_claims(path, worker)
     yield from _check_keys(f"{path}.nodeSelector", worker.node_selector)
     for index, toleration in enumerate(worker.tolerations):
         yield from _check_key(f"{path}.tolerations[{index}].key", toleration.key)
@@ -239,18 +237,60 @@ def _check_worker(path: str, worker: Worker) -> Iterator[Problem]:
     yield from _check_object_names(
         path, priorityClassName=worker.priority_class_name, serviceAccountName=worker.service_account_name
     )
-    yield from _check_variables(path, worker.env)
-    for index, each in enumerate(worker.env_from or ()):
-        for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
-            yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)
+    yield from _check_variables(path, worker)
     if (template := worker.pod_template) is not None:
         for check in (_check_metadata, _check_pod_group):
             yield from check(f"{path}.podTemplate.metadata", template.metadata.labels, template.metadata.annotations)
         yield from _check_pod_spec(f"{path}.podTemplate.spec", template.spec)
+        for index, container in enumerate(template.spec.init_containers or ()):
+            yield from _check_container(f"{path}.podTemplate.spec.initContainers[{index}]", container, worker)
 
 
-def _check_variables(path: str, variables: Sequence[EnvironmentVariable]) -> Iterator[Problem]:
-    for index, variable in enumerate(variables):
+def _check_claims(path: str, worker: Worker) -> Iterator[Problem]:
+    pod = worker.pod_template.spec if worker.pod_template else PodSpec()
+    learners, sidecars = ({claim.name for claim in each.resource_claims or ()} for each in (worker, pod))
+    used = {name for sidecar in worker.sidecars for name in sidecar.claim_names}
+    for place, claims in ((path, worker.resource_claims), (f"{path}.podTemplate.spec", pod.resource_claims)):
+        for index, claim in enumerate(claims or ()):
+            yield from _check_object_names(
+                f"{place}.resourceClaims[{index}]",
+                resourceClaimTemplateName=claim.resource_claim_template_name,
+                resourceClaimName=claim.resource_claim_name,
+            )
+    for name in sorted(sidecars ^ (used - learners)):
+        message = f"must list exactly the names in the sidecars' resources.claims that {path}.resourceClaims lacks"
+        remedy = "remove that claim, or give it to a sidecar" if name in sidecars else "add a claim of that name"
+        yield _problem(f"{path}.podTemplate.spec.resourceClaims", name, message, remedy)
+
+
+def _check_container(path: str, container: InitContainer, worker: Worker) -> Iterator[Problem]:
+    yield from _check_image(f"{path}.image", container.image)
+    yield from _check_mounts(path, container.volume_mounts)
+    yield from _check_variables(path, container)
+    if container.resources is not None:
+        yield from _check_resources(f"{path}.resources", container.resources, is_worker=False)
+    taken = range(names.PORT_SUPERVISOR, names.PORT_GOSSIP + names.PORTS_PER_LEARNER * (worker.learners_per_pod or 1))
+    named = [port.name for port in container.ports or ()]
+    for index, port in enumerate(container.ports or ()):
+        if port.container_port in taken and port.protocol in (None, "TCP"):
+            message = f"must not be one of the learners' ports, {taken[0]} to {taken[-1]}"
+            yield _problem(f"{path}.ports[{index}].containerPort", port.container_port, message, "use another")
+        if port.name and (port.name in named[:index] or "--" in port.name or not port.name.islower()):
+            yield _problem(f"{path}.ports[{index}].name", port.name, "must be unique, with a letter and without --")
+    fields = container.model_dump(mode="json")
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe", "lifecycle.postStart", "lifecycle.preStop"):
+        for key in (f"{probe}.tcpSocket.port", f"{probe}.httpGet.port"):
+            if (name := text(fields, *key.split("."))) and name not in named:
+                yield _problem(f"{path}.{key}", name, "must be a number, or a name in the container's ports")
+        if probe != "readinessProbe" and (threshold := at(fields, probe, "successThreshold")) not in (None, 1):
+            yield _problem(f"{path}.{probe}.successThreshold", threshold, "must be 1", "remove it")
+
+
+def _check_variables(path: str, container: Worker | InitContainer) -> Iterator[Problem]:
+    for index, each in enumerate(container.env_from or ()):
+        for field, whole in (("secretRef", each.secret_ref), ("configMapRef", each.config_map_ref)):
+            yield from _check_object_names(f"{path}.envFrom[{index}].{field}", name=whole.name if whole else None)
+    for index, variable in enumerate(container.env or ()):
         if (source := variable.value_from) is not None:
             for field, ref in (("secretKeyRef", source.secret_key_ref), ("configMapKeyRef", source.config_map_key_ref)):
                 if ref is not None:
@@ -322,14 +362,6 @@ def _check_pod_spec(path: str, pod: PodSpec) -> Iterator[Problem]:
     for index, volume in enumerate(pod.volumes):
         yield from _check_volume(f"{path}.volumes[{index}]", volume)
     yield from _check_mounts(path, pod.volume_mounts)
-    for index, container in enumerate(pod.init_containers or ()):
-        yield from _check_image(f"{path}.initContainers[{index}].image", container.image)
-        yield from _check_mounts(f"{path}.initContainers[{index}]", container.volume_mounts)
-        yield from _check_variables(f"{path}.initContainers[{index}]", container.env or ())
-        if container.resources is not None:
-            yield from _check_resources(
-                f"{path}.initContainers[{index}].resources", container.resources, is_worker=False
-            )
     yield from _check_name_resolution(path, pod)
     for index, secret in enumerate(pod.image_pull_secrets):
         yield from _check_object_names(f"{path}.imagePullSecrets[{index}]", name=secret.name)
@@ -374,9 +406,11 @@ def _is_address(text: str) -> bool:
 
 def _check_mounts(path: str, mounts: Iterable[VolumeMount]) -> Iterator[Problem]:
     for index, mount in enumerate(mounts):
-        if mount.sub_path and _escapes_volume(mount.sub_path):
-            message = "must be a relative path without .. in it"
-            yield _problem(f"{path}.volumeMounts[{index}].subPath", mount.sub_path, message)
+        entry = f"{path}.volumeMounts[{index}].{'subPathExpr' if mount.sub_path_expr else 'subPath'}"
+        if mount.sub_path and mount.sub_path_expr:
+            yield _problem(entry, mount.sub_path_expr, "must not be set together with subPath", "keep one of the two")
+        elif _escapes_volume(inner := mount.sub_path_expr or mount.sub_path or ""):
+            yield _problem(entry, inner, "must be a relative path without .. in it")
 
 
 def _escapes_volume(path: str) -> bool:

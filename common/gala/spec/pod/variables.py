@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import Field, StringConstraints
 
-from gala.spec.base import ENVIRONMENT_VARIABLE, DataKey, ObjectName, Rule, Section, Switch
+from gala.spec.base import (
+    ENVIRONMENT_VARIABLE,
+    DataKey,
+    DnsLabel,
+    ObjectName,
+    Quantity,
+    Rule,
+    Section,
+    Switch,
+    require_one_of,
+)
 
 RESERVED_PREFIX: Final = "GALA_"
 _VariableName = Annotated[str, StringConstraints(min_length=1, max_length=256, pattern=ENVIRONMENT_VARIABLE)]
@@ -27,6 +37,18 @@ class FieldSelector(Section):
     field_path: Annotated[str, StringConstraints(max_length=512)] = Field(
         description="Such as spec.nodeName, status.podIP or metadata.labels['gala.dev/rank']."
     )
+    api_version: Literal["v1"] | None = Field(default=None, description="The version of a Pod.")
+
+
+class ResourceSelector(Section):
+    """A request or limit of a container."""
+
+    resource: Literal[
+        "limits.cpu", "limits.memory", "limits.ephemeral-storage",
+        "requests.cpu", "requests.memory", "requests.ephemeral-storage",
+    ] = Field(description="The amount to read.")  # fmt: skip
+    container_name: DnsLabel | None = Field(default=None, description="The container; unset = the variable's.")
+    divisor: Quantity | None = Field(default=None, description="The unit, such as 1Mi; unset = 1.")
 
 
 class ValueSource(Section):
@@ -35,15 +57,10 @@ class ValueSource(Section):
     secret_key_ref: KeySelector | None = Field(default=None, description="A key of a Secret.")
     config_map_key_ref: KeySelector | None = Field(default=None, description="A key of a ConfigMap.")
     field_ref: FieldSelector | None = Field(default=None, description="A field of the pod.")
+    resource_field_ref: ResourceSelector | None = Field(default=None, description="A request or limit.")
 
     rules: ClassVar[tuple[Rule, ...]] = (
-        Rule(
-            path="",
-            holds=lambda source: [source.secret_key_ref, source.config_map_key_ref, source.field_ref].count(None) == 2,
-            cel="[has(self.secretKeyRef), has(self.configMapKeyRef), has(self.fieldRef)].exists_one(given, given)",
-            message="must have exactly one of secretKeyRef, configMapKeyRef and fieldRef",
-            remedy="keep one of them",
-        ),
+        require_one_of("secret_key_ref", "config_map_key_ref", "field_ref", "resource_field_ref"),
     )
 
 

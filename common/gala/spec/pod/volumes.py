@@ -26,9 +26,21 @@ from gala.spec.base import (
     Section,
     Switch,
     forbid_reserved_keys,
+    require_one_of,
 )
+from gala.spec.pod.variables import FieldSelector, ObjectSelector, ResourceSelector
 
-VOLUME_SOURCES: Final = ("empty_dir", "config_map", "secret", "persistent_volume_claim", "ephemeral", "nfs", "csi")
+VOLUME_SOURCES: Final = (
+    "empty_dir",
+    "config_map",
+    "secret",
+    "persistent_volume_claim",
+    "ephemeral",
+    "nfs",
+    "csi",
+    "downward_api",
+    "projected",
+)
 
 AccessMode = Literal["ReadWriteOnce", "ReadWriteOncePod", "ReadWriteMany", "ReadOnlyMany"]
 Mode = Annotated[Integer, Field(ge=0, le=0o777)]
@@ -72,6 +84,42 @@ class SecretFiles(_Files):
     """The files of a Secret."""
 
     secret_name: ObjectName = Field(description="Name of the Secret, in the run's namespace.")
+
+
+class FieldFile(Section):
+    """A file with a field of the pod."""
+
+    path: Annotated[str, StringConstraints(min_length=1, max_length=1024)] = Field(description="Its relative path.")
+    field_ref: FieldSelector | None = Field(default=None, description="A field of the pod's metadata.")
+    resource_field_ref: ResourceSelector | None = Field(default=None, description="A request or limit.")
+
+
+class FieldFiles(Section):
+    """Fields of the pod as files."""
+
+    items: Annotated[tuple[FieldFile, ...], Field(max_length=16)] = Field(description="The files.")
+
+
+class ProjectedObject(ObjectSelector):
+    """The files of a Secret or ConfigMap."""
+
+    items: Annotated[tuple[FileItem, ...], Field(max_length=64)] = Field(default=(), description="Empty = all keys.")
+
+
+class Projection(Section):
+    """One source of a projected volume. A ServiceAccount's token is not allowed."""
+
+    config_map: ProjectedObject | None = Field(default=None, description="The files of a ConfigMap.")
+    secret: ProjectedObject | None = Field(default=None, description="The files of a Secret.")
+
+    rules: ClassVar[tuple[Rule, ...]] = (require_one_of("config_map", "secret"),)
+
+
+class ProjectedFiles(Section):
+    """The files of several objects in one folder."""
+
+    sources: Annotated[tuple[Projection, ...], Field(max_length=16)] = Field(description="The objects.")
+    default_mode: Mode | None = Field(default=None, description="Permissions of the files, 0 to 511 (octal 0777).")
 
 
 class ExistingClaim(Section):
@@ -166,6 +214,8 @@ class Volume(Section):
         default=None, description="An NFS export. A namespace at the Pod Security level restricted refuses it."
     )
     csi: CsiVolume | None = Field(default=None, description="An inline volume of a CSI driver.")
+    downward_api: FieldFiles | None = Field(default=None, alias="downwardAPI", description="Fields of the pod.")
+    projected: ProjectedFiles | None = Field(default=None, description="Several Secrets and ConfigMaps.")
 
     @property
     def keeps_files(self) -> bool:
@@ -178,9 +228,11 @@ class Volume(Section):
             path="",
             holds=lambda volume: sum(getattr(volume, source) is not None for source in VOLUME_SOURCES) == 1,
             cel="[has(self.emptyDir), has(self.configMap), has(self.secret), has(self.persistentVolumeClaim),"
-            " has(self.ephemeral), has(self.nfs), has(self.csi)].filter(present, present).size() == 1",
+            " has(self.ephemeral), has(self.nfs), has(self.csi), has(self.downwardAPI), has(self.projected)]"
+            ".filter(present, present).size() == 1",
             message="must have exactly one source",
-            remedy="keep one of emptyDir, configMap, secret, persistentVolumeClaim, ephemeral, nfs, csi",
+            remedy="keep one of emptyDir, configMap, secret, persistentVolumeClaim, ephemeral, nfs, csi,"
+            " downwardAPI, projected",
         ),
         Rule(
             path="name",
@@ -201,6 +253,9 @@ class VolumeMount(Section):
     )
     sub_path: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
         default=None, description="Path inside the volume; unset = its root."
+    )
+    sub_path_expr: Annotated[str, StringConstraints(max_length=1024)] | None = Field(
+        default=None, description="In place of subPath: one with variables, such as $(POD_NAME)."
     )
     read_only: Switch = Field(default=False, description="Mount without write access.")
 

@@ -28,6 +28,7 @@ from gala.spec.base import (
 from gala.spec.pod.dns import DnsConfig, HostAlias
 from gala.spec.pod.init_containers import Image, InitContainer
 from gala.spec.pod.scheduling import Affinity, SpreadConstraint, Toleration
+from gala.spec.pod.security import Confinement
 from gala.spec.pod.variables import EnvironmentSource, EnvironmentVariable
 from gala.spec.pod.volumes import ClaimMetadata, Volume, VolumeMount
 
@@ -90,7 +91,7 @@ class ResourceClaim(Section):
     )
 
 
-class PodSecurityContext(Section):
+class PodSecurityContext(Confinement):
     """User and groups of a learner's pod. All other settings follow the restricted Pod Security Standard."""
 
     run_as_user: Positive | None = Field(
@@ -100,6 +101,12 @@ class PodSecurityContext(Section):
         default=None, description="Group id of the learner. Unset = the image's group."
     )
     fs_group: Positive | None = Field(default=None, description="Group that owns the volumes' files.")
+    fs_group_change_policy: Literal["OnRootMismatch", "Always"] | None = Field(
+        default=None, description="When the kubelet gives a volume's files to that group."
+    )
+    supplemental_groups: Annotated[tuple[Positive, ...], Field(max_length=32)] | None = Field(
+        default=None, description="Further groups of all containers."
+    )
 
 
 class ImagePullSecret(Section):
@@ -159,6 +166,9 @@ class PodSpec(Section):
         " restartPolicy Always are sidecars, which keep running.",
         json_schema_extra=_BY_NAME,
     )
+    resource_claims: Annotated[
+        Annotated[tuple[ResourceClaim, ...], Field(max_length=8), _UNIQUE_NAMES] | None, EMPTY_MEANS_UNSET
+    ] = Field(default=None, description="Claims on devices that only sidecars use.", json_schema_extra=_BY_NAME)
     dns_config: DnsConfig | None = Field(default=None, description="Additions to /etc/resolv.conf.")
     host_aliases: Annotated[Annotated[tuple[HostAlias, ...], Field(max_length=32)] | None, EMPTY_MEANS_UNSET] = Field(
         default=None, description="Additions to /etc/hosts."

@@ -124,7 +124,9 @@ def check_takeover(store: Store, claim: Claim | None, name: str, spec: RunSpec) 
 
 def suggest_other_name(name: str) -> str:
     """Return the remedy for a location that is taken."""
-    return f"use another name, such as {add_name_suffix(name, '2')}, or delete the stored files yourself"
+    return (
+        f"use another name, such as {add_name_suffix(name, '2')}, or delete the stored files and checkpoints yourself"
+    )
 
 
 def _refuse_finished(store: Store, name: str, spec: RunSpec) -> None:

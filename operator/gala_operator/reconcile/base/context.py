@@ -153,7 +153,7 @@ class ReconcileContext:
 
     def is_name_taken(self, name: str) -> bool:
         """Return whether a pod of an earlier run still has that name. The garbage collector will delete it."""
-        return any(pod.name == name and pod.run_uid != self.run.uid for pod in self.observed.pods)
+        return any(pod.name == name and pod.run_uid != self.run.identity for pod in self.observed.pods)
 
 
 def has_trained(run: RunObject, observed: Observed) -> bool:
@@ -163,7 +163,7 @@ def has_trained(run: RunObject, observed: Observed) -> bool:
 
 def select_run_pods(run: RunObject, observed: Observed) -> tuple[ObservedPod, ...]:
     """Return the pods that belong to this run's uid."""
-    return tuple(pod for pod in observed.pods if pod.run_uid == run.uid)
+    return tuple(pod for pod in observed.pods if pod.run_uid == run.identity)
 
 
 def select_learner_pods(run: RunObject, observed: Observed) -> tuple[ObservedPod, ...]:

@@ -98,14 +98,14 @@ def assess_losses(
     for pod in live:
         if (evidence := found.get(pod.name)) is None or pod.is_forced:
             continue
-        record = records[pod.name] if pod.run_uid == run.uid else None  # none for a pod of an earlier run
+        record = records[pod.name] if pod.run_uid == run.identity else None  # none for a pod of an earlier run
         at = evidence.since + (patience or overdue)
         command = f"kubectl delete pod {pod.name} --namespace {run.namespace} --force"
         is_kept = True
         if record is not None and holds_only_copy(pod, record):
             outlook = f"it may hold the only copy of the training, so it is kept. To give that up: {command}"
         elif patience is None:
-            outlook = f"runPolicy.lostNodeSeconds is 0, so it is kept. To remove it: {command}"
+            outlook = f"runPolicy.lostNodeSeconds is 0, so it is kept. To remove it and its checkpoints: {command}"
         elif not pod.deleting and is_outage:
             outlook = "all nodes of the run look lost, which may be an outage, so it is kept until it is evicted"
         elif is_polled and now >= at and not (pod.deleting or evidence.is_silent(observed)):
@@ -144,10 +144,10 @@ def _find_evidence(
     pod: ObservedPod, marked: Mapping[str | None, ObservedPod], now: datetime, overdue: timedelta
 ) -> _Evidence | None:
     """Return the earliest evidence that a pod's node is lost. `marked` has a marked pod by node."""
-    found = []
+    found, was_ready = [], pod.ready and all(each.is_ready for each in pod.troubled_sidecars)
     if pod.marked_time is not None:
         found.append(_Evidence(pod.marked_time, pod))
-    elif not pod.ready and (other := marked.get(pod.node)) is not None and other.marked_time is not None:
+    elif not was_ready and (other := marked.get(pod.node)) is not None and other.marked_time is not None:
         is_back = (pod.scheduled or pod.created) > other.marked_time  # the scheduler avoids a lost node
         found += [] if is_back else [_Evidence(other.marked_time, other)]
     if pod.deletion_deadline is not None and pod.deletion_deadline + overdue <= now:
@@ -160,7 +160,7 @@ def _update_records(
 ) -> dict[str, LostPod]:
     """Add the pods that are `lost` or that Kubernetes has ended with their node; drop those that have a node again."""
     records = dict(recorded)
-    placed = {pod.name: pod for pod in observed.pods if pod.run_uid == run.uid and pod.node is not None}
+    placed = {pod.name: pod for pod in observed.pods if pod.run_uid == run.identity and pod.node is not None}
     for name, pod in {**observed.disrupted_pods, **placed}.items():
         if (name in lost and name in placed) or pod.has_ended_with_node:
             if records.get(name, LostPod.empty()).pod_uid != pod.uid:

@@ -33,21 +33,22 @@ def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPl
 
     With a stale cache a reconcile computes the same epoch again, so it applies the same manifest.
     """
-    document = document.model_copy(update={"spec": document.spec.with_conventions(find_conventions(run, observed))})
+    spec = document.spec.with_conventions(find_conventions(run, observed)).model_copy(update={"common_metadata": None})
+    document = document.model_copy(update={"spec": spec})
     child = find_plan_child(run, observed)
     ends_at = end.steps if (end := find_early_end(run, document, observed)) else None
     if child is not None:
         if names.ANNOTATION_DEFAULTS not in child.annotations:
             document = with_former_defaults(document)
         epoch = _parse_count(child.annotations.get(names.ANNOTATION_PLAN_EPOCH))
-        planned = plan(document, epoch=epoch, uid=run.uid, ends_at=ends_at)
+        planned = plan(document, epoch=epoch, uid=run.identity, ends_at=ends_at)
         if child.annotations.get(names.ANNOTATION_PLAN_HASH) == manifests.hash_plan(planned):
             return planned
         return replace(planned, epoch=epoch + 1)
     # The ConfigMap is new or was deleted. Workers ignore an epoch older than theirs.
     known = [run.recorded.epoch or 0, *(pod.plan_epoch for pod in context.select_run_pods(run, observed))]
     changed = run.recorded.epoch is not None and run.recorded.observed_generation != run.generation
-    return plan(document, epoch=max(known) + changed, uid=run.uid, ends_at=ends_at)
+    return plan(document, epoch=max(known) + changed, uid=run.identity, ends_at=ends_at)
 
 
 def find_conventions(run: RunObject, observed: Observed) -> int:
@@ -114,6 +115,8 @@ def diff_children(wanted: Iterable[Manifest], run: RunObject, observed: Observed
             claims[name] = conflict
         elif conflict is not None:
             obstacles.append(conflict)
+        elif child is not None and kind == "PersistentVolumeClaim":
+            continue  # its spec is immutable, and an adopted one may have another size or class
         elif child is None or child.annotations.get(names.ANNOTATION_MANIFEST_HASH) != _read_hash(manifest):
             apply.append(manifest)
     return ChildrenDiff(apply=tuple(apply), conflict=obstacles[0] if obstacles else None, claims=claims)
@@ -121,10 +124,16 @@ def diff_children(wanted: Iterable[Manifest], run: RunObject, observed: Observed
 
 def _describe_conflict(child: ObservedChild, run: RunObject) -> str | None:
     if child.owner_uid is None:
-        return f"{child.kind} {child.name} does not belong to this run; delete it, or rename the run"
+        return f"{child.kind} {child.name} does not belong to this run; {advise_on_taken_name(child.kind)}"
     if child.owner_uid != run.uid:
         return f"{child.kind} {child.name} of an earlier run still exists"
     return f"{child.kind} {child.name} is being deleted" if child.deleting else None
+
+
+def advise_on_taken_name(kind: str) -> str:
+    """Return the remedy for an unrelated object that has the name of one of a run's."""
+    loss = ", which erases any checkpoints on it" if kind in ("Pod", "PersistentVolumeClaim") else ""
+    return f"use another name for the run, or delete that object{loss}"
 
 
 def _read_hash(manifest: Manifest) -> str:

@@ -49,7 +49,8 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
     requeue = list(losses.due)
     delete_run = False
     if policy.ttl_seconds_after_finished is not None:
-        expires = end + max(MIN_TTL, timedelta(seconds=policy.ttl_seconds_after_finished))
+        since = max(end, run.created or end) if before.original_uid else end  # or a restore would be undone at once
+        expires = since + max(MIN_TTL, timedelta(seconds=policy.ttl_seconds_after_finished))
         delete_run = expires <= now
         requeue.append(expires)
     served = None if delete_run else results_serving.assess_serving(run, observed, now, settings, losses)

@@ -43,7 +43,7 @@ def is_blocked(status: RunStatus) -> bool:
 
 def is_wanted(run: RunObject, pods: Iterable[ObservedPod], neighbours: Iterable[RunObject]) -> bool:
     """Return whether another run waits for what the ended run's results pod uses, or would use if it came back."""
-    results = [pod for pod in pods if pod.rank is None and pod.run_uid == run.uid and not pod.deleting]
+    results = [pod for pod in pods if pod.rank is None and pod.run_uid == run.identity and not pod.deleting]
     was_given_up = not results and run.recorded.results.copy_failure is not None
     waits = is_blocked if was_given_up or any(pod.is_queue_managed for pod in results) else is_waiting
     return any(waits(other.recorded) for other in neighbours)
@@ -87,7 +87,7 @@ def with_holders(status: Mapping[str, Any], neighbours: Iterable[RunObject]) -> 
     name, pod, cause = min(holders)
     others = f", like those of {len(holders) - 1} more" if len(holders) > 1 else ""
     note = (
-        f"Pod {pod} of the ended run {name} counts against the quota{others}: fetch that run and delete it, or give "
-        f"runs spec.storage. Its results cannot be copied to ConfigMaps: {cause}"
+        f"Pod {pod} of the ended run {name} counts against the quota{others}: fetch that run and delete it with "
+        f"its checkpoints, or give runs spec.storage. Its results cannot be copied to ConfigMaps: {cause}"
     )[: MAX_MESSAGE // 2]
     return {**status, "message": f"{status['message'][: MAX_MESSAGE - len(note) - 2].removesuffix('.')}. {note}"}

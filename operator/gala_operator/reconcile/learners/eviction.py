@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from gala_operator.actions import AnnotatePod
 from gala_operator.manifests import eviction
+from gala_operator.manifests.defaults import resolve_worker
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment
 
@@ -20,7 +21,9 @@ def plan_marks(ctx: ReconcileContext, learners: Sequence[LearnerAssessment], hos
         if pod.rank is None or not pod.eviction_marks or pod.deleting or pod.has_exited:
             continue
         has_only_copy = (pod.rank == lone or pod.name == host) and not ctx.keeps_checkpoints(pod)
-        marks = eviction.build_marks(ctx.spec.worker, has_only_copy=has_only_copy)
+        marks = eviction.build_marks(
+            resolve_worker(ctx.spec.worker, ctx.run, ctx.settings), has_only_copy=has_only_copy
+        )
         if marks != pod.eviction_marks:
             patch = {key: marks.get(key) for key in eviction.DO_NOT_EVICT}
             yield AnnotatePod(name=pod.name, uid=pod.uid, annotations=patch, is_optional=True)

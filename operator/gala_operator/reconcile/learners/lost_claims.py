@@ -87,9 +87,10 @@ def assess_claims(ctx: ReconcileContext, losses: Losses) -> Losses:
             if not copies.has_other_copy(ctx, pod, record):
                 outlook = f"it may hold the only copy of the training, so it is kept. To give that up: {command}"
             elif patience is None or at is None:
-                outlook = f"if that node is gone for good: {command}"
+                outlook = f"if that node is gone for good, give up its checkpoints: {command}"
             elif ctx.now < at:
-                outlook = f"it is replaced by an empty claim at {times.format_time(at)}, or now with: {command}"
+                outlook = f"it is replaced by an empty claim at {times.format_time(at)}"
+                outlook += f". To give up its checkpoints now: {command}"
                 due.append(at)
             else:
                 outlook = "it is replaced by an empty claim"

@@ -124,7 +124,7 @@ def select_released_pods(run: RunObject | None, candidates: Iterable[ObservedPod
         return deleted
     held = {each.name for each in read_held(run.recorded)}
     kept = (pod for pod in deleted if pod.is_deactivated or (pod.was_evicted and pod.queue_group not in held))
-    kept_uids = {pod.uid for pod in kept if pod.run_uid == run.uid}
+    kept_uids = {pod.uid for pod in kept if pod.run_uid == run.identity}
     return [pod for pod in deleted if pod.uid not in kept_uids]
 
 
@@ -144,7 +144,7 @@ def with_held_workloads(run: RunObject, known: Iterable[ObservedPod], actions: A
     It holds one from its eviction for as long as it has a pod, or one is being created for it. The controller makes the
     run an owner only while the status says so, so that no Workload is forgotten.
     """
-    own = [pod for pod in known if pod.run_uid == run.uid and pod.queue_group] if _is_active(run) else []
+    own = [pod for pod in known if pod.run_uid == run.identity and pod.queue_group] if _is_active(run) else []
     evicted = (pod for pod in own if pod.was_evicted)
     held = {
         pod.queue_group: HeldWorkload(name=pod.queue_group, pod=pod.name, size=pod.queue_group_size) for pod in evicted

@@ -17,7 +17,9 @@ from gala_operator.actions import RunEvent
 from gala_operator.reconcile.base.conditions import Conditions
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import MAX_MESSAGE
+from gala_operator.reconcile.base.pod_diagnosis import SIDECAR_FAILED
 from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment
+from gala_operator.reconcile.status.sidecars import collect_sidecar_complaints
 
 RECOVERED: Final = "LearnersRecovered"
 """Reason of LearnersHealthy=True, and of its Event."""
@@ -33,7 +35,8 @@ def collect_complaints(ctx: ReconcileContext, learners: Sequence[LearnerAssessme
         if each.state == FAILED
         or (each.progress is not None and (each.progress.state != "starting" or each.progress.complaints))
     }
-    return _merge(ctx, reports, replaces=True)
+    found = [*collect_sidecar_complaints(ctx), *_merge(ctx, reports, replaces=True)]
+    return sorted(found, key=lambda each: each.kind != CHECKPOINT_FAILED)[:MAX_COMPLAINTS]
 
 
 def collect_stop_complaints(ctx: ReconcileContext) -> list[Complaint]:
@@ -56,6 +59,7 @@ def _merge(ctx: ReconcileContext, reports: Mapping[int, Sequence[Notice]], *, re
             ranks.setdefault(kind, set()).add(rank)
             if replaces or kind not in messages:
                 messages[kind] = f"{ctx.learner_name(rank)}: {message}"[:MAX_MESSAGE_LENGTH]
+    ranks.pop(SIDECAR_FAILED, None)  # the pods show it, so it need not be remembered
     kinds = sorted(filter(ranks.get, ranks), key=lambda kind: (kind != CHECKPOINT_FAILED, kind))
     return [Complaint(kind=kind, message=messages[kind], ranks=sorted(ranks[kind])) for kind in kinds[:MAX_COMPLAINTS]]
 
@@ -65,7 +69,9 @@ def with_complaints(ctx: ReconcileContext, status: RunStatus, complaints: list[C
     table, message = Conditions(status, generation=ctx.run.generation, now=ctx.now), status.message
     if complaints:
         table.set("LearnersHealthy", False, complaints[0].kind, " ".join(each.describe() for each in complaints))
-        if (status.ready_learners or complaints[0].kind == SIMULATOR_NOT_READY) and not status.has_ended:
+        if (
+            status.ready_learners or complaints[0].kind in (SIMULATOR_NOT_READY, SIDECAR_FAILED)
+        ) and not status.has_ended:
             message = f"{message.removesuffix('.')}. {complaints[0].describe()}"[:MAX_MESSAGE]
     elif status.condition("LearnersHealthy").type:
         table.set("LearnersHealthy", True, RECOVERED, "No learner complains any more.")
@@ -76,10 +82,12 @@ def with_complaints(ctx: ReconcileContext, status: RunStatus, complaints: list[C
 
 
 def derive_complaint_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent]:
-    """Yield an Event for each new kind of complaint, for the end of all complaints, and for each new notice."""
-    known = {each.kind for each in before.complaints or ()}
+    """Yield an Event for each new kind of complaint, state of a sidecar and notice, and for the end of complaints."""
+    known = {each.kind: each.message for each in before.complaints or ()}
     for complaint in after.complaints or ():
-        if complaint.kind not in known:
+        if complaint.kind not in known or (
+            complaint.kind == SIDECAR_FAILED and complaint.message != known[SIDECAR_FAILED]
+        ):
             yield RunEvent(type="Warning", reason=complaint.kind, message=complaint.describe())
     if known and not after.complaints:
         yield RunEvent(type="Normal", reason=RECOVERED, message=after.condition("LearnersHealthy").message)

@@ -151,6 +151,7 @@ def _build_common_fields(
     planned = RunStatus(
         learners=asked,
         conventions=None if version == conventions.ORIGINAL else version,
+        original_uid=ctx.recorded.original_uid,
         protections=ctx.recorded.protections,
         lost_pods=ctx.losses.to_status(),
         crash_logs=ctx.recorded.crash_logs,
