@@ -118,7 +118,10 @@ def test_the_page_of_the_commands_is_up_to_date() -> None:
 
 
 def test_the_page_of_the_notices_has_the_kinds_in_the_source() -> None:
-    files = [*(ROOT / "worker").rglob("*.py"), ROOT / "common/gala/formats/notices.py"]
+    files = [
+        *(ROOT / "worker").rglob("*.py"),
+        *(ROOT / f"common/gala/formats/{name}.py" for name in ("notices", "simulator_restarts")),
+    ]
     source = "".join(file.read_text() for file in files)
     kinds = set(re.findall(r'Final = "([A-Z][a-z]+[A-Z][A-Za-z]+)"', source))
     listed = set(re.findall(r"`([A-Z][a-z]+[A-Z]\w+)`", (ROOT / "docs/reference/notices.md").read_text()))

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from gala.processes.restarts import REFUSAL
 from gala.processes.supervisor import EXIT_COMPLETE
 from supervised_ring import Ring
 
@@ -198,6 +199,14 @@ class TestSupervisor:
             ring.exit(0, code=2, at=at)
             ring.supervisor.poll(at + 5)
         assert (ring.supervisor.usage_error, len(ring.processes[0])) == ("the last line", 3)
+
+    def test_a_refusal_is_not_restarted_although_steps_have_been_seen(self) -> None:
+        ring = Ring()
+        ring.supervisor.has_trained = True
+        ring.process(1).last_line = lambda: f"nothing can be learned{REFUSAL}"
+        ring.exit(1, code=2, at=20)
+        ring.supervisor.poll(25)
+        assert (ring.supervisor.usage_error, len(ring.processes[1])) == (f"nothing can be learned{REFUSAL}", 1)
 
     def test_exit_code_2_after_training_is_a_crash(self) -> None:
         ring = Ring()
