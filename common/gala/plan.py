@@ -69,6 +69,10 @@ FEATURES: Final[Mapping[str, int]] = {
     "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,
     "worker.podTemplate.spec.volumes.nfs": FEATURES_FORMAT,
     "worker.podTemplate.spec.volumes.csi": FEATURES_FORMAT,
+    "worker.podTemplate.spec.volumes.downwardAPI": FEATURES_FORMAT,
+    "worker.podTemplate.spec.volumes.projected": FEATURES_FORMAT,
+    "worker.env.valueFrom.resourceFieldRef": FEATURES_FORMAT,
+    "worker.podTemplate.spec.initContainers.env.valueFrom.resourceFieldRef": FEATURES_FORMAT,
 }
 """The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
 oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""

@@ -21,7 +21,9 @@ LATE_SHARE: Final = "lateCutShare"
 RISE_KIND: Final = "CutEpisodesRise"
 SHARE_KIND: Final = "ManyEpisodesCut"
 LARGE_SHARE: Final = 0.1
-REMEDY: Final = "if the agent's actions can crash the simulator, set spec.supervision.failurePenalty"
+REMEDY: Final = (
+    "fix the cause in the learner's log or, if the agent's actions are at fault, set spec.supervision.failurePenalty"
+)
 _BEGINNINGS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
 """The parts of the training that are compared with the rest."""
 _MIN_RISE: Final = 1.25

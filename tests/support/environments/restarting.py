@@ -118,11 +118,11 @@ class Caller(Base):
         try:
             if path:
                 self.socket.connect(path)
-            elif self.socket.connect_ex(("127.0.0.1", ports[local_simulator_index])):
+            elif self.socket.connect_ex(("127.0.0.1", ports[local_simulator_index])) and then != "optional":
                 if then == "own server":
                     subprocess.run(["false"], check=False)
                 raise ClientError("no server")
-            if then == "bug":
+            if then in ("bug", "optional"):
                 Path("missing.csv").read_text()
         except BaseException:
             self.close()
@@ -135,6 +135,24 @@ class Caller(Base):
 
     def close(self):
         self.socket.close()
+
+
+class Rebooting(Base):
+    """Pays its constructor's seed. The server of task 1 fails in its first step, and then in 12 attempts to start."""
+
+    def __init__(self, dense_simulator_index, simulator_seed, file):
+        self.file, self.pay, self.task = Path(file), simulator_seed, dense_simulator_index
+        self.fail_while(range(1, 13))
+
+    def fail_while(self, counts):
+        with self.file.open("a") as file:
+            if self.task == 1 and file.tell() in counts:
+                file.write("x")
+                raise RuntimeError("time-out while waiting for the simulator")
+
+    def step(self, action):
+        self.fail_while([0])
+        return super().step(action)[0], float(self.pay), True, False, {}
 
 
 class Levels(Base):

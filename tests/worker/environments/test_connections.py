@@ -58,7 +58,7 @@ def test_a_late_server_is_waited_for_whatever_its_clients_error(stack, tmp_path,
     assert ("FileNotFoundError" if family == socket.AF_UNIX else "ClientError") in waits[0]
 
 
-@pytest.mark.parametrize("then", ["bug", "own server"])
+@pytest.mark.parametrize("then", ["bug", "optional", "own server"])
 def test_a_bug_and_a_server_of_its_own_that_has_exited_are_not_waited_for(stack, then):
     server = stack.enter_context(socket.socket())
     server.bind(("127.0.0.1", 0))

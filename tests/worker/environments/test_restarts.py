@@ -109,8 +109,9 @@ def test_only_the_simulator_that_fails_in_a_step_gets_the_penalty(start, at_once
 )
 def test_calls_are_repeated_as_declared_and_on_their_side_of_a_reset(start, caplog, declared, repeated, omitted):
     pool, restarts = start("Town")
-    pool.call("tell", "first", repeat_on_restart=True)
+    pool.call("tell", "outdated", repeat_on_restart="setting")
     pool.reset(0)
+    pool.call("tell", "first", repeat_on_restart="setting")
     for word, repeat in zip("abc", declared, strict=True):
         pool.call("tell", word, repeat_on_restart=repeat)
     assert [getattr(each, "notice_kind", "") for each in caplog.records] == ["UndeclaredCall"] * (None in declared)

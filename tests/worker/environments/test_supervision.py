@@ -145,13 +145,14 @@ def test_the_rate_of_restarts_is_limited_by_the_progress_between_them(kind, step
     assert (max(delays) > 1) == (not steps)
 
 
+@pytest.mark.parametrize("has_penalty", [False, True])
 @pytest.mark.parametrize(("kind", "restarts"), [("exception", 10), ("outage", 30), ("signal", 30)])
-def test_an_exception_at_the_end_of_every_long_episode_is_not_tolerated_for_ever(kind, restarts):
+def test_an_exception_at_the_end_of_every_long_episode_is_not_tolerated_for_ever(kind, restarts, has_penalty):
     budget, delays = RestartBudget(10), []
     for _ in range(30):
         for _ in range(HEALTHY_STEPS + 50):
             budget.add_step(ends_episode=False)
-        delays.append(budget.add_failure(kind))
+        delays.append(budget.add_failure(kind, ends_episode=has_penalty))
     assert delays.count(0.0) == restarts
 
 

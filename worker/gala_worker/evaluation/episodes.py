@@ -70,6 +70,7 @@ class EvaluationResult:
     """The episodes that failed. They have no part in the scores."""
     cut_episodes: int = 0
     """The number of episodes that had not ended at the evaluation's step limit."""
+    penalised_episodes: int = 0
     stuck_episodes: int = 0
     """The number of episodes that were cut because they were stuck in a loop."""
     scene_problem: str = ""
@@ -96,6 +97,7 @@ class EvaluationResult:
             info_summary=summarise_info((each.episode for each in played), interrupted),
             failures=failures,
             cut_episodes=sum(each.is_cut for each in played),
+            penalised_episodes=sum(each.episode.is_failed for each in played),
             stuck_episodes=sum(each.is_stuck for each in played),
         )
 
@@ -167,6 +169,11 @@ class EvaluationResult:
                 f"{len(self.failures):,} of {len(self.failures) + len(self.returns):,} {self.mode} evaluation episodes "
                 f"failed and were retried with other seeds; the score is that of the other {len(self.returns):,}; "
                 f"seed {first.seed} failed with {first.error}"
+            )
+        if self.penalised_episodes:
+            problems["penalised episodes"] = (
+                f"the simulator failed in {self.penalised_episodes:,} of {len(self.returns):,} {self.mode} evaluation "
+                "episodes, which count with spec.supervision.failurePenalty; the log has the causes"
             )
         if self.cut_episodes:
             problems["cut episodes"] = (

@@ -30,6 +30,7 @@ log = logging.getLogger(__name__)
 
 MAX_FAILURES_IN_A_ROW: Final = 10
 MAX_TIMEOUTS_IN_A_ROW: Final = 2
+SEEDS_BEFORE_WAITING: Final = 3
 RETRY_SEED_OFFSET: Final = 10 * MAX_PARALLEL_EPISODES
 ABSENT_SECONDS: Final = 60.0
 """The default wait for servers that have never answered, once others have."""
@@ -211,6 +212,9 @@ class Scheduler:
                 lane.failures = lane.timeouts = 0
             if not row.error:
                 return
+            # A task that has worked is waited for whatever its error, once other seeds have failed too.
+            has_worked = self._has_tasks and row.task in self._answered
+            is_outage |= has_worked and not is_timeout and lane.failures >= SEEDS_BEFORE_WAITING
             is_spare = slot is not self._slots[0] and slot not in self._is_warm
             if is_spare and not (self._has_tasks and (is_outage or is_timeout)):  # it may lack a licence
                 lane.is_retired = True

@@ -20,7 +20,7 @@ KIND: Final = "SimulatorsShareServer"
 def describe_shared(server: str) -> str:
     """Return the notice's message."""
     return (
-        f"several simulators were connected to {server}; unless each client has its own world there, they spoil each "
+        f"a simulator shared {server} with another client; if that is a simulator in the same world, they spoil each "
         "other's episodes and scores; choose servers by dense_simulator_index, or in a sidecar by "
         "local_simulator_index, and set spec.evaluation.servers to the number of further servers, or to 0"
     )

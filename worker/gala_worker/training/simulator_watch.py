@@ -109,7 +109,7 @@ class SimulatorWatch:
             self._tracebacks.add(failure.traceback)
             details["traceback"] = failure.traceback
         monitor.metrics.event(RESTART_EVENT, **details)
-        cut = "; its episode counts in no score" if restart.cut_episodes else ""
+        cut = "; an episode that is cut off counts in no score" if restart.cut_episodes else ""
         monitor.notices.add(
             f"{sentence}, and is restarted alone{cut}; see the learner's log",
             kind=NOTICE_KINDS.get(failure.kind, RAISED),

@@ -6,6 +6,7 @@ of `socket.connect` is observed instead. Of a client in native code, only the co
 
 from __future__ import annotations
 
+import dis
 import errno
 import functools
 import os
@@ -83,7 +84,8 @@ class ConnectionWatch:
             yield
         except Exception as error:  # a custom environment can raise anything
             # If a child has ended since the first failure, that was its own server, for which no wait will help.
-            if attempts and attempts[-1][1] is not None and {each for _, each in attempts} <= {None, _count_exits()}:
+            has_lost_child = not {each for _, each in attempts} <= {None, _count_exits()}
+            if attempts and attempts[-1][1] is not None and not has_lost_child and _is_deliberate(error):
                 error.add_note(_NOTE)
             raise
         finally:
@@ -97,6 +99,16 @@ class ConnectionWatch:
                 live = (each for each in psutil.net_connections("tcp") if each.status == psutil.CONN_ESTABLISHED)
                 others = {_name(each.raddr) for each in live if (each.laddr, each.raddr) not in self._own}
             add_servers({_name(server): _name(server) in others for _, server in new})
+
+
+def _is_deliberate(error: BaseException) -> bool:
+    """Return whether the error is that of `connect` or of a `raise` statement, and so no slip in later code."""
+    trace = error.__traceback__
+    while trace and trace.tb_next:
+        trace = trace.tb_next
+    if trace is None or trace.tb_frame.f_globals is globals():
+        return True
+    return dis.opname[trace.tb_frame.f_code.co_code[trace.tb_lasti]] == "RAISE_VARARGS"
 
 
 def _count_exits() -> int:

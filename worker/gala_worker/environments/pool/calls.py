@@ -40,7 +40,6 @@ class CallHistory:
         kwargs: Mapping[str, Any],
         key: Hashable | None,
         *,
-        after_reset: bool,
         is_declared: bool,
     ) -> None:
         """Record the call in progress."""
@@ -48,8 +47,8 @@ class CallHistory:
         omitted = text = f"{name}({', '.join(shown)[:80]})"
         self._number += 1
         if key is not None:
-            replaced = self._repeated.pop((after_reset, key), "")
-            omitted, self._repeated[after_reset, key] = "" if is_declared else replaced, text
+            replaced = self._repeated.pop(key, "")
+            omitted, self._repeated[key] = "" if is_declared else replaced, text
         if omitted and omitted not in (known := self._omitted.setdefault(name, [])):
             known[MAX_LISTED - 1 :] = [omitted]
         if self._warns and not (is_declared or self.has_undeclared):

@@ -73,6 +73,6 @@ class RestartBudget:
         if self.owed >= (self._limit if self._has_stepped else min(self._limit, UNPROVEN_RESTARTS)):
             return None
         earlier, self._failures_in_a_row = self._failures_in_a_row, self._failures_in_a_row + 1
-        self.owed += bool(earlier) or not ends_episode
-        self._needs_episode = kind == "exception"
+        self._needs_episode = kind == "exception" and not self._has_ended
+        self.owed += bool(earlier) or self._needs_episode or not ends_episode
         return min(MAX_DELAY_SECONDS, 0.05 * 2.0 ** min(earlier, 10)) if earlier else 0.0

@@ -100,7 +100,7 @@ class SimulatorProcess:
         """The unanswered requests. While the process is running, the first has been sent."""
         self._setup: tuple[dict[Hashable, Request], ...] = {}, {}
         """The requests that give a new process the state of the last: those before its first reset, and after it."""
-        self.make, self._first_seed = make, seed
+        self.make, self.first_seed = make, seed
         self.description: Description
         self.first: ResetResult | None = None
         """The result of its last reset."""
@@ -172,9 +172,13 @@ class SimulatorProcess:
         self.submit(Request("reset", encode("reset", seed)))
 
     def remember(self, request: Request, key: Hashable, *, after_reset: bool) -> None:
-        """Repeat a request in every later process, in place of an earlier one with its key and `after_reset`."""
-        self._setup[after_reset].pop(key, None)
-        self._setup[after_reset][key] = request
+        """Repeat a request in every later process, in place of an earlier one with its key.
+
+        If that came before the first reset, so does this one, since the reset may depend on it.
+        """
+        setup = self._setup[after_reset and key not in self._setup[0]]
+        setup.pop(key, None)
+        setup[key] = request
 
     def check(self, now: float, elapsed: float) -> None:
         """Enforce the timeouts, and end a back-off. `elapsed` is the time to count since the last call."""
@@ -313,13 +317,13 @@ class SimulatorProcess:
         return deque([*requests, *(each for each in self._queue if each.on_result is not None)])
 
     def _request_creation(self) -> Request:
-        seed = self._derive_seed(0) if self._failures else self._first_seed
+        seed = self._derive_seed(0) if self._failures else self.first_seed
         return Request("create", encode("create", partial(self.make, seed=seed)))
 
     def _derive_seed(self, use: int) -> int:
         """Return a seed for the present process. An earlier one would repeat its episodes, and perhaps its fault."""
         key = self.simulators[0], self._failures, use
-        return int(np.random.SeedSequence((self._first_seed, self._seed), spawn_key=key).generate_state(1)[0] >> 2)
+        return int(np.random.SeedSequence((self.first_seed, self._seed), spawn_key=key).generate_state(1)[0] >> 2)
 
     def _on_exit(self, failure: Failure | None) -> None:
         self._owner.selector.unregister(self.keeper.connection)

@@ -38,10 +38,10 @@ class RemoteSimulator(WithoutAttributes):
 
     def open(self, task: int | None) -> Self:
         """Create the simulator, with `task` as its dense index if it is given, unless it exists already."""
-        environment = self._environment if task is None else with_task(self._spec, task).evaluation_environment
-        if environment != self._environment:
+        spec = self._spec if task is None else with_task(self._spec, task)
+        if (environment := spec.evaluation_environment) != self._environment:
             self.stop()
-            self._environment = environment
+            self._environment, self._process.first_seed = environment, spec.seed
             self._process.make = partial(self._make, environment.in_sync_mode())
         if task is not None:
             self._process.simulators = range(task, task + 1)  # its name in messages

@@ -357,9 +357,7 @@ class PooledSimulators:
                 process.remember(request, key, after_reset=after_reset)
 
         results = tuple(itertools.chain.from_iterable(self._ask([request] * len(self._members), on_result)))
-        self._calls.add(
-            name, args, kwargs, choose_key(results), after_reset=after_reset, is_declared=declared is not None
-        )
+        self._calls.add(name, args, kwargs, choose_key(results), is_declared=declared is not None)
         return results
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
