@@ -208,6 +208,9 @@ def _assess_host(
     if host is None and (_cannot_start(ctx, pod) or (is_preferred and is_due and pod is None)):
         suited = [learner for learner in finished if not needs_gpu or pods.uses_gpu(ctx.spec, learner.rank)]
         host = next((learner for learner in suited if _hosted_results(learner)), None)
+    if is_preferred and not (host or pod or any(map(_hosted_results, finished))) and ctx.now < since + HOST_DELAY:
+        # A learner reports that it has finished a moment before it offers to host.
+        return FinishState(since=since, message=f"{MAKING_MESSAGE}.", history=history, requeue_at=since + HOST_DELAY)
     if host is None or host.pod is None:
         return None
     cause = (

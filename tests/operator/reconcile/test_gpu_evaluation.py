@@ -73,7 +73,8 @@ def test_if_no_learner_can_evaluate_the_results_pod_gets_the_gpu(scene):
     run = reported(scene)
     for rank in list(run.progress):
         run.answer(rank, state="finished")
-    assert gpus_of(run.step()) == "1"
+    assert run.step().create == ()
+    assert gpus_of(run.step(after=10)) == "1"
 
 
 def test_a_results_pod_with_a_gpu_has_one_device_its_runtime_and_a_learners_memory():

@@ -16,6 +16,7 @@ IDLE = ResultsProgress(pod_uid="uid-pong-0", state="idle")
     [
         (STATES["backing off"], ("OOMKilled", "7 restarts", "CrashLoopBackOff for 5m0s", "limits.memory")),
         (STATES["restarted"], ("OOMKilled", "3 restarts", "limits.memory", "--previous")),
+        ({"state": KILLED, "restartCount": 5}, ("OOMKilled", "5 restarts", "back-off")),
         (STATES["exited"], ("exit code 0", "loop")),
         (STATES["unready"], ("not ready", "probes")),
         (DENIED, ("Permission denied", "securityContext.runAsUser")),
@@ -47,6 +48,8 @@ def test_a_learners_failure_names_a_sidecar_that_exited_first(scene, end, is_cau
 def test_a_finished_learner_whose_sidecar_is_down_makes_the_model(scene):
     run = scene(learners=1, worker=WORKER).start()
     run.pod(0, **observe(STATES["backing off"]))
+    run.answer(0, state="finished")
+    assert run.step().create == ()
     run.answer(0, state="finished", results=IDLE)
     run.step()
     assert run.step().finalize == ("10.0.0.0",)

@@ -46,6 +46,8 @@ def _describe(pod: ObservedPod, sidecar: Sidecar, namespace: str) -> str:
     state = "runs again" if sidecar.is_ready else "is not ready" if sidecar.is_running else "is down"
     if sidecar.waiting:
         state = f"waits in {sidecar.waiting}"
+    elif sidecar.restarts and not (sidecar.is_running or pod.has_exited):  # a kubelet may report only the exit
+        state = "waits in a back-off of up to five minutes"
     if sidecar.last_exit:
         state += f" after {sidecar.restarts} restart{'s' * (sidecar.restarts != 1)} (last exit: {sidecar.last_exit})"
     remedy = next(remedy for phrase, remedy in _REMEDIES.items() if phrase in sidecar.last_exit)
