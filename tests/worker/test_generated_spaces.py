@@ -72,12 +72,12 @@ def get_sizes(space):
     return space.n if isinstance(space, spaces.Discrete) else space.nvec
 
 
-def draw_mask(rng, space, keys):
+def draw_mask(rng, space, _):
     if isinstance(space, spaces.Box):
         return None
     if isinstance(space, spaces.MultiBinary):
         mask = rng.integers(3, size=space.shape, dtype=np.int8)
-        return mask if keys or 2 in mask else 2 * mask  # the mask of a whole action needs a 2 to force anything on
+        return mask if 2 in mask else 2 * mask  # a mask needs a 2 to force anything on
     return map_choices(lambda n: np.int8((rng.random(n) < 0.3) | (np.arange(n) == rng.integers(n))), get_sizes(space))
 
 
@@ -228,6 +228,22 @@ def test_ones_in_the_mask_of_binary_actions_force_nothing_until_it_has_a_two(cap
     checker = MaskChecker("Switches", spaces.MultiBinary(2))
     found = [checker.convert_one(np.int8(mask)).tolist() for mask in ([1, 0], [1, 2], [1, 0])]
     assert (found, caplog.text.count("until it has a 2")) == ([[1, 1, 1, 0], [0, 1, 1, 1], [0, 1, 1, 0]], 1)
+
+
+def test_masks_that_cannot_be_read_get_a_notice_and_end_no_run(monkeypatch, caplog):
+    class Stub(Generated):
+        def __init__(self):
+            super().__init__(FORMS.index("none"))
+            self.action_space = spaces.MultiBinary(2)
+
+        def action_masks(self):
+            raise NotImplementedError
+
+    entries = {"entry_point": Stub, "vector_entry_point": lambda num_envs: SyncVectorEnv([Stub] * num_envs)}
+    monkeypatch.setitem(gymnasium.registry, "Stub-v0", gymnasium.envs.registration.EnvSpec("Stub-v0", **entries))
+    for mode, words in (("sync", "NotImplementedError"), ("vector_entry_point", "inside a vector environment")):
+        make_simulators(spec.Environment(id="Stub-v0", kwargs={"vectorization_mode": mode}), 2).close()
+        assert words in caplog.text
 
 
 @pytest.mark.slow

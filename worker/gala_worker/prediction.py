@@ -337,10 +337,14 @@ def _compare_spaces(path: Path, model: model_file.Model | None, here: ModelDescr
     kinds = [
         each["space"].replace("MultiDiscrete", "Discrete") for each in here.actions or () if not each["key"].isdecimal()
     ]
-    if env is not None and there.actions is None and len(set(kinds)) < len(kinds):
+    keyed = [each for each in here.observations or () if not each["key"].isdecimal()]
+    unknown = "observations" if model is None and len(keyed) > 1 else ""
+    if there.actions is None and len(set(kinds)) < len(kinds):
+        unknown = "actions"
+    if env is not None and unknown:
         warnings.warn(
-            f"gala.load: {path} does not record the order of the actions' keys, so the actions are right only if env "
-            "has them in the order of the training; without env, the run's own environment gives the order",
+            f"gala.load: {path} does not record the order of the {unknown}' keys, so the actions are right only if "
+            "env has them in the order of the training; without env, the run's own environment gives the order",
             stacklevel=2,
         )
     if model is None:

@@ -191,6 +191,11 @@ def build_disruption_budget(owner: RunObject, *, num_failed: int = 0, num_pods: 
     )
 
 
+def hash_for_claims(run: GalaRun) -> str:
+    """Hash the immutable fields without the storage, whose default may have changed when a claim is restored."""
+    return hash_immutable_fields(run.model_copy(update={"spec": run.spec.model_copy(update={"storage": None})}))
+
+
 def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan) -> tuple[Manifest, ...]:
     """Build a claim for each pod, if `checkpoint.volume.size` is set. With storage, the results pod needs none.
 
@@ -217,7 +222,9 @@ def build_claims(run: GalaRun, owner: RunObject, plan: RunPlan) -> tuple[Manifes
             {
                 "apiVersion": "v1",
                 "kind": "PersistentVolumeClaim",
-                "metadata": build_metadata(owner, name, own_labels),
+                "metadata": build_metadata(
+                    owner, name, own_labels, {names.ANNOTATION_IMMUTABLE_HASH: hash_for_claims(run)}
+                ),
                 "spec": spec,
             },
             covers=[name, owner.identity],

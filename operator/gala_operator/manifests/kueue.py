@@ -15,7 +15,7 @@ from gala.placement import pods, resources
 from gala.spec import RunSpec
 from gala.support.safe_json import mapping
 from gala_operator.actions import Manifest
-from gala_operator.manifests import defaults, overlay
+from gala_operator.manifests import overlay
 from gala_operator.manifests.metadata import hash_json
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
@@ -72,9 +72,8 @@ def put_in_queue(manifest: Manifest, owner: RunObject, refusal: str) -> Manifest
 def hash_role(spec: RunSpec, owner: RunObject, rank: int, settings: OperatorSettings) -> str:
     """Hash everything for which Kueue admits the pod that holds `rank`: its queue, its resources and its nodes."""
     labels = {**owner.labels, **overlay.get_pod_metadata(spec.worker)[0]}
-    sized = resources.resolve_sidecars(
-        defaults.resolve_worker(spec.worker, owner, settings), settings.resource_defaults
-    )
+    # Without the chart's `runDefaults`: after a change of those, a replacement must still join its run's group.
+    sized = resources.resolve_sidecars(spec.worker, settings.resource_defaults)
     return hash_json(
         [
             [labels.get(key) for key in names.INHERITED_LABELS],

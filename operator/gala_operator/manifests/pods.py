@@ -260,7 +260,16 @@ def _build_pod(
             "containers": [container],
         },
     }
+    _redirect_references(pod["spec"], container["name"])
     return protection.protect_pod(pod, owner, is_shared=variant.capacity > 1)
+
+
+def _redirect_references(part: Any, container: str) -> None:
+    """Let each `resourceFieldRef` to the learner's container mean the worker's, whose name differs in a results pod."""
+    if isinstance(part, dict) and "resource" in part and part.get("containerName") == names.CONTAINER_LEARNER:
+        part["containerName"] = container
+    for each in part.values() if isinstance(part, dict) else part if isinstance(part, list) else ():
+        _redirect_references(each, container)
 
 
 def _build_container(

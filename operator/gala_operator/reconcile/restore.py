@@ -16,10 +16,11 @@ from typing import Any, Final
 from gala import names
 from gala.crd.status_schema import PinnedStorage, RunStatus
 from gala.errors import Problem, SpecError
-from gala.support.safe_json import items, json_object
+from gala.support.safe_json import items, json_object, text
 from gala_operator import manifests
 from gala_operator.actions import Actions, RunEvent
 from gala_operator.kinds import CLAIM, POD
+from gala_operator.manifests.children import hash_for_claims
 from gala_operator.observed import Observed, ObservedChild, RunObject
 from gala_operator.reconcile import storage
 from gala_operator.reconcile.base import context
@@ -34,11 +35,14 @@ _SUFFIXES: Final = {"ConfigMap": "-plan", CLAIM: r"-(\d+|results)", POD: r"-(\d+
 
 def decide_adoption(run: RunObject, observed: Observed, now: datetime) -> Actions | None:
     """Return the next step of a restore; None if there is none."""
+    volumes = items(run.document, "spec", "worker", "podTemplate", "spec", "volumes")
+    users = {text(volume, "persistentVolumeClaim", "claimName") for volume in volumes}
+    users.add(text(run.document, "spec", "checkpoint", "volume", "claimName"))  # these claims outlive the run
     own = [
         child
         for child in observed.children
         if (child.is_orphan or child.owner_uid == run.uid) and child.run_uid and not child.deleting
-        if _has_own_name(run, child.kind, child.name)
+        if _has_own_name(run, child.kind, child.name) and not (child.kind == CLAIM and child.name in users)
     ]
     own.sort(key=lambda child: (child.kind != "ConfigMap", child.is_orphan, child.kind != CLAIM, child.name))
     pods = [pod for pod in observed.pods if pod.is_orphan and not pod.deleting and _has_own_name(run, POD, pod.name)]
@@ -82,20 +86,28 @@ def _recall(run: RunObject, own: Sequence[ObservedChild]) -> RunStatus:
     document = run.parse()
     plan = next((child for child in own if child.kind == "ConfigMap" and child.is_orphan), None)
     if plan is None:
+        for claim in (child for child in own if child.kind == CLAIM and child.is_orphan):
+            _require_same_run(run, claim, hash_for_claims(document), f"with the spec that made the claim {claim.name}")
         return run.recorded
     pinned = PinnedStorage.read(plan.planned_storage)
     stored = PinnedStorage(uri=pinned.uri, secret_name=pinned.secret_name) if pinned.uri else None
     after = run.recorded | RunStatus(storage=stored, conventions=None, protections=None)  # the plan has these two
     document = storage.resolve_storage(replace(run, status=after.to_json()), document, Observed(), OperatorSettings())
-    if plan.annotations.get(names.ANNOTATION_IMMUTABLE_HASH) not in (None, manifests.hash_immutable_fields(document)):
-        message = "is that of an earlier run with other immutable fields, whose objects may hold its checkpoints"
-        remedy = f"use another name, or create the run with the spec in the ConfigMap {plan.name}"
-        raise SpecError([Problem(path="metadata.name", value=run.name, message=message, remedy=remedy)])
+    _require_same_run(
+        run, plan, manifests.hash_immutable_fields(document), f"with the spec in the ConfigMap {plan.name}"
+    )
     final = RunStatus.read(json_object(plan.annotations.get(names.ANNOTATION_FINAL_STATUS, "").encode()))
     if not final.has_ended:
         return after
     conditions = [each.model_copy(update={"observed_generation": run.generation}) for each in final.conditions]
     return final | RunStatus(conditions=conditions, observed_generation=run.generation)
+
+
+def _require_same_run(run: RunObject, child: ObservedChild, own_hash: str, how: str) -> None:
+    if child.annotations.get(names.ANNOTATION_IMMUTABLE_HASH) not in (None, own_hash):
+        message = "is that of an earlier run with other immutable fields, whose objects may hold its checkpoints"
+        remedy = f"use another name, or create the run {how}"
+        raise SpecError([Problem(path="metadata.name", value=run.name, message=message, remedy=remedy)])
 
 
 def disown_foreign_pods(run: RunObject, observed: Observed) -> Observed:

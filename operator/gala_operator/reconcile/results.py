@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from gala import names
 from gala.crd.status_schema import FinalModel, RequestedSize, ResultsStatus, RunStatus
 from gala.formats import notices, pod_status, worker_status
+from gala.formats.simulator_restarts import find_checked_return
 from gala.placement import pods
 from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
@@ -37,6 +38,8 @@ HOST_DELAY: Final = timedelta(seconds=10)
 """Time that the results pod may wait for the scheduler or a queue before a finished learner takes over its job."""
 START_TIMEOUT: Final = timedelta(minutes=5)
 """The same for any other wait, such as for its image or a sidecar."""
+SIDECAR_TIMEOUT: Final = timedelta(minutes=30)
+"""Time after which a results pod gives up sidecars that neither start nor exit. Their images may be large."""
 FREE_ROOM_INTERVAL: Final = timedelta(minutes=5)
 """Interval at which further learners are dropped, if other pods took the room freed for the results pod."""
 FINISHING: Final = "Finishing"
@@ -407,9 +410,15 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
         return FinishState(since=since, message=message, history=before, problem=problem, requeue_at=requeue_at)
     if failure_policy.has_failed(pod):
         return _assess_failed_pod(ctx, since, pod, before)
-    if (awaited := pod.awaited_container) is not None and awaited.failure and _cannot_start(ctx, pod):
+    failure = pod.awaited_container and pod.awaited_container.failure
+    has_sidecars = ctx.spec.worker.sidecars and not (before.last and before.last.reason == pod_diagnosis.SIDECAR_FAILED)
+    is_placed = not (pod.gates or pod.scheduling_problem)
+    deadline = pod.created + SIDECAR_TIMEOUT if has_sidecars and is_placed else None
+    if deadline and now >= deadline:
+        failure = failure or "its sidecars have not started"
+    if failure and _cannot_start(ctx, pod):
         # No learner can host. The next pod has no sidecars, so that the model is at least saved.
-        pod = replace(pod, termination_reason=pod_diagnosis.SIDECAR_FAILED, termination_message=awaited.failure)
+        pod = replace(pod, termination_reason=pod_diagnosis.SIDECAR_FAILED, termination_message=failure)
         return _assess_failed_pod(ctx, since, pod, before)
     if pod.phase in ("Failed", "Succeeded"):
         at = failure_policy.replaceable_at(pod)
@@ -423,7 +432,7 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
         since=since,
         message=message,
         history=before,
-        requeue_at=next_place if pod.phase == "Pending" and (pod.gates or pod.scheduling_problem) else None,
+        requeue_at=None if pod.phase != "Pending" else deadline if is_placed else next_place,
         problem=problem,
     )
     return _with_answer(ctx, finish, pod, ctx.observed.results)
@@ -483,6 +492,9 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         message = f"The final model is saved but has no score{unchecked}: {error.rstrip('. ')}."
     elif least is not None and (greedy is None or greedy < least):
         message = f"The final model's mean return is {_format_score(greedy)}, below evaluation.minReturn {least:g}."
+    elif least is not None and (checked := find_checked_return(mapping(answer.card))) is not None and checked < least:
+        greedy = checked
+        message += f" With the episodes that failures cut off it is {checked:g}, below evaluation.minReturn {least:g}."
     if least is not None and (greedy is None or greedy < least):
         return RunOutcome(succeeded=False, reason="ScoreTooLow", message=message, final_model=model)
     if ctx.early_end is not None:

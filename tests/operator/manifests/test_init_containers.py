@@ -102,3 +102,10 @@ def test_only_a_results_pod_that_evaluates_has_the_sidecars() -> None:
 def test_a_sidecar_that_could_not_work_is_refused(fields: dict[str, Any], path: str) -> None:
     [problem] = find_cluster_problems(make_run((SIDECAR | fields,)))
     assert problem.path.endswith(path)
+
+
+def test_a_reference_to_the_learners_resources_works_in_the_results_pod() -> None:
+    source = {"resourceFieldRef": {"containerName": "learner", "resource": "limits.cpu"}}
+    pod = results_of(make_run((SIDECAR | {"env": [{"name": "CORES", "valueFrom": source}]},)))
+    [variable] = [each for each in pod["spec"]["initContainers"][0]["env"] if each["name"] == "CORES"]
+    assert variable["valueFrom"]["resourceFieldRef"]["containerName"] == container_of(pod)["name"] == "results"

@@ -67,8 +67,10 @@ def test_a_pod_with_another_owner_is_not_taken_for_a_learner(scene):
     assert (run.pods["pong-0"].owner_uid, run.status["ready"]) == ("run-1", "2/3")
 
 
-def test_a_different_run_of_the_same_name_adopts_nothing(scene):
+@pytest.mark.parametrize("has_plan", [True, False])
+def test_a_different_run_of_the_same_name_adopts_nothing(scene, has_plan):
     run = restore(scene(checkpoint=VOLUME).start())
+    run.children = run.children if has_plan else {CLAIM: run.children[CLAIM]}
     run.edit(environment={"id": "Acrobot-v1"})
     assert run.step().adopt == run.step().adopt == run.step().create == ()
     assert "checkpoints" in run.condition("Accepted")["message"]
@@ -78,3 +80,10 @@ def test_a_claim_that_is_taken_from_an_ended_run_stays_free(scene):
     run = scene(checkpoint=VOLUME).start().end()
     run.children[CLAIM] = replace(run.children[CLAIM], owner_uid=None, is_orphan=True)
     assert run.step().adopt == ()
+
+
+def test_a_claim_that_the_spec_names_stays_the_users(scene):
+    kept = restore(scene(checkpoint=VOLUME).start()).children[CLAIM]
+    run = scene(checkpoint={"volume": {"claimName": "pong-0"}})
+    run.children[CLAIM] = kept
+    assert (len(run.step().create), run.step().adopt) == (3, ())

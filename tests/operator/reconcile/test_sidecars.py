@@ -71,3 +71,12 @@ def test_a_results_pod_whose_sidecar_never_starts_is_given_up(scene, can_host):
     assert ([each.name for each in actions.delete], bool(actions.finalize)) == (["pong-results"], can_host)
     del run.pods["pong-results"]
     assert ["initContainers" in pod["spec"] for pod in run.step().create] == [False] * (not can_host)
+
+
+def test_so_is_one_whose_sidecar_neither_starts_nor_exits(scene):
+    run = scene(learners=1, worker=WORKER, storage={"uri": "s3://runs"}).start().finish()
+    run.pod(None, **observe({"state": {"waiting": {"reason": "ImagePullBackOff"}}}, phase="Pending"))
+    waiting = run.step(after=1799)
+    assert (waiting.delete, bool(waiting.requeue_at)) == ((), True)
+    run.step(after=1)
+    assert [each.name for each in run.step(after=2).delete] == ["pong-results"]

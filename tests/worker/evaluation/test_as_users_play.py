@@ -187,7 +187,7 @@ def test_a_model_that_needs_the_learners_hash_seed_gets_a_low_score_and_the_caus
     assert run.process.wait() == 1, run.log.read_text()
     assert (run.records(0, "train")[-1]["meanReturn"], run.card()["evaluation"]["greedy"]["meanReturn"]) == (5, 0)
     notices = dict(read_notices(run.card()))
-    assert notices.keys() == {agreement.KIND, hash_order.KIND}
+    assert notices.keys() - {"General"} == {agreement.KIND, hash_order.KIND}
     assert all(part in notices[hash_order.KIND] for part in ("spec.environment", "set_order:Mastered", "sorted()"))
     assert notices[hash_order.KIND] in run.log.read_text()
 

@@ -63,11 +63,17 @@ def set_instances(env: Any, environment_id: str, name: str, value: Any) -> None:
         owner.set_attr(name, value)
 
 
+def have_instances(env: Any, name: str) -> bool:
+    """Return whether the environment is one of Gymnasium's vectors of instances, which all have the attribute."""
+    *_, inner = iter_layers(env)
+    return isinstance(inner, SyncVectorEnv | AsyncVectorEnv) and all(inner.call("has_wrapper_attr", name))
+
+
 def _locate(env: Any, environment_id: str, name: str) -> tuple[Any, int | None]:
     """Return the vector environment whose instances have the attribute and their number, or else its owner and None."""
     *_, inner = iter_layers(env)
     # Ask first, because an AttributeError would end a simulator's subprocess.
-    if isinstance(inner, SyncVectorEnv | AsyncVectorEnv) and all(inner.call("has_wrapper_attr", name)):
+    if have_instances(env, name):
         return inner, inner.num_envs
     if (owner := find_owner(env, name)) is None:
         raise SimulatorError(

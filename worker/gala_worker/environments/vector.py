@@ -22,7 +22,7 @@ from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
 from gala.spec import Environment
-from gala_worker.environments.attributes import call_instances, iter_layers, set_instances
+from gala_worker.environments.attributes import call_instances, have_instances, iter_layers, set_instances
 from gala_worker.environments.base import Episode, EpisodeLog, FinishedStep, Flags, Observations, Transition
 from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY, SafeVectorEnv
 from gala_worker.environments.creation.games import GAMES_KEY, AgentRows, GamesStep
@@ -150,6 +150,9 @@ class VectorSimulators:
             return adapter
         observations, infos = env.reset(seed=seed)
         self._first_reset = seed, observations, infos
+        if MASK_KEY not in infos and isinstance(env, SafeVectorEnv) and have_instances(env, "action_masks"):
+            remedy = 'give that a method action_masks() which returns self.call("action_masks")'
+            report_ignored_mask(self._id, f"inside a vector environment; {remedy}")
         return make(masked=True) if MASK_KEY in infos else adapter
 
     def reset(self, seed: int) -> Observations:

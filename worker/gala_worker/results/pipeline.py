@@ -23,6 +23,7 @@ from gala.support.safe_json import count, json_file, json_object, number
 from gala_worker import plan_file
 from gala_worker.checkpointing import model_file
 from gala_worker.config import ResultsConfig
+from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.finalize import finalize
 from gala_worker.observability.downloads import checksum
 from gala_worker.results.archive import Archive
@@ -138,6 +139,7 @@ def _make_model(
     left_out = _collect(run_dir, plan, results, timeouts, stored, access)
     write_conventions(run_dir, plan)
     results.mark_evaluating(_describe_skipped(left_out))
+    count_within_pod(plan.spec)
     try:
         card = finalize(run_dir, progress=lambda line: log.info("%s", json.dumps(line)))
     except GalaError as error:  # a retry with the same files would fail again

@@ -1841,6 +1841,11 @@ spec:
                                                 pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                                                 x-kubernetes-int-or-string: true
                                       maxItems: 16
+                                    defaultMode:
+                                      description: Permissions of the files, 0 to 511 (octal 0777).
+                                      type: integer
+                                      minimum: 0
+                                      maximum: 511
                                 projected:
                                   description: Several Secrets and ConfigMaps.
                                   type: object

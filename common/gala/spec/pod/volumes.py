@@ -98,6 +98,7 @@ class FieldFiles(Section):
     """Fields of the pod as files."""
 
     items: Annotated[tuple[FieldFile, ...], Field(max_length=16)] = Field(description="The files.")
+    default_mode: Mode | None = Field(default=None, description="Permissions of the files, 0 to 511 (octal 0777).")
 
 
 class ProjectedObject(ObjectSelector):

@@ -111,7 +111,11 @@ class FailureHistory:
         # Only learners are forgiven after a healthy period; every failure of the results pod counts.
         was_healthy = pod.rank is not None and pod.ready_duration.total_seconds() >= names.HEALTHY_SECONDS
         failures, is_misconfigured = restarts.count_failure(
-            max(self.failures, pod.attempt), pod.exit_code, was_healthy=was_healthy, has_trained=has_trained
+            max(self.failures, pod.attempt),
+            pod.exit_code,
+            was_healthy=was_healthy,
+            has_trained=has_trained,
+            message=pod.termination_message or "",
         )
         reason = MISCONFIGURED if is_misconfigured else (pod.termination_reason or "Error")[:MAX_REASON]
         last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=time, node=pod.node)

@@ -51,6 +51,8 @@ def _describe(pod: ObservedPod, sidecar: Sidecar, namespace: str) -> str:
     if sidecar.last_exit:
         state += f" after {sidecar.restarts} restart{'s' * (sidecar.restarts != 1)} (last exit: {sidecar.last_exit})"
     remedy = next(remedy for phrase, remedy in _REMEDIES.items() if phrase in sidecar.last_exit)
+    if sidecar.waiting and "CrashLoopBackOff" not in sidecar.waiting:
+        remedy = "check its image, and the objects that it refers to"
     previous = " --previous" if sidecar.last_exit and sidecar.is_running else ""
     advice = f"; {remedy}; see kubectl logs {pod.name} -c {sidecar.name} -n {namespace}{previous}"
     return f"{pod.name}: the sidecar {sidecar.name} {state}"[: MAX_MESSAGE_LENGTH - len(advice)] + advice

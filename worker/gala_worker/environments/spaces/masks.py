@@ -76,8 +76,8 @@ class MaskChecker:
             self.size += count_mask_flags(space)
         self._columns[()] = np.array([i for keys, _ in list_parts(action_space) for i in self._columns[keys]], np.intp)
         self._is_flat = np.array_equal(self._columns[()], np.arange(self._num_options))
-        self._forces_on = not isinstance(action_space, spaces.MultiBinary)
-        """Whether 1 is known to mean "on". Released programs with only such actions may mean "legal" by it."""
+        self._forces_on = False
+        """Whether 1 is known to mean "on". Released programs may mean "legal" by it."""
 
     def check_space(self, space: gymnasium.Space[Any]) -> None:
         """Raise SimulatorError unless `space`, that of the observations' mask entry, can hold a mask."""
