@@ -23,6 +23,7 @@ POLICIES, WINDOW, SERVERS = ALL - {"GALA"}, {"GALA-PPO", "network"}, {"A3C", "IM
 PPO, GOSSIP = WINDOW | {"PPO"}, WINDOW | {"GALA", "GALA-A2C"}
 ALWAYS = (
     "algorithm trainer learners totalSteps seed worker code storage callbacks tracking checkpoint runPolicy gossip.tls"
+    " commonMetadata"
 )
 """The fields and sections whose use depends neither on the algorithm nor on the network."""
 TABLE = [
