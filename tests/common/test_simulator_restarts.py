@@ -25,5 +25,5 @@ def test_min_return_counts_cut_episodes_only_if_they_are_many(cut, interrupted, 
     greedy = {"meanReturn": 2, "episodes": 10, "interruptedEpisodes": interrupted, "interruptedReturn": earned}
     card = {"evaluation": {"greedy": greedy}, "simulatorFailures": {"lateCutShare": cut / 100}}
     assert find_checked_return(card) == pytest.approx(expected)
-    card["noticeKinds"] = ["CutEpisodesRise"]
+    card |= {"notices": ["it rose"], "noticeKinds": ["CutEpisodesRise"]}
     assert find_checked_return(card) == pytest.approx(expected if interrupted else 1.4)

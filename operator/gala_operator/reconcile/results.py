@@ -411,7 +411,8 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
     if failure_policy.has_failed(pod):
         return _assess_failed_pod(ctx, since, pod, before)
     failure = pod.awaited_container and pod.awaited_container.failure
-    has_sidecars = ctx.spec.worker.sidecars and not (before.last and before.last.reason == pod_diagnosis.SIDECAR_FAILED)
+    is_fallback = before.last and before.last.reason == pod_diagnosis.SIDECAR_FAILED and not before.has_counted(pod)
+    has_sidecars = ctx.spec.worker.sidecars and not is_fallback
     is_placed = not (pod.gates or pod.scheduling_problem)
     deadline = pod.created + SIDECAR_TIMEOUT if has_sidecars and is_placed else None
     if deadline and now >= deadline:

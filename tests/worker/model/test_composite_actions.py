@@ -131,7 +131,8 @@ def test_a_batched_mask_may_be_that_of_the_batched_space():
 @pytest.mark.parametrize(
     ("mask", "flags"),
     [
-        (np.int8([1, 0]), [0, 1, 1, 0]),
+        (np.int8([1, 0]), [1, 1, 1, 0]),
+        (np.int8([1, 2]), [0, 1, 1, 1]),
         ([2, 0], [1, 1, 1, 0]),
         ([True, True, True, False], [1, 1, 1, 0]),
         ([True, False], None),
