@@ -16,16 +16,22 @@ import math
 import statistics
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import defaults
+import matplotlib
 import torch
-from ppo_contenders import print_result
+from matplotlib.figure import Figure
+from ppo_contenders import SINGLE, SYNCHRONOUS, print_result
+from ppo_figures import COLOURS, GRID, MUTED, STYLE, save
+from torch import Tensor
 from virtual_run import VirtualRun
 
 from gala.algorithms import GALA_PPO, PPO
+from gala.spec import RunSpec
 from gala.spec.defaults import DEFAULT_SIMULATORS
 from gala_worker.evaluation.episodes import evaluate, make_evaluation_policy, make_evaluation_simulators
 from gala_worker.flat import FlatState
@@ -52,25 +58,24 @@ def find_goal(task: str) -> float:
     return round(float(low + GOAL_SHARE * (high - low)), 3)
 
 
-def make_scorer(run: VirtualRun, episodes: int) -> Callable[[], float]:
-    """Return a function that plays new episodes with the mean of the learners, and returns their sampled score."""
-    spec = run.plan.spec
-    simulators = run.enter_context(closing(make_evaluation_simulators(spec, episodes)))
-    policy = make_evaluation_policy(spec, simulators)
+def make_judge(spec: RunSpec, stack: ExitStack, goal: float) -> Callable[[Tensor, int], bool]:
+    """Return a function that plays new episodes with the parameters [N] at some steps, and says if they suffice."""
+    groups = {num: stack.enter_context(closing(make_evaluation_simulators(spec, num))) for num in EPISODES}
+    policy = make_evaluation_policy(spec, groups[EPISODES[0]])
     flat = FlatState(policy, policy.gossiped_buffers())
 
-    def score() -> float:
-        flat.vector.copy_(run.average())
-        options: dict[str, Any] = {"episodes": episodes, "mode": "sampled", "seed": run.steps + episodes}
-        return evaluate(policy, simulators, environment_id=spec.environment.id, **options).mean_return
+    def has_reached(vector: Tensor, steps: int) -> bool:
+        flat.vector.copy_(vector)
+        play = partial(evaluate, policy, environment_id=spec.environment.id, mode="sampled")
+        return all(play(group, episodes=num, seed=steps + num).mean_return >= goal for num, group in groups.items())
 
-    return score
+    return has_reached
 
 
-def measure(task: str, algorithm: str, learners: int, seed: int) -> dict[str, Any]:
-    """Return the goal, and the steps of all learners until they reach it; None if they do not."""
-    ring, goal, began = learners if algorithm == GALA_PPO else 1, find_goal(task), time.process_time()
-    spec = {
+def build_spec(task: str, algorithm: str, learners: int, seed: int) -> dict[str, Any]:
+    """Return a contender's spec."""
+    ring = learners if algorithm == GALA_PPO else 1
+    return {
         "algorithm": GALA_PPO,
         "environment": {"id": task, "simulators": DEFAULT_SIMULATORS * learners // ring},
         "learners": ring,
@@ -78,13 +83,18 @@ def measure(task: str, algorithm: str, learners: int, seed: int) -> dict[str, An
         "seed": seed,
         "hyperparameters": defaults.ONE_BATCH,
     }
-    with VirtualRun(spec) as run:
-        scorers, reached = [make_scorer(run, episodes) for episodes in EPISODES], None
+
+
+def measure(task: str, algorithm: str, learners: int, seed: int) -> dict[str, Any]:
+    """Return the goal, and the steps of all learners until they reach it; None if they do not."""
+    goal, began = find_goal(task), time.process_time()
+    with VirtualRun(build_spec(task, algorithm, learners, seed)) as run:
+        has_reached, reached = make_judge(run.plan.spec, run, goal), None
         for steps in CHECKS:
             if steps <= run.steps:  # a whole rollout has passed this check too
                 continue
             run.train(steps)
-            if all(score() >= goal for score in scorers):
+            if has_reached(run.average(), run.steps):
                 reached = run.steps
                 break
     return {"goal": goal, "steps": reached, "cpuSeconds": round(time.process_time() - began)}
@@ -111,8 +121,36 @@ def format_table(rows: list[dict[str, Any]]) -> str:
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
+def draw_speedups(rows: list[dict[str, Any]]) -> Figure:
+    """Draw each task's speed-ups against the number of learners."""
+    figure = Figure(figsize=(10, 5), layout="constrained")
+    lines = {PPO: ("synchronous PPO", COLOURS[SYNCHRONOUS]), GALA_PPO: ("GALA-PPO", COLOURS[SINGLE])}
+    for axes, task in zip(figure.subplots(2, 4, sharex=True, sharey=True).flat, TASKS, strict=True):
+        axes.plot(LEARNERS, LEARNERS, "--", color=MUTED, linewidth=0.8, label="in proportion")
+        for algorithm, (label, colour) in lines.items():
+            found = [compute_speedup(rows, task, algorithm, count) for count in LEARNERS]
+            axes.plot(LEARNERS, [each or math.nan for each in found], "o-", color=colour, markersize=4, label=label)
+            missed = [count for count, each in zip(LEARNERS, found, strict=True) if not each]
+            axes.plot(missed, [0.85 if algorithm == PPO else 1.1] * len(missed), "x", color=colour)
+        name = task.rpartition(":")[2].rpartition("-")[0] + " *" * (task in defaults.HELD_OUT)
+        axes.set_title(name, loc="left", fontsize=10)
+        axes.set(xscale="log", yscale="log")
+        axes.set_xticks(LEARNERS, map(str, LEARNERS))
+        axes.set_yticks([*LEARNERS, 16], [f"{each}\N{MULTIPLICATION SIGN}" for each in (*LEARNERS, 16)])
+        axes.minorticks_off()
+        axes.grid(axis="y", color=GRID)
+        axes.set_xlabel("learners")
+        axes.label_outer()
+    figure.axes[1].legend(frameon=False, fontsize=9, reverse=True, loc="upper left")
+    title = "How much sooner more learners reach a score, in steps per learner, with no setting changed"
+    figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
+    note = "Medians of three seeds, in virtual time. A cross: not reached. * No part in any tuning."
+    figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)
+    return figure
+
+
 def main() -> None:
-    """Make the missing runs, and print the table."""
+    """Make the missing runs, print the table, and draw the chart beside the rows."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
     parser.add_argument("--tasks", nargs="+", choices=TASKS, default=TASKS)
@@ -125,7 +163,9 @@ def main() -> None:
         name = dict(zip(("task", "seed", "algorithm", "learners"), values, strict=True))
         if values[2:] != (PPO, 1) and not any(name.items() <= row.items() for row in defaults.read_rows(options.rows)):
             print_result(name | measure(**name), options.rows)
-    print(format_table(defaults.read_rows(options.rows)))
+    print(format_table(rows := defaults.read_rows(options.rows)))
+    with matplotlib.rc_context(STYLE):
+        save(draw_speedups(rows), options.rows.with_suffix(".svg"))
 
 
 if __name__ == "__main__":
