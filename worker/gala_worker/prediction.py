@@ -264,7 +264,9 @@ def _load_run(
     trained = None if model is None else model.description
     predictor, target = _build(plan.spec, env, environment, trained)
     (players.load_best if best else players.load_newest)(target, run_dir, plan)
-    _compare_spaces(file or run_dir, model, target.schema.description, env)
+    _compare_spaces(
+        file or run_dir, model, target.schema.description, env, is_raw=bool(plan.spec.policy.raw_observations)
+    )
     if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
         return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy), trained)
     return predictor
@@ -331,14 +333,16 @@ def _read_spec(path: Path, model: model_file.Model) -> RunSpec:
         raise CheckpointError(f"{path} holds an invalid spec: {error.problems[0]}") from error
 
 
-def _compare_spaces(path: Path, model: model_file.Model | None, here: ModelDescription, env: Any) -> None:
+def _compare_spaces(
+    path: Path, model: model_file.Model | None, here: ModelDescription, env: Any, *, is_raw: bool = False
+) -> None:
     """Refuse other action bounds than the model's, and warn of other layouts, which may still suit it."""
     there = (model.description if model else None) or ModelDescription()
     kinds = [
         each["space"].replace("MultiDiscrete", "Discrete") for each in here.actions or () if not each["key"].isdecimal()
     ]
     keyed = [each for each in here.observations or () if not each["key"].isdecimal()]
-    unknown = "observations" if model is None and len(keyed) > 1 else ""
+    unknown = "observations" if model is None and len(keyed) > 1 and not is_raw else ""  # raw ones keep their keys
     if there.actions is None and len(set(kinds)) < len(kinds):
         unknown = "actions"
     if env is not None and unknown:
