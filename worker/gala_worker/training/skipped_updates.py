@@ -88,9 +88,10 @@ class SkippedUpdates:
     def check_end(self, counters: Counters) -> None:
         """Raise SimulatorError if most updates of the completed run were skipped, so that it does not seem trained."""
         if counters.skipped_updates > MAX_SKIPPED_SHARE * counters.updates:
-            raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped", True)
+            # No refusal, which would also end the ranks that have trained well.
+            raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped")
 
-    def _error(self, skips: str, is_final: bool) -> SimulatorError:
+    def _error(self, skips: str, is_final: bool = False) -> SimulatorError:
         return SimulatorError(
             f"spec.environment.id: nothing can be learned from {self._environment_id} because {skips}: {self._advice}"
             + REFUSAL * is_final
