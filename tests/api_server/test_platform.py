@@ -1,4 +1,4 @@
-"""What a platform team brings: a vendor's container, a policy on labels, and a restore from a backup."""
+"""A vendor's container, a policy on labels, and a restore from a backup."""
 
 import contextlib
 

@@ -1,4 +1,4 @@
-"""What a kubelet reports about a pod with a sidecar, as the operator parses it."""
+"""The status of a pod with a sidecar, as the operator parses it."""
 
 from api_objects import CREATED, pod_raw
 from gala_operator.kube.parse import parse_pod

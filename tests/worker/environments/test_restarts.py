@@ -1,4 +1,4 @@
-"""What a simulator's restart keeps: finished steps, new seeds, and the callbacks' calls."""
+"""Simulator restarts: finished steps, new seeds, and the callbacks' calls."""
 
 import contextlib
 import json

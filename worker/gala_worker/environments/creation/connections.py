@@ -128,7 +128,7 @@ def _list_sockets() -> set[tuple[int, int]]:
     """Return the descriptor and the inode of each socket of this process."""
     found = set()
     with suppress(OSError):  # Windows has no such folder
-        for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208
+        for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208 -- paths would slow every call
             with suppress(OSError):
                 if stat.S_ISSOCK((status := os.fstat(descriptor)).st_mode):
                     found.add((descriptor, status.st_ino))

@@ -11,6 +11,7 @@ import os
 import pickle
 import tempfile
 from contextlib import suppress
+from pathlib import Path
 
 from gala_worker.environments.base import FinishedStep
 
@@ -27,7 +28,7 @@ class Journal:
             descriptor = os.memfd_create("gala-steps")
         elif descriptor is None:
             descriptor, path = tempfile.mkstemp()
-            os.unlink(path)  # noqa: PTH108
+            Path(path).unlink()
         self.file = io.FileIO(descriptor, "r+")
         self._request, self._size = 0, os.fstat(descriptor).st_size
 
