@@ -47,7 +47,7 @@ function showFigures(run, history) {
       ? tile("Speed", whole(run.steps_per_second), `steps/s${sent}`)
       : tile("Final score", score(run.score), run.sampled_score == null ? "" : `greedy, ${score(run.sampled_score)} sampled`),
     history?.simulator_restarts > 0 &&
-      tile("Episodes cut off", `${(100 * history.cut_share).toFixed(1)}%`, plural(history.simulator_restarts, "simulator restart")),
+      tile("Episodes cut off", `${(100 * history.cut_share).toFixed(1)}%`, plural(history.simulator_restarts, "restart")),
     tile(
       "Time",
       duration(run.seconds),
