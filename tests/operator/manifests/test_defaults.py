@@ -58,3 +58,12 @@ def test_a_change_restarts_nothing_and_reaches_the_next_pod(scene):
 def test_invalid_defaults_are_named(defaults, words):
     with pytest.raises(UsageError, match=words):
         read(defaults)
+
+
+def test_a_change_keeps_a_runs_group_in_its_queue(scene):
+    groups = set()
+    for defaults in ({"labels": DEFAULTS["labels"]}, DEFAULTS):
+        run = scene(algorithm="A2C")
+        run.settings = read(defaults)
+        groups.add(run.step().create[0]["metadata"]["labels"]["kueue.x-k8s.io/pod-group-name"])
+    assert len(groups) == 1
