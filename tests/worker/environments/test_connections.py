@@ -84,6 +84,25 @@ def test_a_call_that_meets_a_dead_server_is_made_again_and_any_other_error_is_ra
     second.join()
 
 
+@pytest.mark.parametrize("owner", ["learner", "simulator"])
+def test_a_closed_connection_that_the_simulator_does_not_need_makes_no_error_an_outage(stack, owner):
+    (server, port), restarts = listen(stack), []
+    if owner == "learner":
+        stack.enter_context(socket.create_connection(("127.0.0.1", port)))
+    environment = Environment(id="restarting:Caller", simulators=1, processes=1, kwargs={"ports": [port]})
+    pool = PooledSimulators(environment, LIMITS, seed=0, first_index=0, on_restart=restarts.append)
+    stack.callback(pool.close)
+    pool.reset(0)
+    server.accept()[0].close()
+    with pytest.raises(SimulatorError, match="'levl'"):
+        pool.set_attr("levl", 1)
+    if owner == "simulator":
+        pool.reset(1)
+    with pytest.raises(RuntimeError, match="no answer"):
+        pool.call("ask", None)
+    assert restarts == []
+
+
 @pytest.mark.parametrize("is_networked", [False, True])
 @pytest.mark.parametrize(
     ("places", "shared"),

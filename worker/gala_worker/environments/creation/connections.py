@@ -21,6 +21,8 @@ from typing import Any, Final
 
 import psutil
 
+from gala.errors import GalaError
+
 HTTPS_PORT: Final = 443
 """Its servers, such as a model hub, are made for many clients."""
 _NOTE: Final = "The simulator's connection to its server has failed."
@@ -54,18 +56,27 @@ def is_blamed(error: BaseException) -> bool:
 
 
 @contextmanager
-def blame_broken() -> Iterator[None]:
-    """Mark an error of the context if either end has closed one of the connections that were open before."""
-    before = _list_sockets()
+def blame_broken(unrelated: set[tuple[int, int]]) -> Iterator[None]:
+    """Mark an error of the context if either end has closed one of the connections that were open before.
+
+    Args:
+        unrelated: the sockets of `list_sockets` whose state says nothing about a simulator.
+    """
+    before = list_sockets() - unrelated
     try:
         yield
     except Exception as error:  # a custom environment can raise anything
-        poll = select.poll()
-        for descriptor, _ in before:
-            poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
-        if before - _list_sockets() or any(_read_ends(descriptor) for descriptor, _ in poll.poll(0)):
+        if not isinstance(error, GalaError) and (before - list_sockets() or before & list_closed()):
             error.add_note(_NOTE)
         raise
+
+
+def list_closed() -> set[tuple[int, int]]:
+    """Return the sockets of `list_sockets` that the other end has closed."""
+    poll, inodes = select.poll(), dict(list_sockets())
+    for descriptor in inodes:
+        poll.register(descriptor, getattr(select, "POLLRDHUP", select.POLLHUP))
+    return {(descriptor, inodes[descriptor]) for descriptor, _ in poll.poll(0) if _read_ends(descriptor)}
 
 
 class ConnectionWatch:
@@ -79,7 +90,7 @@ class ConnectionWatch:
         """Mark an error of the context if its last attempt to connect has failed. Otherwise record its servers."""
         _observe_connect()
         attempts: list[tuple[int, int | None]] = []
-        token, before = _attempts.set(attempts), None if os.getpid() in _networked else _list_sockets()
+        token, before = _attempts.set(attempts), None if os.getpid() in _networked else list_sockets()
         try:
             yield
         except Exception as error:  # a custom environment can raise anything
@@ -90,7 +101,7 @@ class ConnectionWatch:
             raise
         finally:
             _attempts.reset(token)
-            opened = attempts if before is None else _list_sockets() - before
+            opened = attempts if before is None else list_sockets() - before
             found = (_read_ends(descriptor) for descriptor, _ in opened)
             self._own |= (new := {ends for ends in found if ends and ends[1] and ends[1][1] != HTTPS_PORT})
         if new:  # of two clients on one machine, the later sees the other
@@ -124,7 +135,7 @@ def _name(address: Any) -> str:
     return f"{address[0].removeprefix('::ffff:')}:{address[1]}"
 
 
-def _list_sockets() -> set[tuple[int, int]]:
+def list_sockets() -> set[tuple[int, int]]:
     """Return the descriptor and the inode of each socket of this process."""
     found = set()
     with suppress(OSError):  # Windows has no such folder

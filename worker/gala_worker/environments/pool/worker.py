@@ -206,6 +206,8 @@ class _Server:
         self._logs = _LogLines().lines
         self._simulators: VectorSimulators | None = None
         self._journal: Journal
+        self._unrelated = connections.list_sockets()
+        """The sockets that the fork has inherited, and closed ones without which a reset has succeeded."""
 
     def answer(self, request: bytes) -> bool:
         """Execute a request and send its answer. Returns whether the process goes on."""
@@ -251,12 +253,14 @@ class _Server:
             case "play":
                 return simulators.step(*arguments), simulators.pop_episodes()
             case "reset":
-                return ResetResult(simulators.reset(*arguments), _uses_gpu(), connections.list_servers())
+                observations = simulators.reset(*arguments)
+                self._unrelated |= connections.list_closed()
+                return ResetResult(observations, _uses_gpu(), connections.list_servers())
             case "apply":
                 return arguments[0](simulators, *arguments[1:])
             case "call":
                 name, positional, keywords = arguments
-                with connections.blame_broken():
+                with connections.blame_broken(self._unrelated):
                     return simulators.call(name, *positional, **keywords)
             case "share":
                 self._share(*arguments)
@@ -264,7 +268,7 @@ class _Server:
                 self._journal = Journal(reduction.recv_handle(self._connection))
                 simulators.keep_journal(self._journal.add)
             case "set_attr":
-                with connections.blame_broken():
+                with connections.blame_broken(self._unrelated):
                     simulators.set_attr(*arguments)
             case "close":
                 self.close()
