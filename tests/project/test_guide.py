@@ -105,7 +105,9 @@ def test_every_block_of_the_local_pages_works_with_short_runs(follow):
 @pytest.mark.fresh_interpreters
 @pytest.mark.timeout(1800)
 def test_a_reader_follows_the_local_pages(follow):
-    trained, played, template = follow("start")
+    trained, played, template, compared = follow("start")
+    alone, ring = map(float, read_result(compared).split())
+    assert alone < -350 < ring
     assert min(float(read_result(trained).split()[0]), float(read_result(played))) > 100  # random actions score 22
     assert json.loads(Path("runs/cartpole/final/card.json").read_text())["evaluation"]["greedy"]["meanReturn"] > 100
     assert not re.search(r"notice: spec\.(algorithm|totalSteps)", trained + template)
