@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import argparse
 import itertools
+import math
 import os
+import statistics
 import tempfile
 import time
 from contextlib import ExitStack
@@ -74,8 +76,23 @@ def measure(task: str, learners: int, seed: int) -> dict[str, Any]:
     return {"steps": steps, "endedAt": end} | (times if learners <= len(os.sched_getaffinity(0)) else {})
 
 
+def format_times(rows: list[dict[str, Any]]) -> str:
+    """Return a Markdown table of each seed's seconds with one learner and with two, and the ratios of the medians."""
+    lines = [["seconds", "one learner", "two", "times sooner", "times the steps per second"], ["---"] * 5]
+    for task in more_learners.TASKS:
+        sides = [[row for row in rows if (row["task"], row["learners"]) == (task, count)] for count in (1, 2)]
+        if not all(side and all("seconds" in row for row in side) for side in sides):
+            continue
+        cells = (", ".join(str(row["seconds"] or "missed") for row in side) for side in sides)
+        one, two = (statistics.median(row["seconds"] or math.inf for row in side) for side in sides)
+        base, speed = (statistics.median(row["stepsPerSecond"] for row in side) for side in sides)
+        sooner = f"{one / two:.1f}" if math.isfinite(one + two) else ""
+        lines.append([task.rpartition(":")[2], *cells, sooner, f"{speed / base:.1f}"])
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
 def main() -> None:
-    """Make the missing runs."""
+    """Make the missing runs, and print the times."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
     parser.add_argument("--tasks", nargs="+", choices=more_learners.TASKS, default=more_learners.TASKS)
@@ -87,6 +104,7 @@ def main() -> None:
         name = dict(zip(("seed", "task", "learners"), values, strict=True))
         if not any(name.items() <= row.items() for row in defaults.read_rows(options.rows)):
             print_result(name | measure(**name), options.rows)
+    print(format_times(defaults.read_rows(options.rows)))
 
 
 if __name__ == "__main__":
