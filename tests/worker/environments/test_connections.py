@@ -98,6 +98,9 @@ def test_a_closed_connection_that_the_simulator_does_not_need_makes_no_error_an_
         pool.set_attr("levl", 1)
     if owner == "simulator":
         pool.reset(1)
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):  # a new process would have connected again
+            server.accept()[0].close()
     with pytest.raises(RuntimeError, match="no answer"):
         pool.call("ask", None)
     assert restarts == []
