@@ -25,6 +25,7 @@ from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms import gossiping
 from gala_worker.algorithms.base import Setup
+from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.algorithms.gala import Gala
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.pacing import ExchangePacer
@@ -76,6 +77,7 @@ class VirtualRun(contextlib.ExitStack):
 
     def __enter__(self) -> Self:
         self.enter_context(mock.patch.object(Relay, "start", autospec=True, side_effect=self._poll))
+        self.enter_context(mock.patch.object(CatchUp, "start", autospec=True, side_effect=self._fetch))
         self.enter_context(mock.patch.object(ExchangePacer, "is_due", _is_affordable))
         if self._make_environments:
             self.enter_context(mock.patch.object(agents, "_make_training_simulators", self._make_simulators))
@@ -133,6 +135,9 @@ class VirtualRun(contextlib.ExitStack):
         coroutine = greenlet.getcurrent()
         self.network.schedule(max(seconds, TICK_SECONDS), coroutine.switch)
         coroutine.parent.switch()
+
+    def _fetch(self, catch_up: CatchUp, fetch: Any) -> None:
+        self.network.schedule(0.0, partial(catch_up.run, fetch))
 
     def _poll(self, relay: Relay) -> None:
         self.network.schedule(relay.poll(), partial(self._poll, relay))

@@ -4060,6 +4060,11 @@ spec:
                       type: integer
                       minimum: 0
                       format: int64
+                    discardedSteps:
+                      description: Its steps in parameters that were lost or replaced; absent = 0.
+                      type: integer
+                      minimum: 0
+                      format: int64
                     stepsPerSecond:
                       description: Environment steps per second of this learner.
                       type: number

@@ -53,6 +53,7 @@ from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.checkpointing.model_file import Model
+from gala_worker.checkpointing.related_models import RelatedModels
 from gala_worker.environments import hash_order
 from gala_worker.evaluation import agreement, batch_dependence
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
@@ -73,15 +74,16 @@ from gala_worker.system.slow_imports import exit_now
 MAX_LAG_FRACTION: Final = 0.05
 """A model that trails the most advanced one (or the total steps, if fewer) by more than this fraction is stale and is
 left out of the average, as is one that lacks more of a long run than gossip would mix. This covers learners that ended
-early, restarted from an old state near the end, or trained apart from the others."""
+early, or restarted from an old state near the end."""
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
 MIN_RISE_ERRORS: Final = 2.0
-CARD_FORMAT: Final = 6
+CARD_FORMAT: Final = 7
 """A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
 `code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, format 5
-`noticeKinds`, and format 6 `simulatorFailures` and an evaluation's interrupted episodes."""
+`noticeKinds`, format 6 `simulatorFailures` and an evaluation's interrupted episodes, and format 7 the keys of
+`RelatedModels`."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
@@ -98,17 +100,18 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     threads = torch.get_num_threads()
     torch.set_num_threads(1)  # a fork does not inherit OpenMP's threads, and would wait for them
     schema = _find_schema(run_dir, plan)
-    models = load_models(run_dir, plan, schema, progress)
+    models, related = _select_models(run_dir, plan, schema, progress)
     progress({"event": "averaging", "ranks": sorted(models)})
     kept = [model for _, model in sorted(models.items())]
     tensors = model_file.average(
         [model.tensors for model in kept], [model_file.averaging_weight(model.record) for model in kept]
     )
-    card = make_card(plan, models, schema.hash, {})
+    card = make_card(plan, models, schema.hash, {}) | related.to_json()
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
     files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
-    of_training = [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
+    of_training = related.list_notices()
+    of_training += [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
     notices = select_notices(of_training, MAX_NOTICES // 2)
@@ -257,6 +260,12 @@ def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
     Raises:
         RunError: no model is usable.
     """
+    return _select_models(run_dir, plan, schema, progress)[0]
+
+
+def _select_models(
+    run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
+) -> tuple[dict[int, Model], RelatedModels]:
     models: dict[int, Model] = {}
     for rank in plan.stateful_ranks:
         path = _model_path(run_dir, rank)
@@ -274,12 +283,12 @@ def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
     furthest = min(max(steps.values()), plan.total_steps)
     wall_seconds = max(_wall_seconds(model) or 0.0 for model in models.values())
     max_lag = min(MAX_LAG_FRACTION, history.max_lag_fraction(plan, wall_seconds))
-    for rank, trained in steps.items():
-        if trained < furthest * (1 - max_lag):
-            reason = f"it ended at {trained:,} of {furthest:,} steps"
-            progress({"event": "refused", "rank": rank, "reason": reason})
-            del models[rank]
-    return models
+    current = {rank for rank, trained in steps.items() if trained >= furthest * (1 - max_lag)}
+    related = RelatedModels({rank: model.record for rank, model in models.items()}, current)
+    for rank in sorted(models.keys() - related.kept):
+        reason = "it trained apart" if rank in current else f"it ended at {steps[rank]:,} of {furthest:,} steps"
+        progress({"event": "refused", "rank": rank, "reason": reason})
+    return {rank: models[rank] for rank in related.kept}, related
 
 
 def make_card(

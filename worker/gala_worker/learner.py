@@ -56,6 +56,7 @@ from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
 from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.skipped_updates import SkippedUpdates
 from gala_worker.training.slow_learners import SlowLearnerCheck
+from gala_worker.training.traffic import TrafficCheck
 from gala_worker.training.waiting import WaitingCheck
 from gala_worker.transport.grpc.tls import MutualTls
 
@@ -139,6 +140,7 @@ class Learner:
         monitor.telemetry.network = describe_network(agent.flat.schema)
         self._avoided_success = AvoidedSuccess(plan.spec.environment, monitor.notices)
         self._slow_learners = SlowLearnerCheck(config.rank, monitor.notices)
+        self._traffic = TrafficCheck(config.rank, monitor.notices)
         self._callbacks = Callbacks(plan.spec, monitor.notices.add)
         if storage:
             storage.keep_trying(monitor.metrics.paused)
@@ -416,6 +418,7 @@ class Learner:
         if self._algorithm.mode.could_relay:
             self._slow_learners.check(self._counters.progress, time.monotonic())
         stats = self._algorithm.stats()
+        self._traffic.check(self._plan, self._counters, stats, time.monotonic())
         self.monitor.telemetry.publish(self._counters, stats, pending_steps)
         self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.

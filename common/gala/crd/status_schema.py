@@ -180,6 +180,7 @@ class LearnerStatus(Record):
     gpu_problem: str | None = field("Reason why the GPU that it requested is unused.", maxLength=MAX_CAUSE)
     steps: Count64 | None = field("Environment steps of this learner.")
     pending_steps: Count64 | None = field("Its steps in a rollout in progress, which count once they are learned from.")
+    discarded_steps: Count64 | None = field("Its steps in parameters that were lost or replaced; absent = 0.")
     steps_per_second: Number | None = field("Environment steps per second of this learner.")
     simulator_restarts: Count64 | None = field("Restarts of its simulators' processes since it started; absent = 0.")
     last_simulator_failure: str | None = field("The cause of the last one.", maxLength=MAX_SIMULATOR_FAILURE)

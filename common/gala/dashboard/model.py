@@ -32,6 +32,7 @@ class RunRow:
     learners: int
     steps: int
     total_steps: int
+    discarded_steps: int = 0
     steps_per_second: float | None
     sent_bytes_per_second: float | None
     mean_return: float | None
@@ -57,6 +58,7 @@ class RunRow:
             learners=len(snapshot.learners),
             steps=snapshot.made_steps,
             total_steps=snapshot.total_steps,
+            discarded_steps=snapshot.discarded_steps,
             steps_per_second=snapshot.steps_per_second if is_training else None,
             sent_bytes_per_second=sum(sent) if sent and is_training and not snapshot.blockers else None,
             mean_return=snapshot.mean_return,

@@ -35,6 +35,8 @@ ACTIVE_STATES = ("training", "waiting")
 EXCLUDED_STATES = ("given up", "failed")
 LOST_STATES = ("backing off", "lost", *EXCLUDED_STATES)
 FAULTY_STATES = (*LOST_STATES, "silent", "stalled")
+MIN_DISCARDED_SHARE: Final = 0.01
+"""Fewer discarded steps are not shown. Every restart costs a few."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -48,6 +50,7 @@ class LearnerRow:
     """The steps of this learner alone."""
     pending_steps: int = 0
     """The part of `steps` that is in a rollout in progress."""
+    discarded_steps: int = 0
     steps_per_second: float | None = None
     mean_return: float | None = None
     """The mean raw return of its recent episodes."""
@@ -94,7 +97,7 @@ def describe_simulator_restarts(number: int, last_failure: str) -> str:
 
 _REPORTED: Final = (
     *("pending_steps", "mean_return", "staleness", "disagreement", "sent_bytes_per_second"),
-    *("time_shares", "gpu_utilization", "out_peers", "is_isolated"),
+    *("time_shares", "gpu_utilization", "out_peers", "is_isolated", "discarded_steps"),
 )
 
 
@@ -157,6 +160,12 @@ class RunSnapshot:
         return max(self.global_steps, min(self.global_steps + pending, self.total_steps))
 
     @property
+    def discarded_steps(self) -> int:
+        """The steps that were made besides `global_steps` and then discarded; 0 if they are negligible."""
+        discarded = sum(row.discarded_steps for row in self.learners)
+        return discarded if discarded >= MIN_DISCARDED_SHARE * self.global_steps else 0
+
+    @property
     def eta_seconds(self) -> float | None:
         """The remaining time at the current throughput; None while that is zero."""
         rate = self.steps_per_second
@@ -210,7 +219,7 @@ def build_live_view(snapshot: RunSnapshot, max_rows: int = 1024) -> RenderableTy
     )
     so_far = f"{format_count(snapshot.made_steps)} of {format_count(snapshot.total_steps)} steps"
     hint = snapshot.note or snapshot.hint
-    footer = Text(f"{so_far} in {format_duration(snapshot.wall_seconds)}; ").append(
+    footer = Text(f"{so_far} in {format_duration(snapshot.wall_seconds)}{format_discarded(snapshot)}; ").append(
         hint, "yellow" if snapshot.note else "dim"
     )
     if snapshot.evaluation:
@@ -242,8 +251,13 @@ def format_progress_line(snapshot: RunSnapshot) -> str:
         f"{format_count(snapshot.made_steps)} of {format_count(snapshot.total_steps)} steps "
         f"({snapshot.share:.1%}), {format_count(snapshot.steps_per_second)}/s, "
         f"{format_return(snapshot)}, "
-        f"{learners}, ETA {format_duration(snapshot.eta_seconds)}"
+        f"{learners}, ETA {format_duration(snapshot.eta_seconds)}{format_discarded(snapshot)}"
     )
+
+
+def format_discarded(snapshot: RunSnapshot) -> str:
+    """Return `, 1,200 more steps discarded`, for the end of a line about the progress; empty without any."""
+    return f", {snapshot.discarded_steps:,} more steps discarded" if snapshot.discarded_steps else ""
 
 
 def format_return(snapshot: RunSnapshot) -> str:

@@ -33,6 +33,7 @@ INFO: Final = "info"
 NETWORK: Final = "network"
 MODE: Final = "mode"
 PENDING_STEPS: Final = "pendingSteps"
+DISCARDED_STEPS: Final = "discardedSteps"
 SIMULATOR_RESTARTS: Final = "simulatorRestarts"
 LAST_SIMULATOR_FAILURE: Final = "lastSimulatorFailure"
 STALENESS_UPDATES: Final = "stalenessUpdates"
@@ -170,6 +171,8 @@ class WorkerStatus:
     steps: int = 0
     pending_steps: int = 0
     """Those of its whole rollout in progress. They count once it has learned from them, and a stop discards them."""
+    discarded_steps: int = 0
+    """The part of `steps` that went into parameters which were lost or replaced."""
     global_steps: int = 0
     """Steps of all learners, as far as this one knows."""
     total_steps: int = 0
@@ -189,6 +192,9 @@ class WorkerStatus:
     in_peers: tuple[int, ...] = ()
     out_peers: tuple[int, ...] | None = None
     """The ranks that it sends to, with the substitutes for those that are gone."""
+    unreachable_peers: tuple[int, ...] | None = None
+    """Those that it has tried in vain for longer than a ring needs to find a learner. None without gossip, and until it
+    has itself run for that long without a pause."""
     is_isolated: bool = False
     """It has received from nobody for longer than `gossip.peerTimeoutSeconds`."""
     stalled_seconds: float = 0.0
@@ -232,6 +238,7 @@ class WorkerStatus:
             epoch=count(get(EPOCH)) or 0,
             steps=count(get(STEPS)) or 0,
             pending_steps=count(get(PENDING_STEPS)) or 0,
+            discarded_steps=count(get(DISCARDED_STEPS)) or 0,
             global_steps=count(get(GLOBAL_STEPS)) or 0,
             total_steps=count(get(TOTAL_STEPS)) or 0,
             steps_per_second=number(get(STEPS_PER_SECOND)) or 0.0,
@@ -243,6 +250,7 @@ class WorkerStatus:
             disagreement=number(get(RELATIVE_DISAGREEMENT)),
             in_peers=_read_ranks(get(IN_PEERS)) or (),
             out_peers=_read_ranks(get("outPeers")),
+            unreachable_peers=_read_ranks(get("unreachablePeers")),
             is_isolated=(number(get("isolatedSeconds")) or 0.0) > 0,
             stalled_seconds=max(0.0, number(get(STALLED_SECONDS)) or 0.0),
             best=best_score(answer),

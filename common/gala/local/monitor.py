@@ -60,7 +60,7 @@ class Monitor:
         self.global_steps = snapshot.global_steps
         for polled in statuses.values():
             self.show_remarks_of(polled.status)
-        before, self._warnings = self._warnings, status.collect_warnings(statuses)
+        before, self._warnings = self._warnings, {*snapshot.warnings, *status.collect_warnings(statuses)}
         for warning in self._warnings - before:
             self._display.log(warning)
         if rollback := self.rollbacks.check(supervisor, statuses, saved_steps, now):
@@ -80,7 +80,7 @@ class Monitor:
         return replace(
             snapshot,
             learners=rows or [LearnerRow(rank=rank, state="starting") for rank in range(run.spec.learners)],
-            warnings=sorted(status.collect_warnings(working)),
+            warnings=[*snapshot.warnings, *sorted(status.collect_warnings(working))],
             notices=list(self._notices.values()),
         )
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 from gala.algorithms import ALGORITHMS
 from gala.display.table import ACTIVE_STATES, EXCLUDED_STATES, FAULTY_STATES, LearnerRow, RunSnapshot, describe_topology
 from gala.formats.complaints import CONTINUES, SIMULATOR_NOT_READY
+from gala.formats.ring_split import describe_split
 from gala.formats.worker_status import STATE, WorkerStatus, run_mean_return
 from gala.plan import LearnerPlan
 from gala.processes.supervisor import SupervisedLearner
@@ -132,9 +133,12 @@ def build_snapshot(
     global_steps = max(known, default=global_steps)
     answers = [statuses[row.rank].parsed for row in rows if row.rank in statuses and row.state not in EXCLUDED_STATES]
     rates = [answer.success_rate for answer in answers if answer.success_rate is not None]
+    addresses = {learner.plan.rank: learner.plan.address.gossip for learner in learners}
+    running = {row.rank: statuses[row.rank].parsed for row in rows if row.state in (*ACTIVE_STATES, "stalled")}
+    split = describe_split((it for rank, it in running.items() if it.rank == rank), addresses.__getitem__)
     return RunSnapshot(
         name=run.metadata.name,
-        state=_find_state(rows),
+        state="Degraded" if split else _find_state(rows),
         algorithm=spec.algorithm,
         environment=spec.environment.id,
         topology=describe_topology(spec.algorithm, spec.topology.type, spec.learners),
@@ -145,6 +149,7 @@ def build_snapshot(
         note=note,
         run_return=run_mean_return(answer.recent_returns for answer in answers),
         success_rate=sum(rates) / len(rates) if rates else None,
+        warnings=[split] if split else (),
     )
 
 

@@ -21,6 +21,7 @@ from gala.display.table import (
     describe_topology,
     format_columns,
     format_count,
+    format_discarded,
     format_duration,
     format_return,
     format_score,
@@ -28,6 +29,7 @@ from gala.display.table import (
 )
 from gala.errors import SpecError
 from gala.formats.notices import read_notices
+from gala.formats.ring_split import SPLIT
 from gala.formats.worker_status import TimeShares, read_fraction
 from gala.spec import GalaRun, parse
 from gala.support.safe_json import count as integer
@@ -159,11 +161,12 @@ class RunView:
     def warnings(self) -> dict[str, str]:
         """The current warnings, by the type of their condition or another key that tells a new one."""
         status, is_isolated = self.recorded, any(each.isolated for each in self.recorded.learner_statuses)
+        is_split = status.condition("RingFormed").reason == SPLIT and not status.has_ended
         found = {
             "GPUsInUse": self.gpu_warning,
             "CPUSufficient": self._explain_false("CPUSufficient"),
             "StorageAvailable": self.storage_outage and f"the storage is unavailable: {self.storage_outage}",
-            "RingFormed": self._explain_false("RingFormed") if is_isolated else "",
+            "RingFormed": self._explain_false("RingFormed") if is_isolated or is_split else "",
             **{complaint.kind: _one_line(complaint.describe()) for complaint in status.complaints or ()},
         }
         if count := status.rollbacks:
@@ -340,7 +343,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         f"  environment  {shown.environment}, {setup}",
         f"  learners     {_format_ready(run)} ready",
         f"  progress     {total} ({shown.share:.1%}), {format_count(run.recorded.steps_per_second)}/s, "
-        f"{format_return(shown)}",
+        f"{format_return(shown)}{format_discarded(shown)}",
         f"  active for   {format_duration(shown.wall_seconds)}",
     ]
     if traffic := run.recorded.sent_bytes_per_second:
@@ -444,6 +447,7 @@ def _build_rows(run: RunView) -> list[LearnerRow]:
             state=state,
             steps=None if entry.steps is None else entry.steps + (entry.pending_steps or 0),
             pending_steps=entry.pending_steps or 0,
+            discarded_steps=entry.discarded_steps or 0,
             steps_per_second=entry.steps_per_second,
             mean_return=entry.mean_return,
             staleness=entry.staleness,

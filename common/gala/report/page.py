@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from importlib import resources
 
-from gala.formats.worker_status import INFO, SUCCESS_RATE
+from gala.formats.worker_status import DISCARDED_STEPS, INFO, SUCCESS_RATE
 from gala.report.disagreement_bound import DisagreementBound, compute_disagreement_bound
 from gala.report.facts import (
     RunFacts,
@@ -167,6 +167,8 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
     frames = get_frames_per_step(run)
     detail = [f"of {format_compact(facts.total_steps)}"] if facts.total_steps else []
     detail += [f"{format_compact(facts.global_steps * frames)} frames"] if frames else []
+    if discarded := get_integer(run.card, DISCARDED_STEPS):
+        detail.append(f"{format_compact(discarded)} discarded")
     yield render_tile("Steps", format_compact(facts.global_steps), " · ".join(detail))
     yield render_tile("Steps per second", format_count(facts.steps_per_second), "all learners, whole run")
     yield render_tile("Wall-clock", format_duration(facts.wall_seconds), "of training")

@@ -187,7 +187,7 @@ def _format_skipped(directory: RunDirectory, learners: int) -> list[str]:
 
 
 def _format_unmixed(directory: RunDirectory, run: GalaRun) -> list[str]:
-    """Return a line about learners that never mixed. Nothing else shows that unrelated models were averaged."""
+    """Return a line about learners that never mixed."""
     learners = run.spec.learners
     if learners == 1 or not ALGORITHMS[run.spec.algorithm].gossips:
         return []

@@ -142,7 +142,7 @@ class Refusal(_message.Message):
     def __init__(self, reason: _Optional[_Union[Reason, str]] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class Header(_message.Message):
-    __slots__ = ("num_bytes", "round", "weight", "age_seconds", "progress", "history", "retention")
+    __slots__ = ("num_bytes", "round", "weight", "age_seconds", "progress", "history", "retention", "idle_seconds", "delay_seconds")
     class ProgressEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -164,6 +164,8 @@ class Header(_message.Message):
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     HISTORY_FIELD_NUMBER: _ClassVar[int]
     RETENTION_FIELD_NUMBER: _ClassVar[int]
+    IDLE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    DELAY_SECONDS_FIELD_NUMBER: _ClassVar[int]
     num_bytes: int
     round: int
     weight: float
@@ -171,7 +173,9 @@ class Header(_message.Message):
     progress: _containers.ScalarMap[int, int]
     history: _containers.ScalarMap[int, int]
     retention: float
-    def __init__(self, num_bytes: _Optional[int] = ..., round: _Optional[int] = ..., weight: _Optional[float] = ..., age_seconds: _Optional[float] = ..., progress: _Optional[_Mapping[int, int]] = ..., history: _Optional[_Mapping[int, int]] = ..., retention: _Optional[float] = ...) -> None: ...
+    idle_seconds: float
+    delay_seconds: float
+    def __init__(self, num_bytes: _Optional[int] = ..., round: _Optional[int] = ..., weight: _Optional[float] = ..., age_seconds: _Optional[float] = ..., progress: _Optional[_Mapping[int, int]] = ..., history: _Optional[_Mapping[int, int]] = ..., retention: _Optional[float] = ..., idle_seconds: _Optional[float] = ..., delay_seconds: _Optional[float] = ...) -> None: ...
 
 class Chunk(_message.Message):
     __slots__ = ("version", "index", "count", "header", "payload")

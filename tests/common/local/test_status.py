@@ -158,3 +158,15 @@ def test_a_crash_of_the_final_evaluation_names_the_saved_model(machine: Machine)
     (machine.folder / "fake-late-crash").touch()
     machine.script("all", "finish")
     assert "the model is in runs/pole/final/model.safetensors" in machine.wait_for_exit(machine.gala(), 1)
+
+
+@pytest.mark.parametrize(("phase", "is_split"), [("running", True), ("backing off", False)])
+def test_a_split_ring_and_discarded_steps_are_shown(phase: Phase, is_split: bool) -> None:
+    figures = {"state": "training", "globalSteps": 900, "discardedSteps": 25}
+    answers = [
+        figures | {"rank": it, "inPeers": [it ^ 1], "unreachablePeers": [(it + 1) % 4] * (it % 2)} for it in range(4)
+    ]
+    shown = snapshot(*zip(("running", "running", phase, phase), answers, strict=True))
+    assert ["learner 1 cannot reach learner 2" in warning for warning in shown.warnings] == [True] * is_split
+    assert shown.state == "Degraded"
+    assert "100 more steps discarded" in format_progress_line(shown)

@@ -36,3 +36,17 @@ def test_only_a_positive_time_means_isolation() -> None:
     answers = ({"rank": 0, "state": "training", "isolatedSeconds": value} for value in (31.5, 0, None, "long"))
     found = [parse_learner_progress(answer, rank=0, pod_uid="a").is_isolated for answer in answers]
     assert found == [True, False, False, False]
+
+
+def test_a_split_ring_is_reported_while_both_sides_run(scene: Any) -> None:
+    run = scene().start()
+    run.answer(0, in_peers=(2,), unreachable_peers=(1,), discarded_steps=70)
+    run.answer(1, in_peers=(2,), unreachable_peers=())
+    run.answer(2, in_peers=(1,), unreachable_peers=())
+    assert [(event.type, event.reason) for event in run.step(after=100).events] == [("Warning", "Split")]
+    assert (run.condition("RingFormed")["status"], run.condition("RingFormed")["reason"]) == ("False", "Split")
+    assert "learner 0 cannot reach learner 1 at pong-1" in run.status["message"]
+    assert run.entry(0)["discardedSteps"] == 70
+    run.pod(1, ready=False)
+    run.step()
+    assert run.condition("RingFormed")["reason"] == "Formed"

@@ -152,11 +152,13 @@ def test_a_learner_that_is_far_behind_takes_its_neighbours_state(loop_thread: Lo
             taken.update({name: tensor.clone() for name, tensor in late.algorithm.checkpoint_tensors().items()})
 
         late.algorithm.resume = note_state
-        with ThreadPoolExecutor() as aside:
-            caught_up = aside.submit(late.until, lambda: late.algorithm.stats().mixes)
-            while not caught_up.done():
-                first.algorithm.answer_state_requests()
-            caught_up.result()
+        late.until(lambda: first.algorithm._peer._neighbours.state_requests)
+        trained = late.algorithm.ring.progress.history.steps[1]
+        late.step()
+        assert not taken, "it trains while its request is unanswered"
+        assert late.algorithm.ring.progress.history.steps[1] == trained, "its updates are undone"
+        first.algorithm.answer_state_requests()
+        late.until(lambda: taken)
         assert late.counters.global_steps >= 160_000
         assert late.counters.wall_seconds == 50.0
         assert late.counters.return_statistics == first.counters.return_statistics
@@ -234,11 +236,10 @@ def test_of_two_trainings_the_longer_survives_and_the_steps_of_the_other_do_not_
             learner.begin()
         eventually(lambda: all(learner.algorithm.stats().out_peers for learner in learners))
         winner.step()
-        with ThreadPoolExecutor() as aside:
-            caught_up = aside.submit(loser.until, lambda: loser.algorithm.stats().mixes)
-            while not caught_up.done():
-                winner.algorithm.answer_state_requests()
-            caught_up.result()
+        loser.until(lambda: loser.algorithm.stats().mixes)
+        discarded = loser.counters.discarded
+        loser.step()
+        assert loser.counters.discarded == discarded > 49_000, "it learns on before the winner has sent its state"
         assert [event["peer"] for event in loser.algorithm.events() if event["event"] == "caught-up"] == [longer]
         winner.until(lambda: all(learner.algorithm.ring.progress.history.mixed_steps for learner in learners), loser)
         loser.step()

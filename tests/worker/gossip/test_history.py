@@ -8,7 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gala_worker.gossip.history import History, Standing
+from gala_worker.gossip.pacing import Transit
 from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
+from gala_worker.transport.messages import CHUNK_BYTES, Chunk
 
 PERIOD = 0.05
 MIXINGS = ["average", "plain-average", "push-sum"]
@@ -203,3 +205,45 @@ def test_two_learners_never_both_drop_each_others_parameters(one, other):
 def test_a_checkpoints_history_leaves_out_the_steps_that_it_missed():
     assert History.estimate(0, {0: 100, 1: 900, 2: 0}, missed=800).steps == {0: 20, 1: 180}
     assert History.estimate(0, {0: 0}, missed=0).total == 0
+
+
+def test_a_message_that_is_merely_old_does_not_replace_more_training():
+    history = History(1, {0: 10, 1: 10})
+    history.add_update(1, small_plan(learners=2), 1.0)
+    assert history.compare({0: 16, 1: 1}, 0) is Standing.BEHIND
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mixing", MIXINGS)
+@pytest.mark.parametrize("slow", [[0], [0, 1, 2, 3]], ids=["one", "all"])
+def test_slow_links_replace_nobodys_parameters(slow, mixing):
+    fleet = Fleet(small_plan(learners=4, gossip={"mixing": mixing}))
+    fleet.connect()
+    for rank in slow:
+        fleet.network.faults.delay(rank, (rank + 1) % 4, seconds=5.4, times=None)
+    for rank in fleet.learners:
+        train(fleet, rank, period=0.2)
+    fleet.network.advance(60)
+    assert not fleet.network.faults.unfired()
+    assert not replacements(fleet)
+    assert all(learner.peer.history.steps[rank] > 50 for learner in fleet.learners.values() for rank in range(4))
+
+
+def test_equal_sides_of_a_partition_unite_over_a_slow_link():
+    fleet = Fleet(small_plan(learners=2))
+    fleet.network.faults.delay(0, 1, seconds=3, times=None).delay(1, 0, seconds=3, times=None)
+    for rank in fleet.learners:
+        train(fleet, rank, period=0.2, coordinate=rank)
+    fleet.network.advance(100)
+    fleet.connect()
+    fleet.network.advance(30)
+    assert not fleet.network.faults.unfired()
+    assert replacements(fleet) == {1}
+    assert spread(fleet) < 50
+
+
+def test_a_large_messages_time_is_known_before_it_is_complete_and_leaves_out_a_pause():
+    transit, payload = Transit(0.0), bytes(CHUNK_BYTES)
+    for index, (now, seconds) in enumerate([(20.0, 0), (21.0, 7), (22.0, 7)]):
+        transit.add(Chunk(1, index, 7, payload), 7 * CHUNK_BYTES, now)
+        assert transit.seconds == seconds

@@ -71,7 +71,7 @@ def test_record_keys_are_documented(learner):
     train = [record for record in records if record["kind"] == "train"][-1]
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
-    assert common | documented("Train records") == {*train, *optional, *PPO_KEYS, "simulatorFailures"}
+    assert common | documented("Train records") == {*train, *optional, *PPO_KEYS, "simulatorFailures", "discardedSteps"}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])
     assert documented("The edge objects") == {field.name for field in fields(EdgeStats)}

@@ -107,10 +107,10 @@ class GossipAlgorithm(Algorithm):
         self._peer.set_plan(plan)
 
     def answer_state_requests(self) -> None:
-        self._peer.answer_state_requests(self.setup.make_state)
+        self.ring.answer_state_requests()
 
     def on_saved(self) -> None:
-        self.answer_state_requests()  # a pending requester might find no other peer
+        self._peer.answer_state_requests(self.setup.make_state)  # a pending requester might find no other peer
 
     def stats(self) -> GossipStats:
         stats = self._peer.stats()  # its staleness counts versions, of which each offer has one
@@ -119,11 +119,15 @@ class GossipAlgorithm(Algorithm):
 
     def events(self) -> list[dict[str, Any]]:
         events, self.ring.events = self.ring.events, []
-        is_alone = self.plan.spec.learners > 1 and not self._peer.stats().in_peers
+        stats = self._peer.stats()
+        self._isolation.log_unreachable(stats.unreachable_peers or (), self.plan)
+        is_alone = self.plan.spec.learners > 1 and not stats.in_peers
         change = self._isolation.update(is_alone, time.monotonic(), self.plan.spec.gossip.peer_timeout_seconds)
         return [*self._peer.events(), *events, *change]
 
     def close(self) -> None:
+        if self._ring is not None:
+            self._ring.close()
         self._peer.close(is_finished=self._ring is not None and self._ring.is_complete)
         if self._diagnostics is not None:
             self._diagnostics.close()

@@ -44,6 +44,8 @@ class Progress:
         counters.progress, counters.history = self._peer.progress(), history.steps
         if (recorded := counters.progress.get(self._rank, 0)) > counters.steps:
             counters.adopt_steps(recorded)
+        counters.discarded = max(0, counters.steps - history.steps.get(self._rank, 0))
+        counters.tolerated = history.final_tolerance
         total = sum(counters.progress.values())
         lacking = max(0, total - history.total)
         if history.is_near(lacking - self._discarded, total):

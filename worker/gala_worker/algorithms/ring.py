@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import logging
 import time
+from contextlib import nullcontext
+from functools import partial
 from typing import Any, Final
 
 from gala_worker.algorithms.base import WAIT_SECONDS, Setup
+from gala_worker.algorithms.catch_up import CatchUp
 from gala_worker.algorithms.progress import Progress
 from gala_worker.algorithms.updates.rolling import MIN_CONTRIBUTORS
 from gala_worker.checkpointing.state import Counters
@@ -21,7 +24,7 @@ START_BARRIER_SECONDS: Final = 120.0
 """The longest that a synchronous learner waits for the others at the start of a run; they may start much later."""
 CAUGHT_UP_MIXES: Final = 5
 """A learner that falls far behind again within this many mixes of fetching a neighbour's state takes only its
-parameters. The transfer of a large state may itself put it far behind."""
+parameters. Repeated transfers of a large state would take a slow link from the messages."""
 CONTRIBUTORS_DECAY: Final = 0.8
 """The share of the number of contributors that an update leaves. Another learner's steps arrive unevenly."""
 
@@ -39,6 +42,7 @@ class Ring:
         self.last_mixing: Mixing | None = None
         """The result of the last `exchange`."""
         self._pacer = ExchangePacer()
+        self._fetch: CatchUp | None = None
         self._next_fetch = 0
         """The number of mixes from which a neighbour's state may be fetched again."""
         self._steps = self._exchanges = self._mixed_before = 0
@@ -94,14 +98,15 @@ class Ring:
 
         It does nothing between the updates that `gossip.everyUpdates` selects.
         """
-        counters, spec, own_steps = self.progress.counters, self._peer.plan.spec, self.progress.history.total
+        counters, spec = self.progress.counters, self._peer.plan.spec
         self.last_mixing = None
         if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.update == "window"):
             return None
         time_shares.switch(time_shares.GOSSIP)
         is_affordable = is_due or self._pacer.is_due(spec.learners)
         self._exchanges += is_affordable
-        with self._pacer.charging():
+        with self._fetch.exchanging() if self._fetch else nullcontext(), self._pacer.charging():
+            own_steps = self.progress.history.total
             mixing = self.last_mixing = self._peer.exchange(
                 self._setup.flat.vector,
                 version=counters.updates,
@@ -110,34 +115,41 @@ class Ring:
                 is_affordable=is_affordable,
                 give_up=self._should_give_up,
             )
+        if self._fetch and self._fetch.finish():
+            self._fetch = None
         if mixing is not None:
             self.progress.refresh()
             if mixing.is_replacement:
                 self._catch_up(mixing.peers[0], own_steps)
-        self._peer.answer_state_requests(self._setup.make_state)
+        self.answer_state_requests()
         time_shares.switch(time_shares.OTHER)
         return mixing
 
-    def _catch_up(self, source: int, own_steps: int) -> None:
-        """Fetch the rest of the state of a peer whose parameters have replaced ones of `own_steps` steps.
+    def answer_state_requests(self) -> None:
+        """Send the learner's state to those that have asked, unless it still awaits one that fits its parameters."""
+        if not (self._fetch and self._fetch.is_untrained):
+            self._peer.answer_state_requests(self._setup.make_state)
 
-        The optimiser's state and the reward scale of other parameters could ruin these within a few updates.
-        """
+    def close(self) -> None:
+        """End a fetch that is under way."""
+        if self._fetch:
+            self._fetch.cancel()
+
+    def _catch_up(self, source: int, own_steps: int) -> None:
+        """Start to fetch the rest of the state of a peer whose parameters have replaced ones of `own_steps` steps."""
         peer, steps = self._peer, self.progress.history.total
-        if (mixes := peer.stats().mixes) < self._next_fetch:
+        if self._fetch or (mixes := peer.stats().mixes) < self._next_fetch:
             return
         self._next_fetch = mixes + CAUGHT_UP_MIXES
         log.info("taking rank %d's state of %s steps in place of one of %s", source, f"{steps:,}", f"{own_steps:,}")
         self.events.append({"event": "caught-up", "peer": source, "fromSteps": own_steps, "toSteps": steps})
         seconds = peer.plan.spec.gossip.peer_timeout_seconds
-        if state := peer.fetch_state(seconds, self._should_give_up, max_bytes=self._max_state_bytes, source=source):
-            self._setup.take_state(state)
-        else:
-            log.info("rank %d did not send its state; continuing with its parameters only", source)
+        self._fetch = CatchUp(self._setup, self.progress.history, own_steps)
+        self._fetch.start(partial(peer.fetch_state, seconds, max_bytes=self._max_state_bytes, source=source))
 
     def _should_give_up(self) -> bool:
         """Return whether to stop waiting for neighbours. Also answers state requests, since one may be blocked."""
-        self._peer.answer_state_requests(self._setup.make_state)
+        self.answer_state_requests()
         return self._setup.stopping()
 
     def _wait_for_start(self, *, is_first: bool) -> None:

@@ -34,6 +34,7 @@ from gala.plan import RunPlan
 from gala.spec import Policy, RunSpec
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
+from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.spaces.layout import report_other_order
 from gala_worker.flat import FlatState, ModelDescription, Schema
@@ -93,6 +94,7 @@ def export_model(
         "episodes": counters.episodes,
         "wallSeconds": counters.wall_seconds,
         "weight": weight,
+        **record_history(counters),
     }
     directory, schema = learner_dir / names.FINAL_DIRECTORY, flat.schema
     return save_with_record(directory, flat.tensors(), schema.hash, plan.spec, record, description=schema.description)

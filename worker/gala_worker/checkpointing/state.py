@@ -57,7 +57,11 @@ class Counters:
     missed: int = 0
     """The part of `global_steps` that these parameters lack, because the run has ended without them."""
     history: dict[int, int] = field(default_factory=dict)
-    """Gossip: the steps of every rank that have gone into the parameters. Sent to peers, but not stored."""
+    """Gossip: the steps of every rank that have gone into the parameters. Not in checkpoints."""
+    tolerated: int = 0
+    """Gossip: `History.final_tolerance`."""
+    discarded: int = 0
+    """Gossip: the part of `steps` that went into parameters which were lost or replaced."""
 
     def adopt_steps(self, steps: int) -> None:
         """Continue from the step count that other ranks recorded for this rank before its restart."""

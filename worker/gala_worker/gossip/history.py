@@ -29,6 +29,8 @@ MAX_LAG_TIMEOUTS: Final = 2.0
 """The training time that parameters may lack, in peer timeouts."""
 MIN_LAG_TIMEOUTS: Final = 0.1
 """The training time that they may lack even in a young run. Healthy learners train apart while their edges open."""
+MAX_LAG_DELAYS: Final = 4
+"""The same in messages on the slowest link. Steps wait for one message and travel in the next, in both directions."""
 RETENTION_UPDATES: Final = 4
 """The span of the retention, in updates of all learners. It must exceed the time of a message around the ring."""
 
@@ -67,7 +69,11 @@ class History:
         """The steps that mixing has added, without those made while the learner was late."""
         self.retention = 1.0
         """The share of the recent steps that mixing has left in the parameters. It is not stored."""
+        self.delay_seconds = 0.0
+        """The time of a message on the run's slowest link."""
         self._near_steps = self._young_steps = self._retention_steps = 0
+        self._rate = 0.0
+        """The run's steps per second."""
         self._fraction = MAX_LAG_FRACTION
         self._began_at: float | None = None
         self._steps_since = 0
@@ -111,19 +117,32 @@ class History:
             self._steps_since += steps
             rate = spec.learners * self._steps_since / (wall_seconds - self._began_at)
             self._young_steps = int(rate * MIN_LAG_TIMEOUTS * spec.gossip.peer_timeout_seconds)
+            self._rate = max(rate, before / wall_seconds)  # the second is for a slow learner
 
     def is_near(self, lacking: int, total: int) -> bool:
         """Return whether parameters that lack `lacking` of `total` steps are up to date."""
         return lacking <= max(self._near_steps, self._young_steps, self._fraction * total)
 
+    @property
+    def _delayed_steps(self) -> float:
+        return MAX_LAG_DELAYS * self.delay_seconds * self._rate
+
+    @property
+    def final_tolerance(self) -> int:
+        """The steps that two final models may lack of each other. It is stricter, as no training follows their mean."""
+        total = self.total
+        return int(max(self._near_steps, self._fraction * total, min(self._delayed_steps, MAX_LAG_FRACTION * total)))
+
     def compare(self, other: Progress, sender: int) -> Standing:
         """Return the standing of parameters with the history `other`, from the rank `sender`."""
         own_total, other_total, common = self.total, sum(other.values()), self._count_common(other)
         total = max(own_total, other_total)
-        if self.is_near(total - common, total):
+        if self.is_near(total - common, total) or total - common <= self._delayed_steps:
             return Standing.NEAR
-        # A message is older than the receiver's parameters, so each of two equal sides would find the other behind.
-        allowance = self._near_steps if sender < self._rank else 0
+        # A message is older than the receiver's parameters, so two equal sides of a partition would each find the other
+        # behind for ever. The lower rank is therefore credited with the steps that it may have made since.
+        is_credited = sender < self._rank and not self.is_near(other_total - common, total)
+        allowance = self._near_steps + self.delay_seconds * self._rate if is_credited else 0
         return Standing.AHEAD if other_total + allowance > own_total else Standing.BEHIND
 
     def weigh(self, other: Progress) -> float:

@@ -17,6 +17,7 @@ from torch import Tensor
 from gala.errors import GossipError, MessageError
 from gala_worker.gossip.buffers import Inbox, ReceivedMessage
 from gala_worker.gossip.mailbox import Mailbox
+from gala_worker.gossip.pacing import Transit
 from gala_worker.gossip.peer_state import PeerState
 from gala_worker.transport import codec, framing
 from gala_worker.transport.base import Link
@@ -74,6 +75,7 @@ class ReceiverSession(InboundSession[Frame]):
         """None until a hello is accepted."""
         self.is_confirmed = False
         """Whether the sender has used the stream, which shows that it has read the welcome."""
+        self.transit = Transit(now)
         self._owner = owner
         self._peer_state = owner.peer_state
         self._heartbeat = owner.peer_state.membership.heartbeat
@@ -105,10 +107,10 @@ class ReceiverSession(InboundSession[Frame]):
             return None
         if self._refused is not None:
             refused, self._refused = self._refused, None
-            self._acknowledged = refused.version
+            self._acknowledged, self.transit.awaited_since = refused.version, now
             return refused
         if self._done > self._acknowledged:
-            self._acknowledged = self._done
+            self._acknowledged, self.transit.awaited_since = self._done, now
             return Ack(self._done)
         if now - self._last_sent_at >= self._heartbeat:
             version = self._taken if self._peer_state.push_sum else self._acknowledged
@@ -191,6 +193,8 @@ class ReceiverSession(InboundSession[Frame]):
             self._reassembler.set_target(chunk.number, codec.as_bytes(self._arriving))
         complete = self._reassembler.add(chunk)
         edge.counters.bytes += len(chunk.payload)
+        self.transit.add(chunk, self._peer_state.membership.message_bytes, now)
+        self._peer_state.delay.add(self.transit.seconds, now)
         if not complete:
             return
         assert self._arriving is not None
@@ -239,6 +243,7 @@ class ReceiverSession(InboundSession[Frame]):
     ) -> bool:
         """Put a complete message into the inbox. Return False if it is not finite or the stream has ended."""
         self._peer_state.merge_progress(header.progress)
+        self._peer_state.delay.add(header.delay_seconds, now)
         if not codec.is_finite(buffer):
             edge.counters.refused += 1
             self._refused = Ack(

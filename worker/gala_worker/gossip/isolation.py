@@ -1,9 +1,12 @@
-"""Detects a learner that receives from nobody, and so trains apart from the others."""
+"""Detects a learner that receives from nobody or cannot reach a neighbour, and so may train apart."""
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from typing import Any
+
+from gala.plan import RunPlan
 
 log = logging.getLogger(__name__)
 
@@ -15,6 +18,14 @@ class Isolation:
         self.seconds = 0.0
         """0 until the time exceeds the peer timeout, within which a ring repairs itself."""
         self._since: float | None = None
+        self._unreachable: Collection[int] = ()
+
+    def log_unreachable(self, ranks: Collection[int], plan: RunPlan) -> None:
+        """Log the first of the ranks that are newly unreachable. Only a launcher knows whether they run."""
+        if new := [rank for rank in ranks if rank not in self._unreachable and rank in plan.ranks]:
+            address = plan.learner(new[0]).address.gossip
+            log.warning("cannot reach learner %d at %s; if it is running, the ring may be split", new[0], address)
+        self._unreachable = ranks
 
     def update(self, is_alone: bool, now: float, timeout_seconds: float) -> list[dict[str, Any]]:
         """Record the state at the time `now`, in seconds. Log and return the event if an isolation begins or ends."""

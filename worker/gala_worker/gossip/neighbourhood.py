@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import Final
 
 from gala.plan import RunPlan
 from gala_worker.gossip.buffers import Buffers
@@ -16,12 +17,16 @@ from gala_worker.gossip.peer_state import PeerState
 from gala_worker.transport.base import Link, Transport
 from gala_worker.transport.membership import Identity
 from gala_worker.transport.messages import Leaving, Reason, StateRequest
+from gala_worker.transport.ring import MAX_RETRY_SECONDS
 from gala_worker.transport.stats import EdgeStats
 from gala_worker.transport.timeouts import StallDetector
 
+DNS_SECONDS: Final = 30.0
+"""The time for which a cluster's DNS may keep a learner's former address."""
+
 
 class Neighbourhood:
-    """The `Endpoint` of a learner's transport. Runs on the transport thread, except for `edge_stats`."""
+    """The `Endpoint` of a learner's transport. Runs on the transport thread, except where noted."""
 
     def __init__(
         self,
@@ -38,11 +43,13 @@ class Neighbourhood:
         self.state_requests: dict[int, Callable[[bytes | Reason], None]] = {}
         """The reply callbacks of pending state requests, by rank. Guarded by the lock."""
         self._stall_detector = StallDetector()
+        self._awake_since = transport.now()
 
     # ---------------------------------------------------------------- commands
 
     def join(self) -> None:
         """Start connecting to the out-peers."""
+        self._awake_since = self.peer_state.now()
         self.out_peers.join()
 
     def set_plan(self, plan: RunPlan) -> None:
@@ -71,6 +78,7 @@ class Neighbourhood:
     def tick(self, now: float) -> None:
         """Close timed-out streams and retry connections that are due."""
         if self._stall_detector.was_stalled(now, self.peer_state.membership.timeout):
+            self._awake_since = now
             for session in self.in_peers.sessions:
                 session.last_received_at = now
             for edge in self.out_peers.edges.values():
@@ -97,6 +105,13 @@ class Neighbourhood:
             self.state_requests[request.rank] = answer
 
     # ---------------------------------------------------------------- for the learner
+
+    def find_unreachable(self) -> tuple[int, ...] | None:
+        """Return `WorkerStatus.unreachable_peers`. Thread-safe."""
+        began = self.peer_state.now() - min(self.peer_state.membership.timeout, DNS_SECONDS) - 2 * MAX_RETRY_SECONDS
+        if self._awake_since > began:
+            return None
+        return tuple(rank for rank, since in self.out_peers.unreachable_since.items() if since <= began)
 
     def edge_stats(self) -> tuple[EdgeStats, ...]:
         """Return the statistics of all edges. The caller holds the lock."""

@@ -97,6 +97,8 @@ class SenderSession(OutboundSession):
         self._chunks: Iterator[Chunk] | None = None
         self._advertised_mailbox = mailbox
         self._zero_copy = False
+        self._idle_since = 0.0
+        """The arrival of the welcome, or of the last acknowledgement on the stream."""
         self._mailbox: Mailbox | None = None
         """The mailbox, if handles and acknowledgements go through it."""
         self._heartbeat_due = False
@@ -184,7 +186,15 @@ class SenderSession(OutboundSession):
         age = max(0.0, now - snapshot.taken_at)
         progress = self._peer_state.progress()
         header = Header(
-            len(payload), snapshot.round, snapshot.weight, age, progress, snapshot.history, snapshot.retention
+            len(payload),
+            snapshot.round,
+            snapshot.weight,
+            age,
+            progress,
+            snapshot.history,
+            snapshot.retention,
+            None if self._zero_copy else now - self._idle_since,
+            self._peer_state.delay.estimate(now),
         )
         segment = snapshot.segment
         if segment is None or not self._zero_copy:
@@ -223,13 +233,14 @@ class SenderSession(OutboundSession):
                 self._mailbox = (
                     self._advertised_mailbox if self._zero_copy and self._peer_state.uses_mailboxes else None
                 )
-                self._last_sent_at = now
+                self._last_sent_at = self._idle_since = now
                 self._peer_state.merge_progress(frame.progress)
                 self._owner.on_welcome(self, frame, now)
             case Refusal():
                 self.state = SessionState.CLOSED
                 self._owner.on_refusal(self, frame)
             case Ack() if self.state is SessionState.OPEN:
+                self._idle_since = now
                 self._on_ack(frame.version, frame.refused)
                 if frame.refused is not None:
                     self._counters.refused += 1
@@ -288,6 +299,8 @@ class OutPeers:
         """The open edges for each round of the topology's period. Replaced atomically, never mutated."""
         self.ranks: tuple[int, ...] = ()
         """The ranks in `routes`, in ascending order."""
+        self.unreachable_since: dict[int, float] = {}
+        """The ranks that are being retried, and the time at which that began. Replaced atomically."""
         self._transport = transport
         identity = peer_state.identity
         self._random = random.Random(f"{peer_state.plan.run_uid}/{identity.rank}/{identity.incarnation}")
@@ -405,6 +418,7 @@ class OutPeers:
         wanted = {peer for peer in chosen if peer is not None}
         wanted |= ring.skipped_ranks(members.out_peers, chosen, members.ranks, state.rank)
         self._close_unwanted(wanted)
+        self.unreachable_since = {rank: self.unreachable_since.get(rank, now) for rank in sorted(gone & wanted)}
         successors = dict(zip(members.out_peers, chosen, strict=True))
         routes = tuple(
             tuple(

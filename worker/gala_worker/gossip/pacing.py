@@ -1,4 +1,4 @@
-"""The limits on the frequency of a learner's offers, in CPU time and in bytes, and the frequency of an in-peer's."""
+"""The limits on the frequency of a learner's offers, in CPU time and in bytes, and the pace of others' messages."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
+
+from gala_worker.transport.messages import CHUNK_BYTES, Chunk
 
 SHARE_PER_LEARNER: Final = 0.025
 MAX_SHARE: Final = 0.15
@@ -21,6 +23,9 @@ MAX_SAVED_TRAFFIC_SECONDS: Final = 1.0
 """The same for bytes."""
 NUM_INTERVALS: Final = 9
 """An in-peer's pace is the median of this many intervals, so that its pauses do not count."""
+DELAY_DECAY: Final = 0.02
+"""The seconds by which the known delay falls in a second. It would otherwise circle the ring after a link recovers."""
+MAX_DELAY_SECONDS: Final = 600.0
 
 
 def read_own_seconds() -> float:
@@ -90,6 +95,44 @@ class ByteBudget:
     def charge(self, num_bytes: int) -> None:
         """Pay for a message. One that was sent although it was not allowed replaces the debt."""
         self._balance = max(self._balance, 0.0) - num_bytes
+
+
+class Transit:
+    """The time that one stream's messages spend in the network, without the time that they wait for either learner.
+
+    It is extrapolated from the median of the last chunks. So it is known before a large message is complete, and the
+    pause of a process does not count.
+    """
+
+    def __init__(self, now: float) -> None:
+        self.seconds = 0.0
+        self.awaited_since = now
+        """The time of the last chunk, or of the welcome or acknowledgement that has allowed the next one."""
+        self._samples: deque[float] = deque(maxlen=NUM_INTERVALS)
+
+    def add(self, chunk: Chunk, message_bytes: int, now: float) -> None:
+        """Record a chunk's arrival."""
+        idle_seconds = 0.0 if chunk.header is None else chunk.header.idle_seconds
+        size = min(message_bytes, CHUNK_BYTES)
+        if idle_seconds is not None and len(chunk.payload) == size:
+            self._samples.append((now - self.awaited_since - idle_seconds) * message_bytes / size)
+            self.seconds = statistics.median_low(self._samples) if len(self._samples) > 1 else 0.0
+        self.awaited_since = now
+
+
+class RingDelay:
+    """The time of a message on the run's slowest link. Messages pass it on, since that link delays everyone's steps."""
+
+    def __init__(self) -> None:
+        self._zero_at = -math.inf
+
+    def add(self, seconds: float, now: float) -> None:
+        """Record a measured or reported delay."""
+        self._zero_at = max(self._zero_at, now + min(seconds, MAX_DELAY_SECONDS) / DELAY_DECAY)
+
+    def estimate(self, now: float) -> float:
+        """Return the delay in seconds."""
+        return max(0.0, self._zero_at - now) * DELAY_DECAY
 
 
 class Pace:

@@ -116,7 +116,7 @@ class GossipPeer:
         self._budget = ByteBudget(transport.now)
         self._default_bytes_per_second = math.inf if is_local_run else DEFAULT_BYTES_PER_SECOND
         self._distance = Distance(0.0, 0.0)
-        self._mixes = self._skips = 0
+        self._mixes = self._skips = self._offers = self._withheld_offers = 0
         self._seconds = self._waited_seconds = 0.0
         self._last: Mixing | None = None
         self._started = False
@@ -258,7 +258,9 @@ class GossipPeer:
             if (is_due or is_affordable) and self._may_send(is_due=is_due):
                 version, queues = max(version, self._state.version + 1), not is_frequent or rejoined is not None
                 self.offer(vector, version=version, steps=steps, give_up=give_up, queues=queues)
+                self._offers += 1
             else:
+                self._withheld_offers += is_due or is_affordable
                 self._forget_offers()
             if not (is_frequent or rejoined):
                 mixing = self.mix(vector, give_up)
@@ -429,7 +431,8 @@ class GossipPeer:
     def stats(self) -> GossipStats:
         """Return a consistent snapshot of the statistics."""
         with self._condition:
-            last = self._last
+            last, in_edges = self._last, self._neighbours.in_peers.edges
+            transit = {rank: edge.session.transit.seconds for rank, edge in in_edges.items() if edge.session}
             return GossipStats(
                 mixes=self._mixes,
                 skips=self._skips,
@@ -439,11 +442,16 @@ class GossipPeer:
                 staleness_seconds=last.staleness_seconds if last else 0.0,
                 disagreement=last.disagreement if last else 0.0,
                 relative_disagreement=last.relative_disagreement if last else 0.0,
-                in_peers=tuple(sorted(rank for rank, edge in self._neighbours.in_peers.edges.items() if edge.session)),
+                in_peers=tuple(sorted(transit)),
                 out_peers=self._neighbours.out_peers.ranks,
                 edges=self._neighbours.edge_stats(),
                 refusals=self._state.event_log.counts,
                 weight=self._state.account.weight,
+                unreachable_peers=self._neighbours.find_unreachable(),
+                transit_seconds=transit,
+                message_bytes=self._state.membership.message_bytes,
+                offers=self._offers,
+                withheld_offers=self._withheld_offers,
             )
 
     def events(self) -> list[dict[str, Any]]:
@@ -477,6 +485,8 @@ class GossipPeer:
 
     def _use(self, vector: Tensor, taken: TakenMessages) -> Mixing | None:
         """Let the rule mix the messages that it selects, and release them all."""
+        if self.history is not None:
+            self.history.delay_seconds = self._state.delay.estimate(self._transport.now())
         (used, replaces), mixing = self._rule.select(taken, self.history), None
         if used:
             edges, messages = zip(*used, strict=True)
@@ -497,6 +507,7 @@ class GossipPeer:
         assert self.history is not None
         assert isinstance(self._rule, AverageRule)
         self._measure_distance(vector, [held.snapshot.buffer])
+        self.history.delay_seconds = self._state.delay.estimate(self._transport.now())
         share, replaces = self._rule.rejoin_(vector, held.snapshot, held.peer, self.history)
         self._forget_offers()
         return self._record([held.peer], [held.message], [share], replaces=replaces)

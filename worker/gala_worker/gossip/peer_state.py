@@ -14,6 +14,7 @@ from gala.plan import RunPlan
 from gala.spec.mode import Traits, choose_mode
 from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.mailbox import ORDERED_STORES
+from gala_worker.gossip.pacing import RingDelay
 from gala_worker.gossip.push_sum import WeightAccount, is_acceptable
 from gala_worker.transport.event_log import EventLog
 from gala_worker.transport.membership import Identity, Membership
@@ -56,6 +57,7 @@ class PeerState:
         self.resumes = False
         """Whether the learner starts from a checkpoint."""
         self.known_progress: dict[int, int] = {}
+        self.delay = RingDelay()
         self.finished_at = 0
         """The run's total steps when a neighbour last reported that it had reached them; 0 if none has."""
         self.num_waiters = 0

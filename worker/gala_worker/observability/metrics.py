@@ -62,6 +62,8 @@ RESTART_EVENT: Final = "simulator-restart"
 FAILURES_FORMAT: Final = 8
 """The `format` of that event, of `server` events, and of a record that has one of `FAILURE_KEYS`."""
 FAILURE_KEYS: Final = frozenset({simulator_restarts.KEY, "interruptedEpisodes"})
+DISCARDED_FORMAT: Final = 9
+"""The `format` of a record that has `discardedSteps`."""
 
 
 class MetricsWriter:
@@ -160,6 +162,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
+        elif worker_status.DISCARDED_STEPS in record:
+            stamped["format"] = DISCARDED_FORMAT
         elif record.get("event") in (RESTART_EVENT, servers.EVENT) or not FAILURE_KEYS.isdisjoint(record):
             stamped["format"] = FAILURES_FORMAT
         elif "lastEpisodes" in record:

@@ -183,6 +183,7 @@ class Telemetry:
             "skippedUpdates": counters.skipped_updates,
             worker_status.STEPS: counters.steps,
             worker_status.PENDING_STEPS: pending_steps,
+            worker_status.DISCARDED_STEPS: counters.discarded,
             worker_status.GLOBAL_STEPS: counters.global_steps,
             worker_status.TOTAL_STEPS: self.total_steps,
             worker_status.STEPS_PER_SECOND: self._speed.estimate(pending_steps, now),
@@ -198,6 +199,7 @@ class Telemetry:
             worker_status.IN_PEERS: list(stats.in_peers),
             "isolatedSeconds": stats.isolated_seconds,
             "outPeers": list(stats.out_peers),
+            "unreachablePeers": None if stats.unreachable_peers is None else list(stats.unreachable_peers),
             **self._usage,
         }
 
@@ -277,6 +279,8 @@ class Telemetry:
         }
         if self.update is not None:
             record |= self.update.record()
+        if counters.discarded:
+            record[worker_status.DISCARDED_STEPS] = counters.discarded
         if self.measures:
             record["measures"] = record.get("measures", {}) | self.measures
         last = self.window.by_simulator.summarise() if self.state == "finished" else None

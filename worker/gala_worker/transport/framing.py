@@ -132,6 +132,9 @@ def _fill_header(message: Any, header: Header) -> None:
     message.progress.update(header.progress)
     message.history.update(header.history)
     message.retention = header.retention
+    message.delay_seconds = header.delay_seconds
+    if header.idle_seconds is not None:
+        message.idle_seconds = header.idle_seconds
 
 
 def _header_from_proto(message: Any) -> Header:
@@ -139,11 +142,21 @@ def _header_from_proto(message: Any) -> Header:
         raise MessageError("message weight or age is not finite")
     if not math.isfinite(message.retention):
         raise MessageError("message retention is not finite")
+    if not (math.isfinite(message.idle_seconds) and math.isfinite(message.delay_seconds)):
+        raise MessageError("message idle time or delay is not finite")
     if message.round >= COUNT_LIMIT:
         raise MessageError("message round is out of range")
     progress, history = progress_from_proto(message.progress), progress_from_proto(message.history)
     return Header(
-        message.num_bytes, message.round, message.weight, message.age_seconds, progress, history, message.retention
+        message.num_bytes,
+        message.round,
+        message.weight,
+        message.age_seconds,
+        progress,
+        history,
+        message.retention,
+        message.idle_seconds if message.HasField("idle_seconds") else None,
+        message.delay_seconds,
     )
 
 

@@ -144,6 +144,10 @@ class Header:
     """The steps that have gone into the parameters (see `gossip.history`); empty if the sender does not track them."""
     retention: float = 0.0
     """Their `History.retention`; 0 if the sender does not track it."""
+    idle_seconds: float | None = None
+    """The time since the sender read the last acknowledgement, or the welcome; None if it does not measure that."""
+    delay_seconds: float = 0.0
+    """The time of a message on the run's slowest link, as far as the sender knows."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -90,3 +90,11 @@ class GossipStats:
     """This learner's push-sum weight, excluding messages in transit."""
     isolated_seconds: float = 0.0
     """The time for which a gossip learner has had no in-peer, once that exceeds the peer timeout."""
+    unreachable_peers: tuple[int, ...] | None = None
+    """See `WorkerStatus.unreachable_peers`."""
+    transit_seconds: dict[int, float] = field(default_factory=dict)
+    """By live in-peer: the time that a message spends in the network; 0 if unknown."""
+    message_bytes: int = 0
+    offers: int = 0
+    withheld_offers: int = 0
+    """The further offers that the limit in bytes has prevented."""

@@ -37,11 +37,12 @@ function showFigures(run, history) {
       html("dd", null, html("b", null, value), " ", html("small", null, unit), more),
     );
   const sent = run.sent_bytes_per_second ? `, ${traffic(run.sent_bytes_per_second)} sent` : "";
+  const discarded = run.discarded_steps ? `, ${compact(run.discarded_steps)} more discarded` : "";
   const left = run.steps_per_second > 0 && (run.total_steps - run.steps) / run.steps_per_second;
   return html(
     "dl",
     { class: "tiles" },
-    tile("Progress", percent(run), `${compact(run.steps)} of ${compact(run.total_steps)} steps`, progress(run)),
+    tile("Progress", percent(run), `${compact(run.steps)} of ${compact(run.total_steps)} steps${discarded}`, progress(run)),
     tile("Training return", score(run.mean_return), "of recent episodes"),
     run.score == null
       ? tile("Speed", whole(run.steps_per_second), `steps/s${sent}`)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from gala.formats.ring_split import SPLIT, describe_split
 from gala.placement import pods
 from gala_operator.observed import LearnerProgress
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -20,6 +21,8 @@ FORMING: Final = "Forming"
 """Reason until the ring is first complete. Any other reason means that it has been."""
 ISOLATED: Final = "Isolated"
 """Reason while a learner says that it receives from nobody."""
+APART: Final = (ISOLATED, SPLIT)
+"""The reasons with which some learners train apart."""
 ESSENTIAL_AWAY: Final = "EssentialLearnerAway"
 """Reason of Progressing while the others wait for an essential rank."""
 ESSENTIAL_FAILED: Final = "EssentialLearnerFailed"
@@ -43,7 +46,7 @@ class RingCondition:
 
 
 def assess_ring(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> RingCondition:
-    """Assess RingFormed: every ready learner has the plan, an in-peer, and all essential in-peers.
+    """Assess RingFormed: every ready learner has the plan, an in-peer, and all essential in-peers; none is cut off.
 
     At first it waits for all learners without a diagnosed problem, so that a start is not mistaken for a loss.
     """
@@ -55,9 +58,14 @@ def assess_ring(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) ->
         return RingCondition(formed=False, reason=FORMING, message="Learners are starting.")
     if not ready:
         return RingCondition(formed=False, reason="NoLearners", message="No learner is ready.")
+    answers = (learner.progress for learner in ready if learner.progress is not None)
+    if split := describe_split(answers, lambda rank: ctx.plan.learner(rank).address.gossip):
+        split = f"{split[0].upper()}{split[1:]}."
     if alone := [learner.name for learner in ready if is_isolated(ctx, learner)]:
         who = f"{alone[0]} receives" if len(alone) == 1 else f"{alone[0]} and {len(alone) - 1} more receive"
-        return RingCondition(formed=False, reason=ISOLATED, message=f"{who} from nobody.")
+        return RingCondition(formed=False, reason=ISOLATED, message=f"{who} from nobody. {split}".rstrip())
+    if split:
+        return RingCondition(formed=False, reason=SPLIT, message=split)
     silent: LearnerAssessment | None = None
     for learner in ready:
         progress = learner.progress

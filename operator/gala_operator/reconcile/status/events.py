@@ -60,8 +60,10 @@ def _derive_run_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent
         yield RunEvent(type="Warning", reason=ready.reason, message=ready.message)
     if became("RingFormed", "True"):
         yield RunEvent(type="Normal", reason="RingFormed", message=message_of("RingFormed"))
-    if after.condition("RingFormed").reason == ring.ISOLATED != before.condition("RingFormed").reason:
-        yield RunEvent(type="Warning", reason=ring.ISOLATED, message=message_of("RingFormed"))
+    if (reason := after.condition("RingFormed").reason) in ring.APART and reason != before.condition(
+        "RingFormed"
+    ).reason:
+        yield RunEvent(type="Warning", reason=reason, message=message_of("RingFormed"))
     was_stalled, is_stalled = (any(entry.stall for entry in each.learner_statuses) for each in (before, after))
     if is_stalled and not was_stalled:
         yield RunEvent(type="Warning", reason="LearnerStalled", message=after.message)

@@ -23,6 +23,7 @@ USAGE_FIELDS: Final = ("timeShares", "gpuUtilization")
 LEARNER_FIELDS: Final = (
     "steps",
     "pendingSteps",
+    "discardedSteps",
     "stepsPerSecond",
     TRAFFIC,
     "meanReturn",
@@ -93,6 +94,7 @@ def _collect_learner_fields(ctx: ReconcileContext, learner: LearnerAssessment) -
     return _drop_none(
         steps=max(0, progress.steps),
         pendingSteps=progress.pending_steps if active and progress.pending_steps else None,
+        discardedSteps=progress.discarded_steps or None,
         simulatorRestarts=progress.simulator_restarts or None,
         lastSimulatorFailure=progress.last_simulator_failure[:MAX_SIMULATOR_FAILURE] or None,
         sentBytesPerSecond=_round_significant(traffic if active or traffic is None else 0.0),

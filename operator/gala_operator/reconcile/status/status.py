@@ -79,7 +79,7 @@ def build_active_status(
     if finish is None or not ring_condition.was_formed or ring_condition.formed:
         table.set("RingFormed", ring_condition.formed, ring_condition.reason, ring_condition.message)
     end = outcome or finish
-    isolation = ring_condition.message if ring_condition.reason == ring.ISOLATED else None
+    isolation = ring_condition.message if ring_condition.reason in ring.APART else None
     standstill = stalls.assess_standstill(ctx, learners) if waiting is None else None
     remark = ". ".join(filter(None, (standstill.description if standstill else None, isolation))).removesuffix(".")
     remark = remark and f"{remark}."
