@@ -83,8 +83,8 @@ def test_a_slow_link_is_reported_and_discards_nothing(make_run, tmp_path):
         notices, card = watch(run, 20), finish(run, tmp_path)
         assert not faults.unfired()
         assert [learner.algorithm.ring.events for learner in run.learners] == [[], []]
+    assert run.steps < 10_000
     assert (card["averaged"], card["discardedSteps"]) == ([0, 1], 0)
-    assert card["madeSteps"] < 10_000
     assert "takes 5.4 s" in notices["SlowLink"]
 
 

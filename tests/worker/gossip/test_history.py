@@ -229,6 +229,16 @@ def test_slow_links_replace_nobodys_parameters(slow, mixing):
     assert all(learner.peer.history.steps[rank] > 50 for learner in fleet.learners.values() for rank in range(4))
 
 
+@pytest.mark.parametrize(("share", "standing"), [(0.2, Standing.NEAR), (0.45, Standing.BEHIND)])
+def test_very_late_parameters_are_mixed_only_while_the_run_has_steps_left_to_recover(share, standing):
+    plan = small_plan(learners=2)
+    history = History(0, {0: (steps := int(share * plan.total_steps))})
+    history.delay_seconds = 5
+    for seconds in (9, 10):
+        history.add_update(1, plan, seconds)
+    assert history.compare({1: steps}, 1) is standing
+
+
 def test_equal_sides_of_a_partition_unite_over_a_slow_link():
     fleet = Fleet(small_plan(learners=2))
     fleet.network.faults.delay(0, 1, seconds=3, times=None).delay(1, 0, seconds=3, times=None)

@@ -71,7 +71,7 @@ class History:
         """The share of the recent steps that mixing has left in the parameters. It is not stored."""
         self.delay_seconds = 0.0
         """The time of a message on the run's slowest link."""
-        self._near_steps = self._young_steps = self._retention_steps = 0
+        self._near_steps = self._young_steps = self._retention_steps = self._run_steps = 0
         self._rate = 0.0
         """The run's steps per second."""
         self._fraction = MAX_LAG_FRACTION
@@ -110,7 +110,7 @@ class History:
         self.retention += (1 - self._discount(before)) * (rate_factor - self.retention)
         rounds = NEAR_ROUNDS + (spec.learners.bit_length() if spec.topology.type == "OnePeerExponential" else 0)
         self._near_steps = rounds * spec.learners * spec.gossip.every_updates * (update_steps or steps)
-        self._fraction = max_lag_fraction(plan, wall_seconds)
+        self._fraction, self._run_steps = max_lag_fraction(plan, wall_seconds), plan.total_steps
         if self._began_at is None:
             self._began_at = wall_seconds
         elif wall_seconds > self._began_at:
@@ -137,11 +137,14 @@ class History:
         """Return the standing of parameters with the history `other`, from the rank `sender`."""
         own_total, other_total, common = self.total, sum(other.values()), self._count_common(other)
         total = max(own_total, other_total)
-        if self.is_near(total - common, total) or total - common <= self._delayed_steps:
+        lacking, is_delayed = total - common, total - common <= self._delayed_steps
+        # Late parameters with little in common may have drifted apart, and their average needs steps to recover.
+        steps_left = max(0, self._run_steps - (own_total + other_total - common))
+        if self.is_near(lacking, total) or (is_delayed and lacking <= common + steps_left / 2):
             return Standing.NEAR
         # A message is older than the receiver's parameters, so two equal sides of a partition would each find the other
         # behind for ever. The lower rank is therefore credited with the steps that it may have made since.
-        is_credited = sender < self._rank and not self.is_near(other_total - common, total)
+        is_credited = sender < self._rank and not is_delayed and not self.is_near(other_total - common, total)
         allowance = self._near_steps + self.delay_seconds * self._rate if is_credited else 0
         return Standing.AHEAD if other_total + allowance > own_total else Standing.BEHIND
 

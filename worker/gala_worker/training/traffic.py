@@ -14,7 +14,7 @@ from gala_worker.transport.stats import GossipStats
 SLOW_LINK: Final = "SlowLink"
 LIMIT_STARVES: Final = "ByteLimitStarvesRing"
 LIMIT_COSTS: Final = "ByteLimitCostsSteps"
-MEASURED_SECONDS: Final = 5.0
+MEASURED_SECONDS: Final = 2.0
 MIN_UPDATES: Final = 2
 """The updates that give a learner's pace, and that both ends of a slow link make during one message."""
 MIN_MESSAGE_SECONDS: Final = 2.0
