@@ -61,6 +61,9 @@ install-integrations: $(VENV)/installed-integrations ## also install the large p
 install-browser: ## install Chromium for the dashboard's tests, if there is none (Debian, root)
 	tests/support/install_chromium.sh
 
+install-slurm: ## install Slurm and the network tools for tests/hosts (Debian, root)
+	tests/support/install_slurm.sh
+
 run: $(VENV)/installed-run ## train: a ring of actor-learners learns FILE (default examples/quickstart.yaml)
 	$(BIN)/gala run $(FILE)
 	@echo 'for the commands above in this shell:  source $(VENV)/bin/activate'
@@ -90,7 +93,7 @@ test-changed: $(VENV)/installed-integrations ## run the long tests whose subject
 	$(LONG_TESTS) --changed
 
 test-rest: ## run all tests that test leaves out: test-slow, test-cluster and test-long
-	-@$(MAKE) --no-print-directory install-browser
+	-@$(MAKE) --no-print-directory install-browser install-slurm
 	@$(MAKE) --no-print-directory --jobs 1 --keep-going test-slow test-cluster test-long
 
 test-all: test ## run test and then test-rest
@@ -167,4 +170,4 @@ test-cluster: $(VENV)/installed-integrations ## run the tests on real Kubernetes
 clean: ## remove the virtual environment and caches (runs/ stays)
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-.PHONY: help install install-dev install-integrations install-browser run paper test test-quick test-slow test-long test-changed test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean
+.PHONY: help install install-dev install-integrations install-browser install-slurm run paper test test-quick test-slow test-long test-changed test-rest test-all test-local test-gpu check docs format proto lock sample-factory manifests cluster-up cluster-down images deploy test-cluster clean

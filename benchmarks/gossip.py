@@ -36,7 +36,7 @@ from typing import Any
 import torch
 
 from gala import names
-from gala_operator.credentials import make_certificate
+from gala.support.certificates import make_certificate
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.system.device import configure_torch
 from gala_worker.system.loop_thread import LoopThread

@@ -100,6 +100,10 @@ class UsageError(GalaError):
     exit_code: ClassVar[int] = 2
 
 
+class FinishedError(UsageError):
+    """The run that was to be resumed has nothing left to do."""
+
+
 class NotFoundError(UsageError):
     """The cluster has no such object."""
 

@@ -96,6 +96,10 @@ class Address:
     """`host:port` of /healthz /readyz /metrics /status."""
 
 
+NO_ADDRESS: Final = Address(gossip="127.0.0.1:0", http="127.0.0.1:0")
+"""That of a rank for which no host has joined. A connection to it fails at once."""
+
+
 @dataclass(frozen=True, kw_only=True, slots=True)
 class LearnerPlan:
     """One worker's part of the plan."""

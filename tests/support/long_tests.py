@@ -48,7 +48,12 @@ def list_files(*pathspecs: str) -> list[str]:
 
 def run_tests(groups: list[Group], jobs: int) -> bool:
     """Run the groups' tests, and return whether they passed. No option of the caller's can leave a test out."""
-    variables = {"PYTEST_ADDOPTS": "", "GALA_REQUIRE_KUBERNETES": "1", "GALA_REQUIRE_BROWSER": "1"}
+    variables = {
+        "PYTEST_ADDOPTS": "",
+        "GALA_REQUIRE_KUBERNETES": "1",
+        "GALA_REQUIRE_BROWSER": "1",
+        "GALA_REQUIRE_HOSTS": "1",
+    }
     options = ["--verbose", "--timeout=900", "--no-loadscope-reorder", f"--numprocesses={jobs}"]
     if groups[0].needs_node:
         variables["GALA_CLUSTER_TESTS"] = "1"

@@ -8,7 +8,7 @@ import pytest
 from long_tests import GROUPS
 
 SLOW_MARKERS = ("slow", "processes", "learning", "conda", "cluster")
-SLOW_FOLDERS = [Path(__file__).parents[1] / name for name in ("api_server", "benchmarks", "cluster")]
+SLOW_FOLDERS = [Path(__file__).parents[1] / name for name in ("api_server", "benchmarks", "cluster", "hosts")]
 """Folders whose tests all count as slow, so that `make test` need not import them."""
 
 

@@ -10,9 +10,9 @@ PATIENCE_SECONDS = 120.0
 """The longest that a test waits for a condition."""
 
 
-def eventually(condition: Callable[[], object], seconds: float = PATIENCE_SECONDS) -> None:
+def eventually(condition: Callable[[], object], seconds: float = PATIENCE_SECONDS, pause: float = 0.005) -> None:
     """Returns as soon as the condition is true; fails when it is not in time."""
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"not within {seconds:g} s"
-        threading.Event().wait(0.005)
+        threading.Event().wait(pause)

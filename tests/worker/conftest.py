@@ -307,4 +307,4 @@ def _forgets_servers():
     yield
     connections._servers.clear()
     connections._networked.clear()
-    os.environ.pop(registry.POD_VARIABLE, None)
+    os.environ.pop(registry.ENV_POD_SIMULATORS, None)

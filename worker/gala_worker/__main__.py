@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from gala import names
 from gala.errors import GalaError, describe_exception
 from gala.processes.guarded import CONTAINMENT
+from gala.processes.signals import WARNING_SIGNALS
 from gala_worker.system import grpc_variables, open_files, stop_signals, user_program
 from gala_worker.system.init_process import fork_from_init
 from gala_worker.system.slow_imports import exit_now, without_garbage_collection
@@ -47,6 +48,8 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
     # Install the handlers before the slow imports: PID 1 of a container ignores signals that it does not handle.
     signal.signal(signal.SIGTERM, on_signal)
     signal.signal(signal.SIGINT, on_signal)
+    for warning in WARNING_SIGNALS:  # Slurm sends it to every process
+        signal.signal(warning, lambda number, frame: on_signal(signal.SIGTERM, frame))
     open_files.raise_limit()
     grpc_variables.set_defaults()
     try:

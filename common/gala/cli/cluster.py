@@ -154,14 +154,20 @@ def status(
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
-    """List the runs in a cluster, or show one in detail.
+    """List the runs in a cluster, or show one in detail. RUN may also be a folder, such as runs/NAME.
 
     With --follow, wait until the run ends and exit with the same codes as submit.
     """
     from gala.remote import view
     from gala.remote.availability import check_availability
+    from gala.run_folder.snapshot import format_status
 
     seconds = _parse_timeout(timeout)
+    if run is not None and (folder := _parse_folder(run)) is not None:
+        if follow or seconds is not None:
+            raise UsageError("--follow and --timeout are for a cluster; follow a folder with gala dashboard")
+        typer.echo(format_status(folder))
+        return
     cluster = _connect(kubeconfig, context, namespace)
     if run is None:
         if follow or seconds is not None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from gala import names
-from gala.cli import cluster
+from gala.cli import cluster, hosts
 from gala.cli.dashboard import dashboard
 from gala.cli.experiments import experiment
 from gala.cli.init import init
@@ -97,6 +97,8 @@ def run(
     debug: Annotated[
         bool, typer.Option("--debug", help="Run one learner in this process, for a debugger or a profiler.")
     ] = False,
+    listen: Annotated[bool, typer.Option("--listen", help="Let other machines take part, with gala join.")] = False,
+    address: hosts.Address = "",
     relative_to: Annotated[
         Path | None, typer.Option(help="The file that spec.code.path is relative to, for gala experiment.", hidden=True)
     ] = None,
@@ -105,6 +107,7 @@ def run(
 
     Ctrl-C stops the run cleanly, and a second Ctrl-C kills it. The same command without --force resumes it. While a run
     is active, the same command with another --learners N resizes its ring without restarting the other learners.
+    Under srun, the learners are divided among Slurm's tasks.
     """
     from gala import local
     from gala.pickled import code_file
@@ -123,18 +126,23 @@ def run(
     generated_name = with_generated_name(data) is not data
     source = file if not overrides and file.is_file() else None
     asked = tuple(override.partition("=")[0].strip() for override in assignments)
-    code = local.start(
-        document,
-        output=output,
-        force=force,
-        source=source,
-        asked=asked,
-        generated_name=generated_name,
-        files=code_file.read_beside(data, file),
-        relative_to=relative_to or file,
-        debug=debug,
-    )
+    with hosts.lead_or_join(directory.path, listen=listen, address=address, debug=debug) as listening:
+        code = local.start(
+            document,
+            output=output,
+            force=force,
+            source=source,
+            asked=asked,
+            generated_name=generated_name,
+            files=code_file.read_beside(data, file),
+            relative_to=relative_to or file,
+            debug=debug,
+            listen=listening,
+        )
     raise typer.Exit(code)
+
+
+app.command()(hosts.join)
 
 
 @app.command()

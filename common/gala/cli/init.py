@@ -17,6 +17,8 @@ from gala.errors import MAX_SHOWN_VALUE, UsageError
 DEFAULT_TEMPLATE: Final = "cartpole"
 EXPERIMENT: Final = "experiment"
 """The template of a GalaExperiment. It is kept beside this module, since all examples are GalaRuns."""
+SLURM: Final = "slurm"
+"""The template of a batch file, likewise."""
 _PACKAGE: Final = Path(__file__).parents[1]
 _FOOTER: Final = f"""
 # gala run {names.SPEC_FILE}        trains; Ctrl-C stops after a checkpoint, and the same command resumes
@@ -28,28 +30,34 @@ _FOOTER: Final = f"""
 def init(
     template: Annotated[
         str,
-        typer.Argument(metavar="[TEMPLATE]", help="An example, `custom` for a custom environment, or `experiment`."),
+        typer.Argument(
+            metavar="[TEMPLATE]", help="An example, `custom` for a custom environment, `experiment` or `slurm`."
+        ),
     ] = DEFAULT_TEMPLATE,
     list_templates: Annotated[bool, typer.Option("--list", help="List the templates instead.")] = False,
 ) -> None:
     """Write a commented galarun.yaml into the current folder.
 
-    A template with a custom environment, network or trainer also writes its Python module, and `experiment` writes a
-    sweep as experiment.yaml. No file is overwritten.
+    A template with a custom environment, network or trainer also writes its Python module. `experiment` writes a
+    sweep as experiment.yaml, and `slurm` a batch file as gala.sbatch. No file is overwritten.
     """
-    templates = find_templates() | {EXPERIMENT: Path(__file__).with_name(f"{EXPERIMENT}.yaml")}
+    others = {EXPERIMENT: ("gala experiment", f"{EXPERIMENT}.yaml"), SLURM: ("sbatch", "gala.sbatch")}
+    templates = find_templates() | {name: Path(__file__).with_name(file) for name, (_, file) in others.items()}
     if list_templates:
         width = max(map(len, templates))
         for name, file in templates.items():
-            typer.echo(f"{name:<{width}}  {file.read_text(encoding='utf-8').splitlines()[0].removeprefix('# ')}")
+            title = next(line for line in file.read_text(encoding="utf-8").splitlines() if not line.startswith("#!"))
+            typer.echo(f"{name:<{width}}  {title.removeprefix('# ')}")
         return
     if template not in templates:
         raise UsageError(f"there is no template {template[:MAX_SHOWN_VALUE]!r}; choose one of {', '.join(templates)}")
-    file, is_run = templates[template], template != EXPERIMENT
+    file, is_run = templates[template], template not in others
     files = render_template(file) if is_run else {file.name: file.read_text(encoding="utf-8")}
+    if template == SLURM and not Path(names.SPEC_FILE).exists():
+        files |= render_template(templates[DEFAULT_TEMPLATE])
     _write_new_files(files)
     typer.echo(f"wrote {' and '.join(files)} from the template {template}; gala init --list shows the others\nNext:")
-    typer.echo(f"  gala run {names.SPEC_FILE}" if is_run else f"  gala experiment {file.name}")
+    typer.echo(f"  gala run {names.SPEC_FILE}" if is_run else f"  {' '.join(others[template])}")
 
 
 def find_templates() -> dict[str, Path]:

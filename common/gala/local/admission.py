@@ -10,7 +10,7 @@ from typing import Final
 
 from gala import names
 from gala.early_end import list_limits
-from gala.errors import RunError, SpecError, UsageError
+from gala.errors import FinishedError, RunError, SpecError, UsageError
 from gala.local.process import kill_orphans
 from gala.placement import memory
 from gala.run_folder.changes import (
@@ -55,6 +55,7 @@ def admit(
     grace_seconds: float,
     asked: tuple[str, ...] = (),
     uid: str = "",
+    own_learners: int = names.MAX_LEARNERS,
 ) -> Admission:
     """Decide whether to start or resume a run in a directory whose lock the caller holds.
 
@@ -62,12 +63,13 @@ def admit(
         asked: see `amend`.
         grace_seconds: how long the orphaned workers of a killed launcher may take to exit before they are killed.
         uid: the uid of a new run. Default: a random one.
+        own_learners: the most learners that this machine runs.
 
     Raises: UsageError if the name is taken by a finished run, a different run or a folder that is not a run, if the
         document lowers the total steps, or if its learners cannot fit into the memory.
     """
     name = run.metadata.name
-    _check_processes_fit(run.spec)
+    _check_processes_fit(run.spec.model_copy(update={"learners": min(run.spec.learners, own_learners)}))
     directory.recover_interrupted_move()
     if force and not directory.is_empty():
         if not (directory.path / names.RUN_FILE).exists():
@@ -89,13 +91,13 @@ def admit(
     if record.state == "finished" and directory.early_end(run.spec) is not None:
         limits = list_limits(directory.read_planned_spec().model_dump(mode="json", by_alias=True))
         lifted = ", ".join(spell_override(path, None) for path in limits)
-        raise UsageError(
+        raise FinishedError(
             f"run {name} is finished, since {' or '.join(limits)} has ended it early; its results are in "
             f"{directory.path}; continue training with {lifted} or a higher value, start over with "
             f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
         )
     if record.state == "finished" and run.spec.total_steps <= (steps := _planned_steps(directory)):
-        raise UsageError(
+        raise FinishedError(
             f"run {name} is finished, its results are in {directory.path}; "
             f"continue training with {spell_override(TOTAL_STEPS, Placeholder('N'))}, N above {steps}, start over with "
             f"{spell_switch('force')} (deletes them) or keep both with {_spell_other_name(name)}"
@@ -177,7 +179,8 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
             + (f"; {suggest_pretrained()}" if is_immutable else "")
         )
     _refuse_fewer_steps(name, changes, asked)
-    _check_processes_fit(run.spec)
+    if not directory.read_leader():  # else further learners go to other hosts
+        _check_processes_fit(run.spec)
     _check_accepts_changes(name, directory.read_record())  # again, since the run may have begun to end meanwhile
     try:
         directory.write_run(run)

@@ -141,7 +141,7 @@ def shut_down(session: Session) -> None:
     try:
         until = time.monotonic() + session.options.timeouts.stop
         session.supervisor.stop(time.monotonic())
-        while session.supervisor.pids and time.monotonic() < until and not session.interrupts.is_repeated:
+        while session.supervisor.has_processes and time.monotonic() < until and not session.interrupts.is_repeated:
             session.interrupts.wait(session.options.intervals.tick)
             session.supervisor.poll(time.monotonic())
     finally:

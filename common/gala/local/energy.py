@@ -157,12 +157,15 @@ class EnergyMeter:
     wall_seconds: float = 0.0
     """The run's time in earlier sessions."""
     powercap: Path = POWERCAP
+    has_other_hosts: bool = False
     _accumulators: dict[str, _Accumulator] = field(init=False)
     _prefix: str = field(default="", init=False)
     """The next line's prefix: a newline if a killed launcher left an incomplete line."""
 
     def __post_init__(self) -> None:
         self._accumulators = {"cpu": self._open_cpu(), "gpu": self._open_gpu()}
+        for accumulator in self._accumulators.values() if self.has_other_hosts else ():
+            accumulator.counter, accumulator.missing = None, "the run uses several hosts"
         before, whole = _read_last_line(self.file)
         self._prefix = "" if whole else "\n"
         fresh = 0.0 if self.wall_seconds < NEGLIGIBLE_SECONDS else None

@@ -22,9 +22,11 @@ from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
 from gala.errors import GalaError, RunError, UsageError, describe_io_error, require_training, translate_read_errors
 from gala.formats.notices import MAX_MESSAGE_LENGTH
+from gala.hosts import protocol, slurm
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
+from gala.local.hosts.listener import Listen, Listener
 from gala.local.session_state import CallbackError, Commands, LauncherIntervals, LaunchOptions, Session
 from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
@@ -54,6 +56,7 @@ def start(
     files: Mapping[str, bytes] | None = None,
     relative_to: Path | None = None,
     debug: bool = False,
+    listen: Listen | None = None,
 ) -> int:
     """Train a run to its end, or pass its changes to the launcher that is running it. Return the exit code.
 
@@ -69,6 +72,7 @@ def start(
         files: contents by file name, written to the run directory before any process starts.
         relative_to: the file that `spec.code.path` is relative to. Default: it is relative to the working directory.
         debug: train with one learner in this process; see `gala.local.debug`.
+        listen: lead other hosts, which run all but the first learners; see `gala.local.hosts`.
 
     Raises:
         UsageError: the name is taken, this machine cannot train, the storage refuses the run, or a worker reported
@@ -96,6 +100,10 @@ def start(
         print_line(console, amend(directory, with_defaults_of_plan(directory, run), force=force, asked=asked))
         return 0
     stored, advice, is_ring = None, list_training_advice(run.spec), run.spec.learners > 1
+    listener, own_learners = None, names.MAX_LEARNERS
+    if force and (job := slurm.find_requeued_job()) and job == directory.read_leader().get("job"):
+        print_line(console, f"Slurm has requeued job {job}, so it resumes its run despite {spell_switch('force')}")
+        force = False
     try:
         with _remove_if_unused(directory):
             if run.spec.run_policy.suspend:
@@ -110,9 +118,22 @@ def start(
             if not force and directory.has_results():
                 run = with_defaults_of_plan(directory, run)
             run = shrink(run) if debug else run
+            environment = _merge_environments(packed.environment, environment or {})
+            if listen is not None:
+                listener = Listener(listen, directory, run.spec, relative_to)
+                own_learners = len(listener.blocks.first)
+                environment |= protocol.build_environment(directory.path, run.spec, list(listener.blocks.first))
         uid = "" if stored is None else stored.uid
         with _remove_if_unused(directory):  # a run that has just been restored from its storage stays
-            admission = admit(directory, run, force=force, grace_seconds=timeouts.leave, asked=asked, uid=uid)
+            admission = admit(
+                directory,
+                run,
+                force=force,
+                grace_seconds=timeouts.leave,
+                asked=asked,
+                uid=uid,
+                own_learners=own_learners,
+            )
         launcher = Launcher(
             run=run,
             directory=directory,
@@ -124,7 +145,8 @@ def start(
             intervals=intervals or LauncherIntervals(),
             force=force,
             generated_name=generated_name,
-            environment=_merge_environments(packed.environment, environment or {}),
+            environment=environment,
+            listener=listener,
             on_progress=on_progress,
             next_steps=next_steps,
             files={**(files or {}), **packed.files},
@@ -139,6 +161,8 @@ def start(
     except OSError as error:
         raise RunError(describe_io_error("the launcher", error)) from error
     finally:
+        if listener is not None:
+            listener.socket.close()
         if stored is not None:
             stored.close()
         directory.release()

@@ -52,7 +52,7 @@ class Monitor:
     ) -> RunSnapshot:
         """Poll the workers, report what is new, and return the run's state."""
         learners, statuses = list(supervisor.learners.values()), self.poller.statuses
-        self.poller.poll(learner.plan for learner in learners if learner.process is not None)
+        self.poller.poll(learner.plan for learner in learners if learner.process and learner.process.pid)
         saved_steps = self._directory.saved_steps
         snapshot = status.build_snapshot(
             run, learners, statuses, self.global_steps, ends_at, wall_seconds, note, now, saved_steps

@@ -41,6 +41,8 @@ def prepare(session: Session) -> list[str] | None:
             del environment[names.ENV_RANK], environment[names.ENV_INCARNATION]  # /proc would show them for all forks
             session.fork_server = start_fork_server(environment, choose_directory(environment, session.directory.path))
         warnings = _check_environment(session)
+        if not session.interrupts.received:
+            session.invite_hosts()
     except (SimulatorError, UsageError) as error:
         raise type(error)(f"{error}{_undo_preparation(session, previous)}") from error
     except OSError as error:
@@ -88,11 +90,14 @@ def announce_start(session: Session) -> None:
     size = f"{spec.learners} learners"
     if spec.trainer is None:
         size += f" x {spec.environment.simulators} simulators"
+    place = f"{session.cores} cores" if session.leader is None else f"several hosts, with {session.cores} cores here"
     session.display.log(
         f"{session.run.metadata.name} {verb}: {spec.algorithm} on {spec.environment.id}, {size} on "
-        f"{session.cores} cores, {spec.total_steps:,} steps in total; "
+        f"{place}, {spec.total_steps:,} steps in total; "
         f"output goes to {summaries.format_path(session.directory.path)}"
         + ("" if session.stored is None else f" and {session.stored.uri}")
     )
     if session.options.admission.changes:
         session.display.log("changed: " + describe_changes(session.options.admission.changes))
+    if session.leader is not None:
+        session.leader.announce(spec)

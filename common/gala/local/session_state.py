@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import queue
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from rich.console import Console
 
@@ -21,10 +23,12 @@ from gala.local.admission import Admission
 from gala.local.debug import InProcessWorker, find_rank
 from gala.local.energy import EnergyMeter
 from gala.local.forks import RUN_MODULE, ForkServer
+from gala.local.hosts.listener import Listener
 from gala.local.monitor import Monitor
 from gala.local.process import WorkerProcess
 from gala.local.stored_run import StoredRun
 from gala.local.supervisor import Supervisor
+from gala.pickled.code_file import ENV_CODE_DIRECTORY
 from gala.plan import LearnerPlan
 from gala.processes import trackers
 from gala.processes.gpus import assign_gpu
@@ -36,6 +40,9 @@ from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
 from gala.support.cores import available_cores, threads_per_learner
+
+if TYPE_CHECKING:
+    from gala.local.hosts.leader import Leader
 
 
 class CallbackError(Exception):
@@ -86,6 +93,7 @@ class LaunchOptions:
     next_steps: bool = True
     files: Mapping[str, bytes] = field(default_factory=dict)
     stored: StoredRun | None = None
+    listener: Listener | None = None
     debug: bool = False
     debugs_ring: bool = False
     advice: Sequence[str] = ()
@@ -114,6 +122,9 @@ class Session:
         self.ports = PortReservation()
         self.interrupts = Interrupts()
         self.fork_server: ForkServer | None = None
+        self.leader: Leader | None = None
+        """None on a single machine, and until `invite_hosts`."""
+        self._own_ranks = range(names.MAX_LEARNERS) if options.listener is None else options.listener.blocks.first
         self.display = Display(options.console, line_seconds=options.intervals.line, live=not options.debug)
         self.monitor = Monitor(self.directory, self.display)
         self.supervisor = Supervisor(
@@ -128,6 +139,7 @@ class Session:
             file=self.directory.path / names.ENERGY_FILE,
             gpus=self.run.spec.worker.gpus > 0,
             wall_seconds=self.record.wall_seconds,
+            has_other_hosts=options.listener is not None,
         )
         self.counted_until = time.monotonic()
         self._next_poll = self.next_record = float("-inf")
@@ -138,11 +150,30 @@ class Session:
         self._tracker_lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def close(self) -> None:
-        """End the fork server and the monitor, and free the ports."""
+        """Dismiss the other hosts, end the fork server and the monitor, and free the ports."""
+        if self.leader is not None:
+            self.leader.close(self.record.state)
         if self.fork_server is not None:
             self.fork_server.close()
         self.monitor.close()
         self.ports.close()
+
+    def invite_hosts(self) -> None:
+        """Let other hosts join, if the run takes any. Raises: OSError, UsageError."""
+        if self.options.listener is None:
+            with contextlib.suppress(OSError):
+                self.directory.leader_file.unlink()
+            return
+        from gala.local.hosts.leader import Leader  # it imports aiohttp, which the base install lacks
+
+        self.leader = Leader(
+            self.options.listener,
+            self.directory,
+            files=self.options.files,
+            code_folder=self.options.environment.get(ENV_CODE_DIRECTORY),
+            report=self.display.log,
+            next_incarnation=self._next_incarnation,
+        )
 
     def start_trackers(self) -> None:
         """Start the processes of `spec.tracking`."""
@@ -208,9 +239,15 @@ class Session:
         if not self._is_released:
             record_event(self.directory.path, "failed", str(error))
 
-    def _spawn(self, learner: LearnerPlan) -> GuardedProcess:
+    def _next_incarnation(self) -> int:
         # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.
         self._incarnation = max(self._incarnation + 1, time.time_ns() // 1_000_000)
+        return self._incarnation
+
+    def _spawn(self, learner: LearnerPlan) -> GuardedProcess:
+        if self.leader is not None and learner.rank not in self._own_ranks:
+            return self.leader.spawn(learner.rank)
+        self._next_incarnation()
         environment = self.build_environment(learner.rank)
         environment |= assign_gpu(self.run.spec, learner.rank, complete_environment(self.options.environment))
         log = self.directory.learner(learner.rank) / names.LOG_FILE
@@ -220,7 +257,7 @@ class Session:
 
     def build_environment(self, rank: int) -> dict[str, str]:
         """Return the variables that are added for a rank's worker."""
-        threads = threads_per_learner(self.run.spec.learners, self.cores)
+        threads = threads_per_learner(min(self.run.spec.learners, len(self._own_ranks)), self.cores)
         return {
             **self.options.environment,
             **build_worker_environment(rank, threads, self._incarnation),
@@ -235,6 +272,8 @@ class Session:
         snapshot = self.monitor.observe(self.run, self.supervisor, self.ends_at, self.record.wall_seconds, note, now)
         state = "Stopping" if self.is_stopping else "Finishing" if self.record.is_ending else snapshot.state
         snapshot = replace(snapshot, state=state, evaluation=evaluation)
+        if self.leader is not None:
+            snapshot = self.leader.annotate(snapshot, self.monitor.poller.statuses, self.run.spec)
         self.monitor.publish(snapshot)
         return snapshot
 
@@ -260,7 +299,7 @@ class Session:
 
     def count_wall_clock(self, now: float) -> None:
         """Add the time since the last call to the run's duration, unless the run is idle."""
-        if self.supervisor.pids or self.record.is_ending:
+        if self.supervisor.has_processes or self.record.is_ending:
             self.record.wall_seconds += now - self.counted_until
         self.counted_until = now
 
@@ -283,7 +322,10 @@ class Session:
     def resume_command(self) -> str:
         """The command that resumes the run, for messages."""
         is_same = not (self.options.force or self.options.generated_name or self.was_changed)
-        return summaries.build_resume_command(self.directory, self.run, is_same=is_same)
+        command = summaries.build_resume_command(self.directory, self.run, is_same=is_same)
+        if is_same or (listener := self.options.listener) is None:
+            return command
+        return f"srun {command}" if listener.listen.group else f"{command} --listen"
 
     def restore_replaced_run(self) -> str:
         """Restore the run that --force set aside, if this one never trained. Return a message suffix, or ""."""

@@ -133,7 +133,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
                         other.phase, other.is_done = "given up", True
                     elif self._joined_too_late(other, learner):
                         self.report(f"learner {other.plan.rank} did not join before the run finished; stopping it")
-                        self._terminate(other, now)
+                        self.terminate(other, now)
         elif is_over:
             learner.phase = "finished" if learner.terminated_at is not None else "given up"
             learner.is_done = True
@@ -193,7 +193,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             super()._enforce_timeouts(learner, now)
         elif self._first_finish is not None and now - self._first_finish >= self.timeouts.stragglers:
             self.report(f"learner {learner.plan.rank} is still running after the total steps were reached; stopping it")
-            self._terminate(learner, now)
+            self.terminate(learner, now)
 
 
 def _read_usage_error(rank: int, process: GuardedProcess) -> str:

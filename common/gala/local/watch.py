@@ -6,11 +6,15 @@ import contextlib
 import time
 
 from gala import early_end, names
+from gala.errors import SpecError
+from gala.formats import notices
 from gala.local.debug import InProcessWorker
 from gala.local.reload import LiveDocument
 from gala.local.session_state import CallbackError, Session
 from gala.local.supervisor import Outcome
 from gala.plan import RunPlan, plan
+from gala.spec import parse
+from gala.spec.parsing import loader
 
 
 class WatchLoop:
@@ -22,13 +26,21 @@ class WatchLoop:
         self._epoch = session.options.admission.epoch
         self._next_energy = float("-inf")
         self._is_interrupted = False
+        self._moved_ranks: set[int] = set()
+        """Ranks that have a new host, whose address the plan lacks."""
 
     def run(self) -> Outcome:
         """Start the workers and the trackers, and return when no worker is left. Raises: RunError, OSError."""
         session = self._session
-        session.counted_until = time.monotonic()
         session.write_record("running")
         self._document.write(session.run)
+        while session.leader and session.leader.is_gathering(session.run.spec):
+            session.interrupts.wait(session.options.intervals.tick)
+            session.run = self._document.read_changed(session.run) or session.run
+            session.take_snapshot(time.monotonic())
+            if session.interrupts.received or session.run.spec.run_policy.suspend:
+                return "stopped"
+        session.counted_until = time.monotonic()
         first_plan = self._write_plan()
         if session.stored is not None:
             session.stored.start_mirroring()
@@ -63,6 +75,7 @@ class WatchLoop:
             session.check_deadline(now)
             self._check_early_end()
             self._check_lease(now)
+        self._follow_hosts(now)
         session.supervisor.poll(now)
         outcome = session.supervisor.outcome
         if outcome == "finished" and not session.record.is_ending:
@@ -79,6 +92,37 @@ class WatchLoop:
         if outcome is not None and not (session.suspended and self._wait_or_resume()):
             return outcome
         return None
+
+    def _follow_hosts(self, now: float) -> None:
+        """Give vacant ranks to new hosts, and enlarge the run for one that finds none."""
+        session, learners = self._session, self._session.supervisor.learners
+        if (leader := session.leader) is None:
+            return
+        spec, table = session.run.spec, leader.table
+        failure = leader.update(session.supervisor, session.monitor.poller.statuses, spec, now)
+        if session.is_stopping or session.suspended or any(learner.is_done for learner in learners.values()):
+            return
+        if failure:
+            session.fail(failure, "hosts are missing", now)
+            return
+        self._moved_ranks.update(table.place(spec.learners))
+        with contextlib.suppress(OSError):  # a full disk is reported elsewhere; the next tick retries
+            if self._moved_ranks:
+                new_plan = self._write_plan()
+                for rank in self._moved_ranks & learners.keys():
+                    if learners[rank].process is None:  # its failures may have been those of its former host
+                        del learners[rank]
+                self._moved_ranks.clear()
+                self._apply_plan(new_plan)
+            table.bind_workers()
+            if leader.group is None and (host := table.take_newcomer(spec.learners)) is not None:
+                size = table.blocks.up_to(spec.learners)[-1].stop + len(table.blocks.first)
+                try:
+                    larger = parse(loader.override(session.run.document(), [f"spec.learners={size}"]))
+                except SpecError as error:
+                    session.display.log(f"host {host} only stands by for a lost host: {error}")
+                else:
+                    session.directory.write_run(larger)  # the next tick applies it like a user's edit
 
     def _handle_signals(self, now: float) -> None:
         session = self._session
@@ -167,10 +211,11 @@ class WatchLoop:
         planned = early_end.find_planned_end(session.run.spec)
         ends = (ends_at, session.directory.early_end(session.run.spec), None if planned is None else planned.steps)
         ends_at = min(filter(None, ends), default=None)
-        new_plan = plan(
-            session.run, epoch=self._epoch, uid=session.record.uid, address=session.ports.address, ends_at=ends_at
-        )
+        address = (session.leader or session.ports).address
+        new_plan = plan(session.run, epoch=self._epoch, uid=session.record.uid, address=address, ends_at=ends_at)
         session.directory.write_plan(new_plan)
+        if session.leader is not None:
+            session.leader.publish(new_plan, session.build_environment(0)[notices.VARIABLE])
         session.ends_at = ends_at
         self._epoch += 1
         return new_plan

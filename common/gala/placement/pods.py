@@ -6,7 +6,9 @@ never moves to another pod, because `worker.learnersPerPod` is immutable.
 
 from __future__ import annotations
 
+import os
 import re
+from collections.abc import Sequence
 
 from gala import names
 from gala.algorithms import ALGORITHMS
@@ -32,6 +34,13 @@ def ranks_in_pod(spec: RunSpec, rank: int) -> range:
     """Return the run's ranks in the pod that holds `rank`; empty if the run has been scaled below that pod."""
     first = first_rank(spec, rank)
     return range(first, min(first + pod_capacity(spec), spec.learners))
+
+
+def local_ranks(spec: RunSpec, rank: int) -> Sequence[int]:
+    """Return the ranks, planned or not, that share a pod or a host with `rank`, for the process of that rank."""
+    if listed := os.environ.get(names.ENV_HOST_RANKS):
+        return [int(each) for each in listed.split(",")]
+    return range(first_rank(spec, rank), first_rank(spec, rank) + pod_capacity(spec))
 
 
 def gossip_port(spec: RunSpec, rank: int) -> int:

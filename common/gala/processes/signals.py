@@ -13,12 +13,14 @@ from typing import Any, Final
 
 _HANGUP: Final = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows has none
 STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, *_HANGUP)
+WARNING_SIGNALS: Final = (signal.SIGUSR1,) if hasattr(signal, "SIGUSR1") else ()
+"""A scheduler's warning of the time limit, which SIGTERM may follow."""
 DUPLICATE_SECONDS: Final = 0.5
 """A signal repeated within this time counts once: timeout(1) signals both its child and their process group."""
 
 
 class Interrupts:
-    """A context manager that collects SIGINT, SIGTERM and SIGHUP.
+    """A context manager that collects SIGINT, SIGTERM, SIGHUP and, unless the program handles it, SIGUSR1.
 
     Only the main thread can handle signals. On any other, nothing is collected and `wait` only sleeps.
     """
@@ -39,7 +41,7 @@ class Interrupts:
     def is_repeated(self) -> bool:
         """Whether the user has asked to stop more than once."""
         # A closing terminal may add a SIGHUP to the user's signal, which is not a second request.
-        return sum(number not in _HANGUP for number in self.received) >= 2
+        return sum(number not in (*_HANGUP, *WARNING_SIGNALS) for number in self.received) >= 2
 
     def __enter__(self) -> Interrupts:
         self._reader, self._writer = socket.socketpair()  # Windows cannot wait for a pipe
@@ -49,7 +51,7 @@ class Interrupts:
         # The interpreter's C handler writes to this socket. Waking through a lock (threading.Event) can deadlock if the
         # signal arrives while the main thread holds it.
         self._previous_wakeup = signal.set_wakeup_fd(self._writer.fileno())
-        for number in STOP_SIGNALS:
+        for number in (*STOP_SIGNALS, *(it for it in WARNING_SIGNALS if signal.getsignal(it) == signal.SIG_DFL)):
             if number in _HANGUP and signal.getsignal(number) == signal.SIG_IGN:
                 continue  # nohup
             self._previous[number] = signal.signal(number, self._receive)

@@ -105,7 +105,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         self._stopping = True
         for learner in self.learners.values():
             if learner.process is not None:
-                self._terminate(learner, now)
+                self.terminate(learner, now)
             elif learner.phase == "backing off":
                 learner.phase = "stopped"
 
@@ -118,8 +118,13 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
 
     @property
     def pids(self) -> list[int]:
-        """The process ids of the running workers."""
-        return [learner.process.pid for learner in self.learners.values() if learner.process is not None]
+        """The process ids of the running workers on this machine."""
+        return [learner.process.pid for learner in self.learners.values() if learner.process and learner.process.pid]
+
+    @property
+    def has_processes(self) -> bool:
+        """Whether a worker is running, on any host."""
+        return any(learner.process is not None for learner in self.learners.values())
 
     @property
     def is_active(self) -> bool:
@@ -190,9 +195,10 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
                 learner.process.kill()
                 learner.terminated_at = now
         elif learner.phase == "leaving" and now - learner.leaving_since >= self.timeouts.leave:
-            self._terminate(learner, now)
+            self.terminate(learner, now)
 
-    def _terminate(self, learner: _Learner, now: float) -> None:
+    def terminate(self, learner: _Learner, now: float) -> None:
+        """Ask one worker to write a checkpoint and exit."""
         if learner.process is not None and learner.terminated_at is None:
             learner.process.terminate()
             learner.terminated_at = now

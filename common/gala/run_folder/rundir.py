@@ -12,8 +12,11 @@ import errno
 import json
 import os
 import shutil
+import socket
 import sys
+import time
 import uuid
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Final, Literal
@@ -35,6 +38,8 @@ _MOVING: Final = f"{_REPLACED}.moving"
 _DISCARDED: Final = f"{_REPLACED}.forgotten"
 """That folder's name while it is being deleted."""
 _SNAPSHOT: Final = ".snapshot"
+_LIVE_SECONDS: Final = 90.0
+"""The age up to which a snapshot shows a launcher on another machine. NFS may cache a file's time for 60 s."""
 MAX_RECORD_BYTES: Final = 1 << 19
 """An upper bound on a line of metrics.jsonl, even for a hub with edges to and from 1,023 other learners."""
 MAX_PID: Final = 2**22
@@ -127,6 +132,15 @@ class RunDirectory:
         """The state that an active launcher publishes; see `gala.run_folder.snapshot`."""
         return self.path / _SNAPSHOT
 
+    @property
+    def leader_file(self) -> Path:
+        """The `host`, `port` and Slurm `job` of the last launcher, if it led other hosts."""
+        return self.path / names.HOSTS_DIRECTORY / "leader.json"
+
+    def read_leader(self) -> Mapping[str, Any]:
+        """Read `leader_file`; empty if there is none."""
+        return safe_json.json_file(self.leader_file)
+
     def learner(self, rank: int) -> Path:
         return self.path / names.learner_directory(rank)
 
@@ -168,7 +182,11 @@ class RunDirectory:
         """Return whether a launcher holds the lock, without keeping it or creating anything."""
         try:
             with (self.path / names.LOCK_FILE).open("rb") as lock:
-                return not locks.try_lock(lock, shared=True)
+                if not locks.try_lock(lock, shared=True):
+                    return True
+            # A login node may not see the locks of a compute node.
+            is_elsewhere = safe_json.text(self.read_leader(), "host") not in ("", socket.gethostname())
+            return is_elsewhere and abs(time.time() - self.snapshot_file.stat().st_mtime) < _LIVE_SECONDS
         except OSError:
             return False
 

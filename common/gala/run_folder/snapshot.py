@@ -8,15 +8,17 @@ import functools
 import json
 import time
 import zlib
+from pathlib import Path
 from typing import BinaryIO, Final
 
 from pydantic import TypeAdapter
 
+from gala.display import remarks, table
 from gala.display.table import LearnerRow, RunSnapshot, describe_topology, format_duration
 from gala.formats.run_events import RunEvent, read_events
 from gala.formats.worker_status import SUCCESS_RATE, WorkerStatus
 from gala.report import facts
-from gala.report.read import LearnerRecords, Run, get_number
+from gala.report.read import LearnerRecords, Run, get_number, read_latest
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.summaries import describe_missing_score
 from gala.support.safe_json import number, text
@@ -93,6 +95,18 @@ def read_snapshot(run: Run) -> RunSnapshot:
         warnings=list(filter(None, [describe_missing_score(run.card) if state != "Running" else ""])),
         notices=facts.get_notices(run),
     )
+
+
+def format_status(folder: Path) -> str:
+    """Return the output of `gala status` for a run folder. Raises: UsageError if it is none."""
+    snapshot = read_snapshot(read_latest(folder))
+    rows = [("LEARNER", "HOST", "STATE", "STEPS", "RETURN", "RESTARTS", "")]
+    for row in snapshot.learners:
+        figures = table.format_count(row.steps), table.format_score(row.mean_return), str(row.restarts)
+        rows.append((str(row.rank), row.node or "-", row.state, *figures, row.detail))
+    lines = [f"{snapshot.name}: {snapshot.state}", table.format_progress_line(snapshot), snapshot.note]
+    lines += [*table.format_columns(rows), *(f"warning: {each}" for each in snapshot.warnings)]
+    return "\n".join(filter(None, [*lines, *map(remarks.format_notice, snapshot.notices)]))
 
 
 def _build_row(learner: LearnerRecords, run_state: str, events: list[RunEvent]) -> LearnerRow:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from certificates import NAME, Authority, mount
 from gala import names
 from gala.errors import GalaError
-from gala_operator.credentials import make_certificate
+from gala.support.certificates import make_certificate
 from gala_worker.transport import framing
 from gala_worker.transport.grpc import tls as mutual_tls
 from gala_worker.transport.grpc import transport

@@ -122,7 +122,7 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
         learner = self.learners[rank]
         if learner.process is not None:
             learner.is_stop_requested = True
-            self._terminate(learner, now)
+            self.terminate(learner, now)
         elif learner.phase != "given up":
             learner.phase = "stopped"
 
@@ -140,7 +140,7 @@ class PodSupervisor(ProcessSupervisor[PodLearner]):
         if learner.health.failing_seconds >= limit and learner.terminated_at is None:
             learner.hang = f"failed its health check for {limit:.0f} s ({health_error})"
             self.report(f"learner {learner.plan.rank} {learner.hang}; stopping it")
-            self._terminate(learner, now)
+            self.terminate(learner, now)
 
     def describe(self) -> list[LearnerState]:
         """Return the planned ranks' entries in /status, in order."""

@@ -24,12 +24,18 @@ class Access:
     """The run's token; None if the routes of learners and of the results pod are open."""
     operator_file: Path | None = None
     """The digest of the operator's token for this pod; None if the supervisor obeys everyone."""
+    is_closed: bool = False
+    """Whether nobody is admitted. On a host of `gala run`, other users may share the machine, and none needs to be."""
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> Access:
         """Read the `GALA_*` variables."""
         token, operator = environment.get(names.ENV_TOKEN_FILE), environment.get(names.ENV_OPERATOR_FILE)
-        return cls(token_file=Path(token) if token else None, operator_file=Path(operator) if operator else None)
+        return cls(
+            token_file=Path(token) if token else None,
+            operator_file=Path(operator) if operator else None,
+            is_closed=names.ENV_HOST_RANKS in environment,
+        )
 
     def headers(self) -> dict[str, str]:
         """Return the headers for a request to another pod of the run."""
@@ -41,6 +47,8 @@ class Access:
 
     def admits(self, headers: Mapping[str, str], *, client: str, server: str) -> bool:
         """Return whether a learner or the results pod serves a request. The addresses are its connection's IPs."""
+        if self.is_closed:
+            return False
         if self.token_file is None or _is_port_forward(headers, client, server):
             return True
         token = _read(self.token_file)

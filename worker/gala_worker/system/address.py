@@ -17,21 +17,17 @@ def split(address: str) -> tuple[str, int]:
 
 
 def listening_hosts(host: str) -> tuple[str, ...]:
-    """Return the hosts to bind to: `host` if it is an IP address or localhost, else all interfaces.
+    """Return the hosts to bind to: `host` if it is a loopback address, else all interfaces.
 
-    A learner does not bind to its DNS name, because the name may not resolve yet when it starts.
+    A DNS name may not resolve yet when a learner starts, and behind a NAT its IP is on no interface.
     """
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        if host == "localhost":
-            return (host,)
-        return (ANY_IPV4, ANY_IPV6) if has_ipv6() else (ANY_IPV4,)
-    return (host,)
+    if is_loopback(host):
+        return (host,)
+    return (ANY_IPV4, ANY_IPV6) if has_ipv6() else (ANY_IPV4,)
 
 
 def listening_address(address: str) -> str:
-    """Return the address to listen on for a plan's `host:port`: all interfaces if the host is a DNS name."""
+    """Return the address to listen on for a plan's `host:port`: all interfaces unless it is loopback."""
     host, port = split(address)
     hosts = listening_hosts(host)
     if hosts == (host,):

@@ -28,6 +28,7 @@ from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 from gala import names
 from gala.errors import SimulatorError, describe_exception
 from gala.formats.conventions import UNWRAPPED
+from gala.names import ENV_POD_SIMULATORS
 from gala.placement import pods
 from gala.plan import evaluation_index, training_index
 from gala.spec import Environment, RunSpec
@@ -61,8 +62,6 @@ TOTAL_CLOSE_SECONDS: Final = 20.0
 MODE_KEY: Final = "vectorization_mode"
 DENSE_INDEX: Final = "dense_simulator_index"
 LOCAL_INDEX: Final = "local_simulator_index"
-POD_VARIABLE: Final = "GALA_POD_SIMULATORS"
-"""The training's simulators in a full pod. It is a variable so that every child process has it."""
 MAX_SOCKET_FOLDER: Final = 70
 """A socket's path has at most 103 bytes on macOS and 107 on Linux, and multiprocessing appends 32."""
 
@@ -182,7 +181,7 @@ def takes_dense_index(environment: Environment) -> bool:
 
 def with_task(spec: RunSpec, dense: int) -> RunSpec:
     """Return the spec with the kwargs and the seed of the simulator with this dense index, as far as it takes them."""
-    reserved, size = dense - spec.learners * spec.environment.simulators, int(os.environ.get(POD_VARIABLE, 0))
+    reserved, size = dense - spec.learners * spec.environment.simulators, int(os.environ.get(ENV_POD_SIMULATORS, 0))
     indices = {DENSE_INDEX: dense, LOCAL_INDEX: size + reserved if size and reserved >= 0 else _to_local_index(dense)}
     offered = list_offered(spec.environment)
     environment = spec.environment.with_kwargs(**{key: indices[key] for key in offered & indices.keys()})
@@ -194,11 +193,11 @@ def with_task(spec: RunSpec, dense: int) -> RunSpec:
 
 def count_within_pod(spec: RunSpec) -> None:
     """Let `LOCAL_INDEX` begin anew in each pod, for this process and its later children."""
-    os.environ[POD_VARIABLE] = str(pods.pod_capacity(spec) * spec.environment.simulators)
+    os.environ[ENV_POD_SIMULATORS] = str(pods.pod_capacity(spec) * spec.environment.simulators)
 
 
 def _to_local_index(dense: int) -> int:
-    return dense % int(os.environ.get(POD_VARIABLE, sys.maxsize))
+    return dense % int(os.environ.get(ENV_POD_SIMULATORS, sys.maxsize))
 
 
 def list_indices(environment: Environment) -> set[str]:

@@ -1,0 +1,109 @@
+"""Copies the changes of a learner's folder between a host and the leader, as a tar.
+
+The tar has the changed files, of growing files only the new end, and `_CHANGES`. Applying it twice does no harm.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import shutil
+import sys
+import tarfile
+import tempfile
+from collections.abc import Mapping
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+
+from gala import names
+from gala.storage.format import layout
+from gala.support import atomic, tar
+
+_CHANGES: Final = ".changes.json"
+
+
+class Version(NamedTuple):
+    """The state of a file on this machine, as far as the other side has it."""
+
+    size: int
+    modified_ns: int
+
+
+def list_files(folder: Path) -> dict[str, Version]:
+    """Return a folder's files by relative path, without the hidden ones, which are temporary."""
+    found = {}
+    for parent, _, files in os.walk(folder):
+        for path in (Path(parent, name) for name in files):
+            with contextlib.suppress(FileNotFoundError):
+                if layout.is_run_file(name := path.relative_to(folder).as_posix()) and path.is_file():
+                    status = path.stat()
+                    found[name] = Version(status.st_size, status.st_mtime_ns)
+    return found
+
+
+def pack(folder: Path, known: Mapping[str, Version], target: IO[bytes]) -> dict[str, Version]:
+    """Write the changes since `known` to `target`, rewind it, and return the next `known`.
+
+    Raises: OSError, also if a file is removed meanwhile.
+    """
+    files, offsets = list_files(folder), {}
+    with tarfile.open(fileobj=target, mode="w") as archive:
+        for name in [name for name in files if files[name] != known.get(name)]:
+            with (folder / name).open("rb") as file:
+                size = os.fstat(file.fileno()).st_size
+                start = known[name].size if name in known and _only_grows(name) and known[name].size <= size else 0
+                if name == names.METRICS_FILE:  # a learner that starts cuts an unfinished line off
+                    file.seek(start)
+                    size = start + sum(len(line) for line in file if line.endswith(b"\n"))
+                member = tarfile.TarInfo(name)
+                member.size, offsets[name], files[name] = size - start, start, files[name]._replace(size=size)
+                file.seek(start)
+                archive.addfile(member, file)
+        changes = json.dumps({"offsets": offsets, "files": list(files)}).encode()
+        member = tarfile.TarInfo(_CHANGES)
+        member.size = len(changes)
+        archive.addfile(member, io.BytesIO(changes))
+    target.seek(0)
+    return files
+
+
+def apply(source: IO[bytes], folder: Path, *, keep_checkpoints: bool = False) -> list[str]:
+    """Apply the result of `pack` to `folder`, and return the paths that have arrived.
+
+    A checkpoint appears whole or not at all. With `keep_checkpoints`, those that the other side lacks stay.
+
+    Raises: OSError, ArchiveError.
+    """
+    source.seek(0)
+    folder.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix=".", dir=folder) as temporary:
+        staged = Path(temporary)
+        tar.extract(source, staged, max_bytes=sys.maxsize, max_files=sys.maxsize)
+        changes, received = json.loads((staged / _CHANGES).read_bytes()), sorted(list_files(staged))
+        for name in received:
+            with (staged / name).open("rb") as file:
+                if not _only_grows(name):
+                    os.fsync(file.fileno())  # before an older checkpoint is removed
+        for name in dict.fromkeys(layout.checkpoint_of(name) or name for name in received):
+            atomic.make_folder((folder / name).parent)
+            if offset := changes["offsets"].get(name):
+                (folder / name).touch()
+                with (folder / name).open("r+b") as whole, (staged / name).open("rb") as end:
+                    whole.seek(min(offset, os.fstat(whole.fileno()).st_size))
+                    shutil.copyfileobj(end, whole)
+                    whole.truncate()
+            else:
+                shutil.rmtree(folder / name, ignore_errors=True)  # a checkpoint of the same step
+                (staged / name).replace(folder / name)
+    # Only superseded checkpoints are removed: a cleaner of temporary files on a host must not cost the leader any.
+    if not keep_checkpoints and (current := set(filter(None, map(layout.checkpoint_of, changes["files"])))):
+        for checkpoint in set(filter(None, map(layout.checkpoint_of, list_files(folder)))) - current:
+            shutil.rmtree(folder / checkpoint, ignore_errors=True)
+    return received
+
+
+def _only_grows(name: str) -> bool:
+    """Return whether GALA appends to this file. A user's own log may be rewritten, so it travels whole."""
+    return name in (names.METRICS_FILE, names.LOG_FILE) or ".tfevents." in name

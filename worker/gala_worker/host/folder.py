@@ -1,0 +1,61 @@
+"""A learner's folder on a host: fetched from the leader before the learner starts, and sent back as it changes."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import logging
+import tempfile
+from pathlib import Path
+
+from gala.hosts import transfer
+from gala.storage.format import layout
+from gala_worker.host.client import STALL_SECONDS, LeaderClient
+
+log = logging.getLogger(__name__)
+
+
+class LearnerFolder:
+    """The folder of one process. Both methods return whether they succeeded, and may raise GoneError."""
+
+    def __init__(self, client: LeaderClient, path: Path, rank: int, incarnation: int) -> None:
+        self._client, self._path, self._route = client, path, f"/learners/{rank}/{incarnation}"
+        self._known: dict[str, transfer.Version] = {}
+        self._error = ""
+
+    async def download(self) -> bool:
+        """Replace the files with the leader's. Own checkpoints stay: after the leader's loss they are the newest.
+
+        Raises: OSError if the disk is full.
+        """
+        with tempfile.TemporaryFile() as file:
+            try:
+                await self._client.request("GET", self._route, None, file, STALL_SECONDS)
+            except ConnectionError as error:
+                return self._report(error)
+            received = await asyncio.to_thread(transfer.apply, file, self._path, keep_checkpoints=True)
+        for name, version in transfer.list_files(self._path).items():
+            if name in received:
+                self._known[name] = version
+            elif not layout.checkpoint_of(name):
+                (self._path / name).unlink()
+        return True
+
+    async def upload(self) -> bool:
+        """Send what has changed."""
+        try:
+            with tempfile.TemporaryFile() as file:
+                if (files := await asyncio.to_thread(transfer.pack, self._path, self._known, file)) != self._known:
+                    await self._client.request("PUT", self._route, file, io.BytesIO(), STALL_SECONDS)
+        except FileNotFoundError:  # an old checkpoint
+            return False
+        except OSError as error:
+            return self._report(error)
+        self._known, self._error = files, ""
+        return True
+
+    def _report(self, error: OSError) -> bool:
+        if not self._error:
+            log.warning("the transfer of %s is retried: %s", self._path.name, error)
+        self._error = repr(error)
+        return False
