@@ -54,7 +54,7 @@ def test_a_run_resumes_after_the_warning_and_a_requeue_on_other_nodes_and_outliv
     assert slurm.read_output(1).count("stopped at") == 2
     assert not list(run.directory.path.glob("learner-*/crashes.log"))
     for rank in range(3):
-        assert (run.directory.learner(rank) / "metrics.jsonl").read_text().count('"stopped"') == 2
+        assert (run.directory.learner(rank) / "metrics.jsonl").read_text().count('"event": "stopped"') == 2
 
     slurm.hosts.set_link("node2", is_up=False)
     assert slurm.hosts.kill("node2") > 3

@@ -23,7 +23,7 @@ from pathlib import Path
 import torch
 from torch import Tensor
 
-from gala.errors import CheckpointError, SimulatorError
+from gala.errors import CheckpointError, SimulatorError, SupersededError
 from gala.formats import notices, worker_status
 from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
 from gala.plan import RunPlan
@@ -66,6 +66,8 @@ TICK_SECONDS = 1.0
 """Interval at which the plan file is polled and /status is refreshed."""
 RECORD_SECONDS = 5.0
 """Longest interval between `train` records in metrics.jsonl, unless updates are slower."""
+SIGNAL_SECONDS = 0.1
+"""The time by which a signal to all processes may reach the simulators before the learner."""
 MEASURE_EVERY_UPDATES = 20
 """Interval at which the update norm is measured; measuring costs a pass over the parameters."""
 
@@ -176,7 +178,7 @@ class Learner:
                 self._start_training(training, generator_state)
             except RolloutInterrupted:  # during the simulators' first reset
                 return False
-            with suppress(RolloutInterrupted), self._marking_refusals():
+            with suppress(RolloutInterrupted), self._marking_refusals(), self._ending_with_simulators():
                 self._train()
             self._algorithm.refresh_progress()  # the run may have reached its total steps during a stopped rollout
             self._finish()
@@ -196,6 +198,19 @@ class Learner:
             if self._counters.updates > 1 or REFUSAL in str(error):
                 raise
             raise SimulatorError(f"{error}{REFUSAL}") from error
+
+    @contextmanager
+    def _ending_with_simulators(self) -> Iterator[None]:
+        """Treat an error after a stop signal as that stop. Slurm and systemd signal the simulators' processes too."""
+        try:
+            yield
+        except (RolloutInterrupted, SupersededError):
+            raise
+        except Exception:
+            time.sleep(SIGNAL_SECONDS)
+            if not self._stop.is_set():
+                raise
+            log.info("an error followed the stop signal", exc_info=True)
 
     def _open_and_restore(self, training: ExitStack) -> Tensor | None:
         """Accept connections from other ranks, and restore the most advanced state; without any, initialise.

@@ -255,6 +255,12 @@ def test_a_non_finite_reward_skips_one_update_and_is_found(plain):
     assert not learner.roll().is_skipped
 
 
+def test_parameters_may_be_replaced_before_the_first_optimiser_step():
+    learner = Roller()
+    learner.on_exchange = lambda: learner.exchanges == 1
+    assert not learner.roll().is_skipped
+
+
 def test_parameters_that_replace_the_learners_start_with_an_empty_window():
     learner, sizes = Roller(), []
     learner.simulators.end_rate = 0.0

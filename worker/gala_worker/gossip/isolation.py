@@ -6,7 +6,7 @@ import logging
 from collections.abc import Collection
 from typing import Any
 
-from gala.plan import RunPlan
+from gala.plan import NO_ADDRESS, RunPlan
 
 log = logging.getLogger(__name__)
 
@@ -22,7 +22,8 @@ class Isolation:
 
     def log_unreachable(self, ranks: Collection[int], plan: RunPlan) -> None:
         """Log the first of the ranks that are newly unreachable. Only a launcher knows whether they run."""
-        if new := [rank for rank in ranks if rank not in self._unreachable and rank in plan.ranks]:
+        ranks = [rank for rank in ranks if rank in plan.ranks and plan.learner(rank).address != NO_ADDRESS]
+        if new := [rank for rank in ranks if rank not in self._unreachable]:
             address = plan.learner(new[0]).address.gossip
             log.warning("cannot reach learner %d at %s; if it is running, the ring may be split", new[0], address)
         self._unreachable = ranks

@@ -28,7 +28,7 @@ from torch import Tensor
 from gala import names
 from gala.formats.mode import Mode
 from gala.placement import pods
-from gala.plan import RunPlan
+from gala.plan import NO_ADDRESS, RunPlan
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers, ParameterSnapshot, ReceivedMessage
@@ -88,13 +88,13 @@ class GossipPeer:
 
         is_local_run = transport.is_this_machine(plan.learner(rank).address.gossip)
         is_local_run &= os.environ.get(names.ENV_SHARED_MEMORY) != "0"
-        first, capacity = pods.first_rank(plan.spec, rank), pods.pod_capacity(plan.spec)
+        local_ranks = pods.local_ranks(plan.spec, rank)
         buffers = Buffers(
             num_elements,
             precision,
             pinned=pinned,
-            shared=is_local_run or capacity > 1,
-            local_ranks=None if is_local_run else range(first, first + capacity),
+            shared=is_local_run or len(local_ranks) > 1,
+            local_ranks=None if is_local_run else local_ranks,
         )
         self._pool = buffers.pool
         self._neighbours = Neighbourhood(
@@ -180,7 +180,8 @@ class GossipPeer:
         order = dict.fromkeys(
             (*learner.in_peers, *learner.out_peers, *sorted(plan.ranks, key=lambda peer: abs(peer - rank)))
         )
-        others = [peer for peer in order if peer != rank]
+        pending = {each.rank for each in plan.learners if each.address == NO_ADDRESS}
+        others = [peer for peer in order if peer != rank and peer not in pending]
         near, first = others[: MAX_STATE_CANDIDATES - FIRST_RANKS], sorted(others)[:FIRST_RANKS]
         candidates = list(dict.fromkeys((*near, *first))) if source is None else {source} & set(others)
         request = StateRequest(plan.run_uid, rank, self._identity.schema_hash, self._identity.incarnation)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 import math
+import os
 from dataclasses import replace
 
 import gymnasium
 import torch
 
+from gala import names
 from gala.placement import memory, pods
 from gala.plan import RunPlan
 from gala.support.cgroups import find_memory_limit
@@ -63,4 +65,5 @@ class MemoryCheck:
             needs, place = memory.estimate_machine(spec, [] if is_on_gpu else alike, sizes), "this machine"
         else:
             needs, place = [memory.estimate_messages(spec, sizes), *([] if is_on_gpu else tensors)], "this pod"
+            place = "this machine" if names.ENV_HOST_RANKS in os.environ else place
         return [*warnings, memory.check_fit(needs, find_memory_limit(), place)]

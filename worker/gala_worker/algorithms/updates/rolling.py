@@ -214,8 +214,8 @@ class RollingUpdate:
         """Compute the advantages of the views, and draw the following minibatches from them."""
         hyper, self._unearned_steps = self._hyper, 0.0
         if self._is_spoiled:
-            assert self._loaded is not None
-            self._collector.set_last(self._loaded.rollout)  # which holds any bad data
+            if self._loaded is not None:  # parameters may be replaced during the very first segment
+                self._collector.set_last(self._loaded.rollout)  # which holds any bad data
             self._window.clear()
             self._is_spoiled = False
         elif contents is not None:
