@@ -114,7 +114,8 @@ class GossipPeer:
         )
         self.relay = Relay(self._neighbours, self._forward)
         self._budget = ByteBudget(transport.now)
-        self._default_bytes_per_second = math.inf if is_local_run else DEFAULT_BYTES_PER_SECOND
+        is_free = is_local_run or names.ENV_HOST_RANKS in os.environ  # the default is for clouds, which bill traffic
+        self._default_bytes_per_second = math.inf if is_free else DEFAULT_BYTES_PER_SECOND
         self._distance = Distance(0.0, 0.0)
         self._mixes = self._skips = self._offers = self._withheld_offers = 0
         self._seconds = self._waited_seconds = 0.0
