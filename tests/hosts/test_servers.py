@@ -108,3 +108,14 @@ def test_synchronous_ppo_trains_with_two_learners_on_the_leader(hosts, start):
     assert (start("node1", "gala join node0").wait(), leader.wait()) == (0, 0)
     assert run.read_card()["evaluation"]["greedy"]["meanReturn"] == 8
     wait_for_output(hosts, "node0", "without TLS or the token")
+
+
+def test_a_host_behind_a_nat_takes_part_under_its_outer_address(hosts, start):
+    run = HostedRun(hosts.folder / "node0", learners=3)
+    hosts.run("node0", "ip route add 10.77.1.2 via 10.77.0.2")
+    rules = "add table ip t; add chain ip t in { type nat hook prerouting priority -100; }; add rule ip t in"
+    hosts.run("node1", f"nft '{rules} ip daddr 10.77.1.2 dnat to 10.77.0.2'")
+    start("node0", "gala run --listen")
+    start("node1", "gala join node0 --address 10.77.1.2:9000")
+    eventually(lambda: list(run.wait_for("training", "training", "pending").learners[0].out_peers) == [1], pause=0.2)
+    assert run.directory.read_plan().learner(1).address.gossip == "10.77.1.2:9000"

@@ -154,9 +154,10 @@ def status(
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
-    """List the runs in a cluster, or show one in detail. RUN may also be a folder, such as runs/NAME.
+    """List the runs in a cluster, or show one in detail.
 
-    With --follow, wait until the run ends and exit with the same codes as submit.
+    With --follow, wait until the run ends and exit with the same codes as submit. RUN may also be a run's folder,
+    such as runs/NAME.
     """
     from gala.remote import view
     from gala.remote.availability import check_availability

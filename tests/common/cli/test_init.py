@@ -54,6 +54,6 @@ def test_an_unknown_template_is_refused_with_the_known_ones():
 
 def test_the_list_names_every_example_and_writes_nothing(capsys, tmp_path):
     init(list_templates=True)
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == [*EXAMPLES, "experiment"]
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == [*EXAMPLES, "experiment", "slurm"]
     assert list(find_templates()) == EXAMPLES
     assert list(tmp_path.iterdir()) == []
