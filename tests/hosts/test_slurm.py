@@ -67,9 +67,10 @@ def test_a_run_resumes_after_the_warning_and_a_requeue_on_other_nodes_and_outliv
     assert "host node2 (task 1) at 10.77.0.3 is lost" in slurm.read_output(1)
 
 
-def test_tasks_that_name_their_own_runs_train_alone(slurm):
-    HostedRun(slurm.home, learners=1, totalSteps=200)
-    slurm.run("srun --nodes=2 sh -c 'gala run galarun.yaml --name seed-$SLURM_PROCID'")
-    for task in range(2):
-        assert json.loads((slurm.home / f"runs/seed-{task}/run.json").read_text())["state"] == "finished"
-        assert f"on node{task}" in (slurm.home / f"runs/seed-{task}/learner-0/log.txt").read_text()
+def test_two_tasks_of_one_node_train_together_on_fixed_ports_and_then_alone(slurm):
+    run = HostedRun(slurm.home, learners=2, algorithm="PPO", totalSteps=200)
+    script = "gala run --address :9000; gala run --learners 1 --output own-$SLURM_PROCID"
+    assert "did not appear" not in slurm.run(f"srun --nodes=1 --ntasks=2 sh -ec '{script}'")
+    assert [each.address.gossip[-5:] for each in run.directory.read_plan().learners] == [":9001", ":9002"]
+    for output in ("runs", "own-0", "own-1"):
+        assert json.loads((slurm.home / output / "ring/run.json").read_text())["state"] == "finished"

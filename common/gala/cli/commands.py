@@ -126,7 +126,7 @@ def run(
     generated_name = with_generated_name(data) is not data
     source = file if not overrides and file.is_file() else None
     asked = tuple(override.partition("=")[0].strip() for override in assignments)
-    with hosts.lead_or_join(directory.path, listen=listen, address=address, debug=debug) as listening:
+    with hosts.lead_or_join(document, directory.path, listen=listen, address=address, debug=debug) as listening:
         code = local.start(
             document,
             output=output,

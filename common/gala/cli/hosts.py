@@ -17,6 +17,7 @@ from gala.errors import FinishedError, UsageError, require_training
 
 if TYPE_CHECKING:
     from gala.local.hosts.listener import Listen
+    from gala.spec import GalaRun
 
 Address = Annotated[
     str,
@@ -46,15 +47,16 @@ def join(
     if not (token := os.environ.get(names.ENV_JOIN_TOKEN)):
         is_typed = sys.stdin.isatty()
         # Only ASCII counts, so that an editor's byte order mark or UTF-16 does no harm.
-        token = getpass.getpass("token: ") if is_typed else sys.stdin.buffer.readline(1000).decode("ascii", "ignore")
+        token = getpass.getpass("token: ") if is_typed else sys.stdin.buffer.read(1000).decode("ascii", "ignore")
     _become_host([format_address(host or "localhost", port or DEFAULT_PORT)], token, f"--address={address}")
 
 
 @contextlib.contextmanager
-def lead_or_join(run_dir: Path, *, listen: bool, address: str, debug: bool) -> Iterator[Listen | None]:
+def lead_or_join(run: GalaRun, run_dir: Path, *, listen: bool, address: str, debug: bool) -> Iterator[Listen | None]:
     """Yield how this `gala run` takes other hosts, if it does. A task of Slurm that does not lead never returns."""
     from gala.hosts import slurm
     from gala.local.hosts.listener import Listen
+    from gala.local.hosts.table import Blocks
     from gala.processes.ports import parse_address
 
     host, port = parse_address(address, "--address")
@@ -62,16 +64,17 @@ def lead_or_join(run_dir: Path, *, listen: bool, address: str, debug: bool) -> I
         raise UsageError("--debug runs one learner in this process, so it takes no --listen")
     if address and not (listen or "SLURM_JOB_ID" in os.environ):
         raise UsageError("--address is for other hosts; add --listen")
-    group = None if debug else slurm.meet(run_dir.parent, run_dir.name, typer.echo)
+    group = None if debug else slurm.meet(run_dir, run.model_dump_json(), typer.echo)
     if group is not None and not group.is_leader:
         if (invitation := group.wait_for_invitation()) is None:
             raise typer.Exit  # the leader says why
-        _become_host(*invitation, "--slurm", f"--address=:{port + 1}" if port else "--address=")
-    team = group if group is not None and len(group.names) > 1 else None
+        per_task = len(Blocks(run.spec.learners, len(group.names)).first)
+        first_port = port + 1 + int(os.environ.get("SLURM_LOCALID", 0)) * per_task
+        _become_host(*invitation, "--slurm", f"--address=:{first_port}" if port else "--address=")
     try:
-        yield Listen(host=host, port=port, group=team) if team or listen else None
+        yield Listen(host=host, port=port, group=group) if group or listen else None
     except FinishedError as error:
-        if not (team or slurm.find_requeued_job()):
+        if not (group or slurm.find_requeued_job()):
             raise
         typer.echo(error)  # a chain of jobs may be longer than its run
         raise typer.Exit from error

@@ -1,15 +1,17 @@
 """The meeting of the tasks of one `srun`, through a private folder beside the run folders.
 
-    runs/.slurm-<uid>/<step>/task-<task>.<n>   the run that a task names in its n-th `gala run`
-                             run-<name>.<n>    created by the leader; later its addresses and token, and then "ended"
+    runs/.slurm-<uid>/<step>/task-<task>.<n>   a hash of the document and the folder in a task's n-th `gala run`
+                             run-<hash>.<n>    created by the leader; later its addresses and token, and then "ended"
 
-Tasks that name the same run train it together, and the first of them leads. A task that names a run of its own trains
-alone, as in a sweep over `$SLURM_PROCID`. Every step has a new folder, so no earlier job can mislead it.
+Tasks with the same hash train together, and the first of them leads. Any other task trains alone, as in a sweep over
+`$SLURM_PROCID`. The hashes are also written to the home folder, so that a task with another output folder is not waited
+for. Every step has new folders, so no earlier job can mislead it.
 """
 
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
 import os
 import shutil
@@ -31,6 +33,7 @@ POLL_SECONDS: Final = 0.2
 _STEP_VARIABLES: Final = ("SLURM_JOB_ID", "SLURM_RESTART_COUNT", "SLURM_STEP_ID", "SLURM_SRUN_COMM_PORT")
 """The port tells steps apart whose job ids are the same, as on two clusters with one home folder."""
 _ENDED: Final = "ended"
+_ALONE: Final = "alone"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -56,7 +59,7 @@ class Group:
         for _ in _poll(INVITATION_SECONDS):
             if content := _read(self.file):
                 token, *addresses = content.split()
-                return None if content == _ENDED else (addresses, token)
+                return (addresses, token) if addresses else None
         raise RunError(f"{self.names[0]} has not started the run within {INVITATION_SECONDS:,.0f} s; see its output")
 
 
@@ -70,42 +73,68 @@ def find_requeued_job() -> str | None:
     return os.environ.get("SLURM_JOB_ID") if os.environ.get("SLURM_RESTART_COUNT", "0") != "0" else None
 
 
-def meet(output: Path, run: str, report: Callable[[str], None]) -> Group | None:
-    """Return the tasks that name `run`; None unless this process is one of several tasks of an `srun`.
+def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group | None:
+    """Return the tasks that train this run together; None if this process is on its own.
 
-    Raises: UsageError if `output` is not writable.
+    Raises: UsageError if the output folder is not writable.
     """
     # A batch script has SLURM_NTASKS too, but runs once. So does a command in the shell of `srun --pty`.
     size, own = (os.environ.get(name, "") for name in ("SLURM_STEP_NUM_TASKS", "SLURM_PROCID"))
     if not (size.isdecimal() and own.isdecimal() and int(own) < int(size) > 1) or "SLURM_PTY_PORT" in os.environ:
         return None
-    folder = output.absolute() / f".slurm-{os.getuid()}" / ".".join(os.environ.get(it, "0") for it in _STEP_VARIABLES)
+    step = ".".join(os.environ.get(name, "0") for name in _STEP_VARIABLES)
+    folder = run_dir.parent / f".slurm-{os.getuid()}" / step
+    home = Path(os.path.expanduser("~/.cache/gala/slurm"), step)  # noqa: PTH111 - never raises
+    key = hashlib.sha256(ascii((str(run_dir), document)).encode()).hexdigest()[:16]
     try:
-        folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        folder.parent.chmod(0o700)  # fails for another user's folder
-        folder.mkdir(exist_ok=True)
-        number = next(number for number in itertools.count() if _create(folder / f"task-{own}.{number}"))
-        atomic.replace(folder / f"task-{own}.{number}", f"{run} {describe_task()}".encode())
-        # The first commands decide the groups: the tasks of a sweep reach their later ones at different times.
-        for _ in _poll(0.0 if number else MEETING_SECONDS):
-            tasks = [_read(folder / f"task-{task}.0").partition(" ") for task in range(int(size))]
-            if not (missing := [str(task) for task, (named, _, _) in enumerate(tasks) if not named]):
+        number, home_number = _announce(folder, own, key), 0
+        with contextlib.suppress(OSError):
+            home_number = _announce(home, own, key)
+        # After the first command, only the last group is waited for: the tasks of a sweep are no longer in step.
+        last = (_read_tasks(folder, number - 1, size) if number else _read_tasks(home, home_number - 1, size))[0]
+        awaited = [task for task in range(int(size)) if last[task] == last[int(own)]]
+        for _ in _poll(MEETING_SECONDS):
+            (keys, names), elsewhere = _read_tasks(folder, number, size), _read_tasks(home, home_number, size)[0]
+            if not (missing := [str(task) for task in awaited if not keys[task] and elsewhere[task] in ("", key)]):
                 break
-        group = [name for named, _, name in tasks if named == tasks[int(own)][0]]
-        file = folder / f"run-{run}.{number}"
+        group, file = (
+            [name for each, name in zip(keys, names, strict=True) if each == key],
+            folder / f"run-{key}.{number}",
+        )
         is_leader = group[0] == describe_task() and _create(file)  # a late first task finds that another leads
+        if is_leader and len(group) == 1:
+            atomic.replace(file, _ALONE.encode())
     except OSError as error:
         raise UsageError(f"cannot write to {folder}: {error.strerror}; choose another folder with --output") from error
     if is_leader:
-        _remove_old_steps(folder.parent)
-        nodes = os.environ.get("SLURM_STEP_NODELIST")
-        report(f"Slurm job {os.environ.get('SLURM_JOB_ID')}: {len(group)} of {size} tasks on {nodes} train {run}")
+        job, nodes = os.environ.get("SLURM_JOB_ID"), os.environ.get("SLURM_STEP_NODELIST")
+        report(f"Slurm job {job} on {nodes}: {run_dir.name} gets {len(group)} of its {size} tasks")
         if missing:
             report(
-                f"warning: task {', '.join(missing)} did not appear in {output} within {MEETING_SECONDS:g} s; to train "
-                "together, all tasks must call gala run with an --output folder that the nodes share"
+                f"warning: task {', '.join(missing)} did not appear in {run_dir.parent} within {MEETING_SECONDS:g} s; "
+                "to train together, all tasks must call gala run with an --output folder that the nodes share"
             )
-    return Group(names=group, is_leader=is_leader, file=file)
+    return None if _read(file) == _ALONE else Group(names=group, is_leader=is_leader, file=file)
+
+
+def _announce(folder: Path, task: str, key: str) -> int:
+    """Write the task's next file, and return its number. Raises: OSError."""
+    folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    folder.parent.chmod(0o700)  # fails for another user's folder
+    folder.mkdir(exist_ok=True)
+    number = next(number for number in itertools.count() if _create(folder / f"task-{task}.{number}"))
+    atomic.replace(folder / f"task-{task}.{number}", f"{key} {describe_task()}".encode())
+    with contextlib.suppress(OSError):
+        for step in folder.parent.iterdir():
+            if time.time() - step.stat().st_mtime > KEEP_SECONDS:
+                shutil.rmtree(step)
+    return number
+
+
+def _read_tasks(folder: Path, number: int, size: str) -> tuple[list[str], list[str]]:
+    """Return each task's hash and name; empty for one that has not written this file."""
+    tasks = [_read(folder / f"task-{task}.{number}").partition(" ") for task in range(int(size))]
+    return [key for key, _, _ in tasks], [name for _, _, name in tasks]
 
 
 def _poll(seconds: float) -> Iterator[None]:
@@ -130,10 +159,3 @@ def _read(file: Path) -> str:
         return file.read_text(encoding="utf-8")
     except OSError:
         return ""
-
-
-def _remove_old_steps(folder: Path) -> None:
-    with contextlib.suppress(OSError):
-        for step in folder.iterdir():
-            if time.time() - step.stat().st_mtime > KEEP_SECONDS:
-                shutil.rmtree(step)

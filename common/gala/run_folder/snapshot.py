@@ -15,6 +15,7 @@ from pydantic import TypeAdapter
 
 from gala.display import remarks, table
 from gala.display.table import LearnerRow, RunSnapshot, describe_topology, format_duration
+from gala.errors import UsageError
 from gala.formats.run_events import RunEvent, read_events
 from gala.formats.worker_status import SUCCESS_RATE, WorkerStatus
 from gala.report import facts
@@ -99,7 +100,9 @@ def read_snapshot(run: Run) -> RunSnapshot:
 
 def format_status(folder: Path) -> str:
     """Return the output of `gala status` for a run folder. Raises: UsageError if it is none."""
-    snapshot = read_snapshot(read_latest(folder))
+    if not (run := read_latest(folder)).state and not run.learners:
+        raise UsageError(f"{folder} holds no run; name a run's own folder, such as runs/NAME")
+    snapshot = read_snapshot(run)
     rows = [("LEARNER", "HOST", "STATE", "STEPS", "RETURN", "RESTARTS", "")]
     for row in snapshot.learners:
         figures = table.format_count(row.steps), table.format_score(row.mean_return), str(row.restarts)

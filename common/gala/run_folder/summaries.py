@@ -187,13 +187,12 @@ def _format_skipped(directory: RunDirectory, learners: int) -> list[str]:
 
 
 def _format_unmixed(directory: RunDirectory, run: GalaRun) -> list[str]:
-    """Return a line about learners that never mixed."""
+    """Return a line about learners that never mixed, and were averaged with others."""
     learners = run.spec.learners
     if learners == 1 or not ALGORITHMS[run.spec.algorithm].gossips:
         return []
-    folders, card = [], json_file(directory.card_file)
-    finished = [*items(card, "averaged"), *items(card, "trainedApart")]  # a lost learner's last record may be its first
-    for folder in (directory.learner(rank) for rank in range(learners) if rank in finished or not finished):
+    folders, averaged = [], items(json_file(directory.card_file), "averaged") or range(learners)
+    for folder in (directory.learner(rank) for rank in range(learners) if rank in averaged and len(averaged) > 1):
         gossip = mapping(read_last_train_record(folder / names.METRICS_FILE), "gossip")
         if count(gossip, "mixes") == 0 and (count(gossip, "skips") or 0) >= MIN_SKIPS_FOR_WARNING:
             folders.append(folder)

@@ -7,16 +7,28 @@ from gala.hosts import slurm
 
 @pytest.fixture
 def meet(tmp_path, monkeypatch):
-    """A function that lets one of two tasks arrive. It waits for nobody."""
-    monkeypatch.setattr(slurm, "MEETING_SECONDS", 0)
+    """A function that lets one of two tasks arrive. `meanwhile` is called while it waits, after which it gives up."""
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
 
-    def meet(task, run, **variables):
+    def meet(task, run, document="", meanwhile=lambda: None, **variables):
+        def poll(seconds):
+            meanwhile()
+            monkeypatch.setenv("SLURM_PROCID", str(task))
+            monkeypatch.setattr(slurm, "_poll", lambda seconds: [None])
+            yield
+
+        monkeypatch.setattr(slurm, "_poll", poll)
         for name, value in {"JOB_ID": 7, "STEP_NUM_TASKS": 2, "PROCID": task, **variables}.items():
             monkeypatch.setenv(f"SLURM_{name}", str(value))
-        return slurm.meet(tmp_path, run, meet.lines.append)
+        return slurm.meet(tmp_path / run, document, meet.lines.append)
 
     meet.lines = []
     return meet
+
+
+def meet_both(meet, first=("a",), second=("a",), **variables):
+    found = []
+    return meet(0, *first, meanwhile=lambda: found.append(meet(1, *second, **variables)), **variables), *found
 
 
 @pytest.mark.parametrize("variables", [{"STEP_NUM_TASKS": "", "NTASKS": 4}, {"STEP_NUM_TASKS": 1}, {"PTY_PORT": 9}])
@@ -25,23 +37,27 @@ def test_a_command_that_runs_once_meets_nobody(meet, tmp_path, variables):
     assert not list(tmp_path.iterdir())
 
 
-def test_tasks_with_their_own_runs_lead_them(meet):
-    groups = meet(0, "a"), meet(1, "b"), meet(1, "c")
-    assert [(group.is_leader, len(group.names)) for group in groups] == [(True, 1)] * 3
+@pytest.mark.parametrize("follows_a_common_run", [False, True])
+@pytest.mark.parametrize("other", [("b",), ("a", "another seed"), ("other-output/a",)])
+def test_tasks_with_their_own_runs_train_alone_and_wait_for_nobody(meet, other, follows_a_common_run):
+    if follows_a_common_run:
+        assert [group.is_leader for group in meet_both(meet)] == [True, False]
+    assert meet_both(meet, second=other) == (None, None)
+    assert meet(1, "next") is None
+    assert not any("warning" in line for line in meet.lines)
 
 
-def test_a_missing_task_is_named_and_does_not_lead_as_well_when_it_comes(meet):
-    assert meet(1, "a").is_leader
-    assert "task 0 did not appear" in meet.lines[-1]
-    assert not meet(0, "a").is_leader
+def test_a_missing_task_is_named_once_and_does_not_wait_when_it_comes(meet):
+    assert (meet(1, "a"), meet(1, "b"), meet(0, "a")) == (None, None, None)
+    assert sum("task 0 did not appear" in line for line in meet.lines) == 1
 
 
 @pytest.mark.parametrize("variables", [{}, {"RESTART_COUNT": 1}, {"STEP_ID": 1}, {"SRUN_COMM_PORT": 1}])
-def test_an_earlier_invitation_misleads_nobody(meet, monkeypatch, variables):
-    monkeypatch.setattr(slurm, "INVITATION_SECONDS", 0)
-    meet(0, "a").invite(["old:1"], "old")
-    assert meet(1, "a").wait_for_invitation() == (["old:1"], "old")
-    leader, follower = meet(0, "a", **variables), meet(1, "a", **variables)
+def test_an_earlier_invitation_misleads_nobody(meet, variables):
+    leader, follower = meet_both(meet)
+    leader.invite(["old:1"], "old")
+    assert follower.wait_for_invitation() == (["old:1"], "old")
+    leader, follower = meet_both(meet, **variables)
     with pytest.raises(slurm.RunError, match="has not started the run"):
         follower.wait_for_invitation()
     leader.close()

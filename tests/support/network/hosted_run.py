@@ -128,7 +128,14 @@ class Slurm:
     def run(self, script):
         """Run a script on the login node, and return its output."""
         command = self.hosts.on(
-            "hub", self._variable, f"TMPDIR={self.hosts.disk}", "bash", "-ec", script, cwd=self.home
+            "hub",
+            self._variable,
+            f"TMPDIR={self.hosts.disk}",
+            f"HOME={self.home}",
+            "bash",
+            "-ec",
+            script,
+            cwd=self.home,
         )
         done = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}"
