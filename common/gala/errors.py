@@ -3,6 +3,7 @@
     GalaError                   exit code 1
     ├── SpecError               2   a galarun.yaml (or an override) with problems; lists all of them
     ├── UsageError              2   an impossible request on the command line: a name already taken, an unknown run
+    │   ├── FinishedError       2   the run to resume has nothing left to do
     │   ├── NotFoundError       2   the cluster has no such object
     │   ├── ForbiddenError      2   the cluster denies a request to this user
     │   └── LoginError          2   the cluster credentials are missing or expired

@@ -34,7 +34,7 @@ def test_every_error_is_a_gala_error_and_is_listed_in_the_module_docstring() -> 
 def test_user_errors_exit_with_2_and_all_else_with_1() -> None:
     codes = {kind.__name__: kind.exit_code for kind in _all_errors()}
     assert {name for name, code in codes.items() if code == 2} == {
-        *("SpecError", "UsageError", "NotFoundError", "ForbiddenError", "LoginError", "SimulatorError")
+        *("SpecError", "UsageError", "FinishedError", "NotFoundError", "ForbiddenError", "LoginError", "SimulatorError")
     }
     assert {name for name, code in codes.items() if code == 124} == {"TimedOutError"}
     assert {name for name, code in codes.items() if code == 1} == {

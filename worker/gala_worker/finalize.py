@@ -15,7 +15,7 @@ import logging
 import platform
 import sys
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -102,10 +102,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     schema = _find_schema(run_dir, plan)
     models, related = _select_models(run_dir, plan, schema, progress)
     progress({"event": "averaging", "ranks": sorted(models)})
-    kept = [model for _, model in sorted(models.items())]
-    tensors = model_file.average(
-        [model.tensors for model in kept], [model_file.averaging_weight(model.record) for model in kept]
-    )
+    tensors = _average(models, related.kept)
     card = make_card(plan, models, schema.hash, {}) | related.to_json()
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
@@ -285,10 +282,27 @@ def _select_models(
     max_lag = min(MAX_LAG_FRACTION, history.max_lag_fraction(plan, wall_seconds))
     current = {rank for rank, trained in steps.items() if trained >= furthest * (1 - max_lag)}
     related = RelatedModels({rank: model.record for rank, model in models.items()}, current)
+    # Averaging is no danger to some trainers, such as convex ones, and leaving a learner out loses its data.
+    must_compare = plan.spec.trainer is not None and current != set(related.kept)
+    if must_compare and not _scores_higher(plan, _average(models, related.kept), _average(models, current)):
+        related.keep_all()
     for rank in sorted(models.keys() - related.kept):
         reason = "it trained apart" if rank in current else f"it ended at {steps[rank]:,} of {furthest:,} steps"
         progress({"event": "refused", "rank": rank, "reason": reason})
     return {rank: models[rank] for rank in related.kept}, related
+
+
+def _average(models: Mapping[int, Model], ranks: Iterable[int]) -> dict[str, Tensor]:
+    kept = [models[rank] for rank in sorted(ranks)]
+    return model_file.average([it.tensors for it in kept], [model_file.averaging_weight(it.record) for it in kept])
+
+
+def _scores_higher(plan: RunPlan, one: Mapping[str, Tensor], other: Mapping[str, Tensor]) -> bool:
+    """Return whether an evaluation finds `one` better; False if it fails."""
+    with suppress(EvaluationFailed), closing(EvaluationProcess(plan.spec, threads=1, fork=can_fork())) as process:
+        first, second = (process.evaluate(each, mode="greedy", seed=evaluation_seed(plan)) for each in (one, other))
+        return first.mean_return > second.mean_return
+    return False
 
 
 def make_card(

@@ -197,7 +197,7 @@ def test_listening_does_not_need_the_host_name_to_resolve() -> None:
 @pytest.mark.parametrize(
     ("host", "has_ipv6", "hosts"),
     [
-        ("10.0.0.7", True, ("10.0.0.7",)),
+        ("10.0.0.7", True, ("0.0.0.0", "::")),  # it may be that of a NAT
         ("::1", True, ("::1",)),
         ("localhost", True, ("localhost",)),
         ("pong-0.pong.default.svc", True, ("0.0.0.0", "::")),

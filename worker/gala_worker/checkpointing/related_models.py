@@ -41,7 +41,7 @@ class RelatedModels:
 
     def __init__(self, records: Mapping[int, Mapping[str, Any]], candidates: Collection[int]) -> None:
         """`records` are those of all models by rank, and `candidates` the ranks whose models are not outdated."""
-        self._records = records
+        self._records, self._candidates = records, sorted(candidates)
         read = {rank: _read_steps(record, "history") for rank, record in records.items()}
         self._histories = {rank: steps for rank, steps in read.items() if steps.any()}
         self._tolerated = max(count(record, "toleratedSteps") or 0 for record in records.values())
@@ -53,6 +53,10 @@ class RelatedModels:
         others = self._histories.keys() - self.kept if groups else ()
         self.apart = sorted(rank for rank in others if all(self._are_apart(rank, each) for each in groups[0]))
         """The ranks that have trained apart from those."""
+
+    def keep_all(self) -> None:
+        """Keep the other groups too."""
+        self.kept = self._candidates
 
     def to_json(self) -> dict[str, Any]:
         """Return the keys of the model card. The steps are known only if every averaged model has a history."""
@@ -68,9 +72,12 @@ class RelatedModels:
             return []
         card = self.to_json()
         cost = f", and lacks {card[DISCARDED_STEPS]:,} of the {card['madeSteps']:,} steps" if len(card) > 1 else ""
+        best, outcome = set(self.kept) - set(self.apart), f"so the final model is of the latter alone{cost}"
+        if len(best) < len(self.kept):
+            outcome = "but both are averaged, since the trainer's evaluation does not find the latter alone better"
         message = (
-            f"{self._describe(self.apart)} trained apart from {self._describe(self.kept)}, so the final model is of "
-            f"the latter alone{cost}; check that the learners run at the same time, that firewalls or NetworkPolicies "
+            f"{self._describe(self.apart)} trained apart from {self._describe(best)}, {outcome}; "
+            "check that the learners run at the same time, that firewalls or NetworkPolicies "
             "let them reach each other, and that the links and spec.gossip.maxBytesPerSecond carry their messages"
         )
         return [Notice(NOTICE_KIND, message)]
