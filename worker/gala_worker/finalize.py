@@ -283,9 +283,8 @@ def _select_models(
     current = {rank for rank, trained in steps.items() if trained >= furthest * (1 - max_lag)}
     related = RelatedModels({rank: model.record for rank, model in models.items()}, current)
     # Averaging is no danger to some trainers, such as convex ones, and leaving a learner out loses its data.
-    must_compare = plan.spec.trainer is not None and current != set(related.kept)
-    if must_compare and not _scores_higher(plan, _average(models, related.kept), _average(models, current)):
-        related.keep_all()
+    if plan.spec.trainer is not None and related.apart:
+        related.kept = _choose_by_score(plan, models, [current, related.kept, {*current, *related.apart}])
     for rank in sorted(models.keys() - related.kept):
         reason = "it trained apart" if rank in current else f"it ended at {steps[rank]:,} of {furthest:,} steps"
         progress({"event": "refused", "rank": rank, "reason": reason})
@@ -297,12 +296,14 @@ def _average(models: Mapping[int, Model], ranks: Iterable[int]) -> dict[str, Ten
     return model_file.average([it.tensors for it in kept], [model_file.averaging_weight(it.record) for it in kept])
 
 
-def _scores_higher(plan: RunPlan, one: Mapping[str, Tensor], other: Mapping[str, Tensor]) -> bool:
-    """Return whether an evaluation finds `one` better; False if it fails."""
+def _choose_by_score(plan: RunPlan, models: Mapping[int, Model], choices: Sequence[Iterable[int]]) -> list[int]:
+    """Return the ranks whose average scores highest. The first choice wins a tie, or if an evaluation fails."""
+    scores, seed = {}, evaluation_seed(plan)
     with suppress(EvaluationFailed), closing(EvaluationProcess(plan.spec, threads=1, fork=can_fork())) as process:
-        first, second = (process.evaluate(each, mode="greedy", seed=evaluation_seed(plan)) for each in (one, other))
-        return first.mean_return > second.mean_return
-    return False
+        for ranks in dict.fromkeys(map(frozenset, choices)):
+            scores[ranks] = process.evaluate(_average(models, ranks), mode="greedy", seed=seed).mean_return
+        return sorted(max(scores, key=scores.__getitem__))
+    return sorted(choices[0])
 
 
 def make_card(

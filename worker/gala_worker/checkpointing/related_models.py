@@ -41,7 +41,7 @@ class RelatedModels:
 
     def __init__(self, records: Mapping[int, Mapping[str, Any]], candidates: Collection[int]) -> None:
         """`records` are those of all models by rank, and `candidates` the ranks whose models are not outdated."""
-        self._records, self._candidates = records, sorted(candidates)
+        self._records = records
         read = {rank: _read_steps(record, "history") for rank, record in records.items()}
         self._histories = {rank: steps for rank, steps in read.items() if steps.any()}
         self._tolerated = max(count(record, "toleratedSteps") or 0 for record in records.values())
@@ -49,14 +49,10 @@ class RelatedModels:
         has_returns = None not in map(self._mean_return, groups)
         groups.sort(key=lambda it: (self._mean_return(it) if has_returns else 0, self._count_steps(it)), reverse=True)
         self.kept = sorted(groups[0] if len(groups) > 1 else candidates)
-        """The ranks to average."""
+        """The ranks to average. The caller may add those of other groups."""
         others = self._histories.keys() - self.kept if groups else ()
         self.apart = sorted(rank for rank in others if all(self._are_apart(rank, each) for each in groups[0]))
         """The ranks that have trained apart from those."""
-
-    def keep_all(self) -> None:
-        """Keep the other groups too."""
-        self.kept = self._candidates
 
     def to_json(self) -> dict[str, Any]:
         """Return the keys of the model card. The steps are known only if every averaged model has a history."""
