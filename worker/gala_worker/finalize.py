@@ -302,7 +302,8 @@ def _choose_by_score(plan: RunPlan, models: Mapping[int, Model], choices: Sequen
     with suppress(EvaluationFailed), closing(EvaluationProcess(plan.spec, threads=1, fork=can_fork())) as process:
         for ranks in dict.fromkeys(map(frozenset, choices)):
             scores[ranks] = process.evaluate(_average(models, ranks), mode="greedy", seed=seed).mean_return
-        return sorted(max(scores, key=scores.__getitem__))
+        best = max(scores, key=scores.__getitem__)
+        return sorted(best)
     return sorted(choices[0])
 
 
