@@ -97,6 +97,7 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     later_keys[3] |= later_keys[2]
     later_keys[4] = later_keys[3] | {"approxKl", "clipFraction", "explainedVariance", "actionStd"}
     later_keys[6] = later_keys[4] | {"lastEpisodes"}
+    later_keys[9] = later_keys[6] | {"discardedSteps"}
     trained = [record for record in appended if record["kind"] == "train"]
     written_keys = {key for record in trained for key in record.keys() - later_keys[record.get("format", 1)]}
     assert written_keys <= train_keys
@@ -105,4 +106,4 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
     assert state.keys() == stored_state.keys()
     added = card.keys() - read_json(STORED / "finished/final/card.json").keys() - {"best"}
     assert card.keys() >= read_json(STORED / "finished/final/card.json").keys()
-    assert card.get("format", 1) == (6 if added else 1)
+    assert card.get("format", 1) == (7 if added else 1)
