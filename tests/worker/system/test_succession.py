@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import time
 
 import pytest
 
 from gala.errors import SupersededError
+from gala_worker.system import succession
 from gala_worker.system.succession import MOVED_SECONDS, FolderClaim, OwnName, exit_on_replacement, points_here
 
 OLD_LEARNER = """
@@ -78,3 +80,11 @@ def test_a_name_has_moved_only_if_it_keeps_pointing_elsewhere(lookups, has_moved
     name = OwnName()
     verdicts = [name.has_moved(is_here, number * MOVED_SECONDS / 2) for number, is_here in enumerate(lookups)]
     assert verdicts == [False] * (len(lookups) - 1) + [has_moved]
+
+
+def test_the_first_lookup_ends_before_the_users_code_can_set_a_variable(tmp_path, monkeypatch):
+    lookups = []
+    monkeypatch.setattr(succession, "FIRST_LOOKUP_SECONDS", 100)
+    monkeypatch.setattr(succession, "points_here", lambda host: time.sleep(0.05) or lookups.append(host))
+    with exit_on_replacement(0, FolderClaim(tmp_path / "claim", "uid", 1), "pod"):
+        assert lookups == ["pod"]

@@ -22,6 +22,7 @@ from gala.support import atomic
 POLL_SECONDS: Final = 2.0
 LOOKUP_SECONDS: Final = 10.0
 """The interval between lookups of the learner's own name."""
+FIRST_LOOKUP_SECONDS: Final = 1.0
 MOVED_SECONDS: Final = 35.0
 """The time for which the name must point elsewhere. It exceeds the 30 s for which a cluster's DNS caches an answer."""
 
@@ -112,7 +113,12 @@ def exit_on_replacement(rank: int, claim: FolderClaim, host: str) -> Iterator[No
     claimed = "it has claimed the rank's folder"
     if not claim.take():
         raise SupersededError(describe(rank, claimed))
-    done, name = threading.Event(), OwnName()
+    done, has_looked_up, name = threading.Event(), threading.Event(), OwnName()
+
+    def has_moved() -> bool:
+        is_here = points_here(host)
+        has_looked_up.set()
+        return name.has_moved(is_here, time.monotonic())
 
     def watch(is_replaced: Callable[[], bool], seconds: float, evidence: str) -> None:
         while not is_replaced():
@@ -123,9 +129,11 @@ def exit_on_replacement(rank: int, claim: FolderClaim, host: str) -> Iterator[No
     # A thread each, because a lookup or a read may hang for minutes on a node that is cut off.
     for arguments in (
         (claim.is_lost, POLL_SECONDS, claimed),
-        (lambda: name.has_moved(points_here(host), time.monotonic()), LOOKUP_SECONDS, f"{host} is another pod now"),
+        (has_moved, LOOKUP_SECONDS, f"{host} is another pod now"),
     ):
         threading.Thread(target=watch, args=arguments, name="succession", daemon=True).start()
+    # The first lookup reads environment variables. glibc may crash if the imports that follow set one meanwhile.
+    has_looked_up.wait(FIRST_LOOKUP_SECONDS)
     try:
         yield
     finally:
