@@ -1,4 +1,4 @@
-"""What the hosts of a run share when no Kubernetes connects them.
+"""The protocol, credentials and file transfer of a run on several hosts, and the rendezvous of Slurm's tasks.
 
 The leader is `gala run` (`gala.local.hosts`). Every other host runs `gala join` (`gala_worker.host`).
 """

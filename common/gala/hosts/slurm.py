@@ -141,7 +141,7 @@ def _poll(seconds: float) -> Iterator[None]:
     deadline = time.monotonic() + seconds
     yield
     while time.monotonic() < deadline:
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)  # a shared file system sends no notifications
         yield
 
 

@@ -1,4 +1,4 @@
-"""Which tasks of a Slurm step train together. tests/hosts has a real Slurm."""
+"""The grouping of a Slurm step's tasks into runs. tests/hosts has a real Slurm."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What the leader settles before its run is admitted: its port, the hosts' blocks and the code to ship."""
+"""The leader's listening socket, blocks of ranks and packed code, which are prepared before admission."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class LeaderServer:
         """Tell the hosts the run's state, which makes them exit, and stop serving."""
         self._end, ended = state, time.monotonic()
         while time.monotonic() < ended + DISMISSAL_SECONDS and any(it.is_present for it in self._table.list_hosts()):
-            time.sleep(0.05)
+            time.sleep(0.05)  # the server's thread answers their next reports
         asyncio.run_coroutine_threadsafe(self._runner.cleanup(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
