@@ -55,6 +55,7 @@ CASES: Final = {
     "custom-sharded": ("custom", *TWO_CORRIDORS),
     "custom-sharded-async": ("custom", *TWO_CORRIDORS, ASYNC),
     "lander-async-longer": ("lander", "totalSteps=400000", ASYNC),
+    "lander-async-precise": ("lander", "totalSteps=150000", ASYNC, "evaluation.episodes=80"),
     "spirals-full": ("spirals",),
     "spirals-slow": ("spirals", "trainer.id=sharded:SlowSpirals", "totalSteps=200000"),
     **{name: (name, *ATARI, SHORT_EPISODES) for name in ("atari", "breakout", "pong", "quickstart")},
