@@ -829,6 +829,35 @@ spec:
                     description: 'Give a custom network the observation as the environment returns it: tensors of its shapes
                       and dtypes, in its Dict or Tuple, neither flattened nor normalised. Unset = off.'
                     type: boolean
+                  encoders:
+                    description: Frozen modules, such as pretrained ones, whose features replace their part of the observation.
+                      Each runs at most once for an observation, and not in updates.
+                    type: array
+                    items:
+                      description: A frozen module in front of the policy's network.
+                      type: object
+                      required:
+                      - id
+                      properties:
+                        id:
+                          description: package.module:name of a class or function that takes a space and returns a torch module.
+                            That maps a batch, in the environment's shapes and dtypes, to one tensor of features.
+                          type: string
+                          maxLength: 253
+                          pattern: ^[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*$
+                        kwargs:
+                          description: Keyword arguments for the encoder, after the space.
+                          type: object
+                          default: {}
+                          maxProperties: 64
+                          x-kubernetes-preserve-unknown-fields: true
+                        key:
+                          description: The entry of a Dict or Tuple observation that it encodes, a nested one as arm/camera.
+                            Unset = the whole observation.
+                          type: string
+                          maxLength: 253
+                          minLength: 1
+                    maxItems: 16
                   critic:
                     description: A separate network for the value function, which may see other entries of the observation.
                       Unset = actor and critic share one network, unless it is an mlp without a GRU.

@@ -41,6 +41,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "environment.infoMeans": FEATURES_FORMAT,
     "policy.critic": FEATURES_FORMAT,
     "policy.rawObservations": FEATURES_FORMAT,
+    "policy.encoders": FEATURES_FORMAT,
     "policy.headSizes": FEATURES_FORMAT,
     "policy.valueHeadSizes": FEATURES_FORMAT,
     "policy.initialization": FEATURES_FORMAT,

@@ -235,7 +235,7 @@ class Learner:
             self.monitor.wall_before = self._counters.wall_seconds
             event = "joined" if found is of_peer else "resumed"
         elif checkpoints is None:
-            load_frozen_tensors(self._plan.spec, flat)
+            load_frozen_tensors(algorithm.setup, self._storage)
         elif (event := checkpoints.initialize_parameters()) == "seeded":
             self._agent.calibrate(self._between_steps)
         steps, local_steps = self._counters.global_steps - self._counters.missed, self._counters.steps
@@ -375,7 +375,7 @@ class Learner:
             self.monitor.telemetry.on_update(update, (), counters)
             self._callbacks.after_update(is_made=update is not None)
             if self._checks:
-                self._checks.after_update()
+                self._checks.after_update(counters.global_steps / self._plan.total_steps)
             algorithm.answer_state_requests()
             counters.wall_seconds = self.monitor.wall_seconds()
             if self._checkpoints:

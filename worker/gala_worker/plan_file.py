@@ -123,11 +123,7 @@ class PlanFile:
     def may_unwrap(self, run_dir: Path) -> bool:
         """Return whether the run may take `conventions.UNWRAPPED`: it has them already, or it has trained nothing."""
         policy = self.plan.spec.policy
-        if (
-            self.plan.spec.environment.conventions != conventions.CURRENT
-            or policy.pretrained
-            or policy.raw_observations
-        ):
+        if self.plan.spec.environment.conventions != conventions.CURRENT or policy.pretrained or policy.needs_raw_rows:
             return False
         # Look at the training first: a learner that starts at the same time writes its record before it trains.
         has_trained = any(

@@ -102,7 +102,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
     newest = {}
     for rank in plan.ranks:
         directory = run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY
-        if (found := checkpoint.load_latest(directory, evaluator.schema.hash)) is not None:
+        if (found := checkpoint.load_latest(directory, evaluator.schema.hash, evaluator.read_tensors)) is not None:
             newest[rank] = found
     steps = max((found.global_steps for found in newest.values()), default=0)
     of_model = steps if model is None else safe_json.count(model.record.get("globalSteps")) or steps
@@ -133,7 +133,7 @@ def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource
     Raises:
         UsageError: no periodic evaluation has finished.
     """
-    best = best_model.find(run_dir, plan, evaluator.schema)
+    best = best_model.find(run_dir, plan, evaluator.schema, evaluator.read_tensors)
     if best is None:
         every = plan.spec.evaluation.every_steps
         due = "they are disabled" if every is None else f"one is due every {every:,} steps"

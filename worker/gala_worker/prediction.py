@@ -55,7 +55,7 @@ class Predictor:
             *spaces[:2],
             conventions=conventions,
             masked=True,
-            raw=bool(spec.policy.raw_observations),
+            raw=spec.policy.needs_raw_rows,
             environment_id=self._id,
             layouts=(trained.observations, trained.actions) if trained else (None, None),
         )
@@ -89,7 +89,7 @@ class Predictor:
         except (ValueError, TypeError) as error:
             raise PredictionInputError(f"predict: {error}{self._explain(observation)}") from error
         with torch.no_grad():
-            output = self.policy(torch.from_numpy(rows), previous, starts)
+            output = self.policy(self.policy.encode(rows), previous, starts)
             if output.parameters.isnan().any():
                 raise PredictionInputError("predict: the policy's output is NaN; check the observation for NaN and inf")
             distribution = self.policy.actions
@@ -230,7 +230,7 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
             raise UsageError(f"gala.load: there is no {found} yet; until then, env must have the critic's entries too")
     elif best:
         raise UsageError(f"gala.load: best=True needs a run's folder, but {path} is one model")
-    model = model_file.load_model(found)
+    model = model_file.read_model(found)
     spec = _read_spec(found, model)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.
     folder = next((each for each in found.parents[:3] if os.path.isfile(each / code_file.FILE)), found.parent)  # noqa: PTH113
@@ -240,13 +240,16 @@ def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str
         code.select(with_code, spec)
     predictor: Predictor | TrainerPredictor
     if spec.trainer is None and spec.policy.critic is not None:
+        spaces, trained = _find_spaces(spec, env, environment), model.description
+        model = model.complete(found, lambda: actor.read_tensors(Predictor(spec, spaces, trained).policy))
         try:
-            predictor = _load_actor(spec, _find_spaces(spec, env, environment), model.tensors, model.description)
+            predictor = _load_actor(spec, spaces, model.tensors, trained)
         except ValueError as error:
             raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
         _compare_spaces(found, model, predictor.policy.model_description, env)
         return predictor
     predictor, target = _build(spec, env, environment, model.description)
+    model = model.complete(found, target.read_tensors)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
     _compare_spaces(found, model, target.schema.description, env)
@@ -260,7 +263,7 @@ def _load_run(
     files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
     with translate_read_errors(run_dir):
         file = next(filter(Path.is_file, files), None)
-    model = None if file is None else model_file.load_model(file)
+    model = None if file is None else model_file.read_model(file)
     trained = None if model is None else model.description
     predictor, target = _build(plan.spec, env, environment, trained)
     (players.load_best if best else players.load_newest)(target, run_dir, plan)

@@ -10,17 +10,17 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
+from gala import names
 from gala.errors import CheckpointError
-from gala.spec import RunSpec
 from gala.storage import StorageError
 from gala.support.safe_json import count
-from gala_worker.algorithms.base import Algorithm
+from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
 from gala_worker.checkpointing.model_file import load_pretrained
-from gala_worker.flat import FlatState
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat
 from gala_worker.storage import pretrained
 from gala_worker.storage.learner import LearnerStorage
@@ -60,12 +60,25 @@ def fetch_other_states(
     return of_peer, None
 
 
-def load_frozen_tensors(spec: RunSpec, flat: FlatState) -> None:
-    """Give a rank that keeps no state the frozen tensors of the pretrained model, which its hub does not send.
+def load_frozen_tensors(setup: Setup, storage: LearnerStorage | None) -> None:
+    """Give a rank that keeps no state the frozen tensors, which its hub does not send.
+
+    They come from the hub's checkpoint, if that is on this disk or in the storage, or else from the pretrained model.
 
     Raises: UsageError if the model is unusable; StorageError.
     """
-    if flat.schema.frozen and spec.policy.pretrained is not None:
+    flat, spec = setup.flat, setup.plan.spec
+    if not flat.schema.frozen:
+        return
+    hub = setup.learner_dir.with_name(names.learner_directory(setup.plan.stateful_ranks[0]))
+    state = checkpoint.load_latest(hub / names.CHECKPOINTS_DIRECTORY, flat.schema.hash, flat.tensors)
+    if state is None and storage is not None:
+        with suppress(StorageError):
+            state = storage.fetch_checkpoint(flat.schema.hash, above_steps=-1)
+    if state is not None:
+        stored = flat.tensors(state.tensors[checkpoint.VECTOR])
+        flat.load(flat.tensors() | {name: each for name, each in stored.items() if name in flat.schema.frozen})
+    elif spec.policy.pretrained is not None:
         with pretrained.open_locally(spec.policy.pretrained) as path:
             load_pretrained(path, flat, spec.policy.activation, spec=spec)
 

@@ -154,7 +154,15 @@ class Worker:
             may_unwrap = self._plan_file.may_unwrap(config.output_dir)
             if debugging.is_active():
                 plan = _without_subprocesses(plan)
-            agent = Agent(plan, me, device=self._device, threads=config.threads, may_unwrap=may_unwrap, watch=watch)
+            agent = Agent(
+                plan,
+                me,
+                device=self._device,
+                threads=config.threads,
+                may_unwrap=may_unwrap,
+                watch=watch,
+                run_dir=config.output_dir,
+            )
             self._plan_file.adopt_conventions(agent.conventions, config.learner_dir)
         else:
             agent = CustomAgent(plan, me, device=self._device, threads=config.threads)

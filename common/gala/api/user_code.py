@@ -52,24 +52,24 @@ class UserCode:
         """
         if isinstance(environment := spec.get("environment"), Mapping):
             environment = self._replace("environment", _resolve_registered(environment), "id")
-            if isinstance(wrappers := environment.get("wrappers"), list):
-                environment["wrappers"] = [
-                    self._replace(f"environment.wrappers[{index}]", wrapper, "id")
-                    if isinstance(wrapper, Mapping)
-                    else wrapper
-                    for index, wrapper in enumerate(wrappers)
-                ]
+            self._replace_listed("environment.", environment, "wrappers")
             spec["environment"] = environment
-        if isinstance(callbacks := spec.get("callbacks"), list):
-            spec["callbacks"] = [
-                self._replace(f"callbacks[{index}]", callback, "id") if isinstance(callback, Mapping) else callback
-                for index, callback in enumerate(callbacks)
-            ]
+        self._replace_listed("", spec, "callbacks")
         for section, key in (("policy", "network"), ("trainer", "id")):
             if isinstance(spec.get(section), Mapping):
                 spec[section] = self._replace(section, spec[section], key)
-        if isinstance(policy := spec.get("policy"), dict) and isinstance(policy.get("critic"), Mapping):
-            policy["critic"] = self._replace("policy.critic", policy["critic"], "network")
+        if isinstance(policy := spec.get("policy"), dict):
+            if isinstance(policy.get("critic"), Mapping):
+                policy["critic"] = self._replace("policy.critic", policy["critic"], "network")
+            self._replace_listed("policy.", policy, "encoders")
+
+    def _replace_listed(self, prefix: str, section: dict[str, Any], key: str) -> None:
+        """Replace the object under `id` in each item of the list `section[key]`."""
+        if isinstance(items := section.get(key), list):
+            section[key] = [
+                self._replace(f"{prefix}{key}[{index}]", item, "id") if isinstance(item, Mapping) else item
+                for index, item in enumerate(items)
+            ]
 
     def build_files(self) -> dict[str, bytes]:
         """Return the code file by name, or nothing if every object is importable.
@@ -98,7 +98,7 @@ class UserCode:
         if not isinstance(target, type) and any(hasattr(target, name) for name in _INSTANCE_MEMBERS):
             message = f"must be a class or a function, got an instance of {type(target).__name__}"
             remedy = "every learner creates its own; pass the class, or a function such as lambda: gymnasium.make(...)"
-            if path.startswith("callbacks"):
+            if path.startswith(("callbacks", "policy.encoders")):
                 remedy = 'every learner creates its own; pass the class, or {"id": the class, "kwargs": {...}}'
             raise SpecError([Problem(path=f"spec.{path}.{key}", message=message, remedy=remedy)])
         if not callable(target):

@@ -3,9 +3,9 @@
     GET /live                          {run, uid, rank, files: [{path, bytes, id}]}
     GET /live/<path>?offset=N&id=ID    the file from byte N; both parameters are optional
 
-A `path` is relative to the learner's folder. An `id` stays the same while its file only grows, and changes when the
-content is replaced. The answer is 404 for a path that is not served, 400 for an invalid offset, 412 if `id` no longer
-matches, and 416 for an offset past the end.
+A `path` is relative to the learner's folder, or for frozen weights to the run's.
+An `id` stays the same while its file only grows, and changes when the content is replaced. The answer is 404 for a path
+that is not served, 400 for an invalid offset, 412 if `id` no longer matches, and 416 for an offset past the end.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import re
 from typing import Final
 
 from gala import names
+from gala.formats import frozen_files
 
 ROUTE: Final = "/live"
 FILES: Final = "files"
@@ -35,7 +36,7 @@ _EVENT_FILE: Final = re.compile(rf"{names.TENSORBOARD_DIRECTORY}/events\.out\.tf
 
 def is_live_path(path: str) -> bool:
     """Return whether a learner may serve `path`. Such a path cannot leave the folder that it is joined to."""
-    return path == names.METRICS_FILE or path in REPLACED_FILES or is_event_file(path)
+    return path == names.METRICS_FILE or path in REPLACED_FILES or is_event_file(path) or frozen_files.is_frozen(path)
 
 
 def is_event_file(path: str) -> bool:

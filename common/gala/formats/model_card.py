@@ -1,18 +1,22 @@
-"""The check of a model file against the card.json beside it, which needs no torch."""
+"""A model file's header, and its check against the card.json beside it. Neither needs torch."""
 
 from __future__ import annotations
 
 import hashlib
+import json
 import struct
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from gala import names
+from gala.formats import frozen_files
 from gala.support import safe_json
 
 SHA256: Final = "sha256"
 """The key of a card for the SHA-256 of its model file. Cards before format 4 lack it."""
+FROZEN_WEIGHTS: Final = "frozenWeights"
+"""The key of a model's metadata for the tensors that it leaves out."""
 MAX_HEADER_BYTES: Final = 100_000_000
 """The limit of safetensors."""
 
@@ -20,6 +24,23 @@ MAX_HEADER_BYTES: Final = 100_000_000
 def read_card_of(model: Path) -> dict[str, Any]:
     """Return the card that describes a model file; empty if it has none."""
     return safe_json.json_file(model.with_name(names.CARD_FILE)) if model.name == names.MODEL_FILE else {}
+
+
+def read_metadata(model: Path) -> dict[str, str] | None:
+    """Return the metadata from the header of a safetensors file; None if it is unreadable or no such file."""
+    try:
+        with model.open("rb") as file:
+            (length,) = struct.unpack("<Q", file.read(8))
+            return dict(json.loads(file.read(min(length, MAX_HEADER_BYTES))).get("__metadata__") or {})
+    except (OSError, struct.error, AttributeError, TypeError, ValueError, RecursionError):
+        return None
+
+
+def find_frozen_weights(model: Path) -> str:
+    """Return the path within its run of the frozen weights that a model file leaves out; else ""."""
+    reference = safe_json.json_object(safe_json.text(read_metadata(model), FROZEN_WEIGHTS))
+    path = frozen_files.make_path(safe_json.text(reference, SHA256))
+    return path if frozen_files.is_frozen(path) else ""
 
 
 def hash_model(model: Path) -> str:

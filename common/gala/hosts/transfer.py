@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import json
 import os
 import shutil
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from gala import names
+from gala.formats import frozen_files
 from gala.storage.format import layout
 from gala.support import atomic, tar
 
@@ -31,15 +33,22 @@ class Version(NamedTuple):
     modified_ns: int
 
 
+def _list_paths(folder: Path) -> list[str]:
+    """Return the relative paths of a folder's files, without the hidden ones, which are temporary."""
+    paths = [
+        Path(parent, name).relative_to(folder).as_posix() for parent, _, files in os.walk(folder) for name in files
+    ]
+    return [*filter(layout.is_run_file, paths)]
+
+
 def list_files(folder: Path) -> dict[str, Version]:
-    """Return a folder's files by relative path, without the hidden ones, which are temporary."""
+    """Return a learner's files and its run's frozen weights, by the paths of `frozen_files.locate`."""
     found = {}
-    for parent, _, files in os.walk(folder):
-        for path in (Path(parent, name) for name in files):
-            with contextlib.suppress(FileNotFoundError):
-                if layout.is_run_file(name := path.relative_to(folder).as_posix()) and path.is_file():
-                    status = path.stat()
-                    found[name] = Version(status.st_size, status.st_mtime_ns)
+    for name in (*_list_paths(folder), *frozen_files.list_paths(folder.parent)):
+        with contextlib.suppress(FileNotFoundError):
+            if (path := frozen_files.locate(folder, name)).is_file():
+                status = path.stat()
+                found[name] = Version(status.st_size, status.st_mtime_ns)
     return found
 
 
@@ -51,7 +60,7 @@ def pack(folder: Path, known: Mapping[str, Version], target: IO[bytes]) -> dict[
     files, offsets = list_files(folder), {}
     with tarfile.open(fileobj=target, mode="w") as archive:
         for name in [name for name in files if files[name] != known.get(name)]:
-            with (folder / name).open("rb") as file:
+            with frozen_files.locate(folder, name).open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
                 start = known[name].size if name in known and _only_grows(name) and known[name].size <= size else 0
                 if name == names.METRICS_FILE:  # a learner that starts cuts an unfinished line off
@@ -81,12 +90,17 @@ def apply(source: IO[bytes], folder: Path, *, keep_checkpoints: bool = False) ->
     with tempfile.TemporaryDirectory(prefix=".", dir=folder) as temporary:
         staged = Path(temporary)
         tar.extract(source, staged, max_bytes=sys.maxsize, max_files=sys.maxsize)
-        changes, received = json.loads((staged / _CHANGES).read_bytes()), sorted(list_files(staged))
+        changes, received = json.loads((staged / _CHANGES).read_bytes()), sorted(_list_paths(staged))
         for name in received:
             with (staged / name).open("rb") as file:
                 if not _only_grows(name):
                     os.fsync(file.fileno())  # before an older checkpoint is removed
-        for name in dict.fromkeys(layout.checkpoint_of(name) or name for name in received):
+        for name in filter(frozen_files.is_frozen, received):  # before the checkpoints that need them
+            atomic.make_folder((folder.parent / name).parent)
+            if not (folder.parent / name).exists():  # a new one would be sent again by the host's other learners
+                (staged / name).replace(folder.parent / name)
+        own = itertools.filterfalse(frozen_files.is_frozen, received)
+        for name in dict.fromkeys(layout.checkpoint_of(name) or name for name in own):
             atomic.make_folder((folder / name).parent)
             if offset := changes["offsets"].get(name):
                 (folder / name).touch()

@@ -38,6 +38,21 @@ class Critic(Section):
     )
 
 
+class Encoder(Section):
+    """A frozen module in front of the policy's network."""
+
+    id: Annotated[str, StringConstraints(max_length=253, pattern=CUSTOM_CLASS)] = Field(
+        description="package.module:name of a class or function that takes a space and returns a torch module. That"
+        " maps a batch, in the environment's shapes and dtypes, to one tensor of features."
+    )
+    kwargs: FreeObject = Field(default={}, description="Keyword arguments for the encoder, after the space.")
+    key: Annotated[str, StringConstraints(min_length=1, max_length=253)] | None = Field(
+        default=None,
+        description="The entry of a Dict or Tuple observation that it encodes, a nested one as arm/camera. Unset = the"
+        " whole observation.",
+    )
+
+
 class StateDependentExploration(Section):
     """Generalised state-dependent exploration (gSDE)."""
 
@@ -61,6 +76,11 @@ class Policy(Section):
         default=None,
         description="Give a custom network the observation as the environment returns it: tensors of its shapes and"
         " dtypes, in its Dict or Tuple, neither flattened nor normalised. Unset = off.",
+    )
+    encoders: Annotated[Annotated[tuple[Encoder, ...], Field(max_length=16)] | None, EMPTY_MEANS_UNSET] = Field(
+        default=None,
+        description="Frozen modules, such as pretrained ones, whose features replace their part of the observation."
+        " Each runs at most once for an observation, and not in updates.",
     )
     critic: Critic | None = Field(
         default=None,
@@ -114,6 +134,11 @@ class Policy(Section):
         " learners' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong. A safetensors"
         " file with the state_dict of your own network is accepted too.",
     )
+
+    @property
+    def needs_raw_rows(self) -> bool:
+        """Whether the simulators leave the observations unconverted, for the network or for its encoders."""
+        return bool(self.raw_observations or self.encoders)
 
 
 class Trainer(Section):

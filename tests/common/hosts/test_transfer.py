@@ -66,3 +66,14 @@ def test_a_cut_archive_or_one_that_leaves_the_folder_changes_nothing(tmp_path):
         with pytest.raises(ArchiveError):
             transfer.apply(bad, tmp_path / "leader")
     assert list(read_all(tmp_path)) == ["host/final/model.safetensors"]
+
+
+def test_frozen_weights_travel_between_the_runs_folders(tmp_path):
+    write(tmp_path / f"host/frozen/{'a' * 64}.safetensors", b"weights")
+    write(tmp_path / "host/learner-1/frozen/own.txt", b"a user's")
+    (tmp_path / "leader").mkdir()
+    known = transfer.pack(tmp_path / "host/learner-1", {}, archive := io.BytesIO())
+    transfer.apply(archive, tmp_path / "leader/learner-1")
+    assert read_all(tmp_path / "leader") == read_all(tmp_path / "host")
+    transfer.pack(tmp_path / "host/learner-1", known, archive := io.BytesIO())
+    assert transfer.apply(archive, tmp_path / "leader/learner-1") == []

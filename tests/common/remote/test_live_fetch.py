@@ -119,3 +119,12 @@ def test_an_older_worker_image_is_named_as_the_cause(gala: Gala, learners: Servi
     assert code == 2
     assert "learner 0, 1, 2: the worker image is too old" in err
     assert not RUN.exists()
+
+
+@pytest.mark.usefixtures("without_report")
+def test_frozen_weights_arrive_once(gala: Gala, learners: ServingLearners) -> None:
+    path = f"frozen/{'a' * 64}.safetensors"
+    (learners.folder / "frozen").mkdir()
+    (learners.folder / path).write_bytes(b"weights")
+    assert gala("fetch", "pole")[0] == 0
+    assert {file: file.read_bytes() for file in RUN.rglob("frozen/*")} == {RUN / path: b"weights"}

@@ -49,6 +49,7 @@ TABLE = [
     (POLICIES, "policy.", "network=mlp rawObservations=true headSizes=[8] valueHeadSizes=[8] initialization=torch"),
     (POLICIES, "policy.", "recurrent=true initialLogStd=-1 normalizeObservations=false normalizeImages=true"),
     (POLICIES, "policy.", "critic.network=mlp critic.privileged=[a] critic.ignored=[a]"),
+    (POLICIES, "policy.", 'encoders=[{"id":"a:b"}]'),
     (POLICIES, "policy.", "stateDependentExploration.sampleEverySteps=2"),
     (POLICIES - {"network"}, "policy.", "hiddenSizes=[8] critic.hiddenSizes=[8] activation=relu"),
     ({"network"}, "policy.", "kwargs.a=1 critic.kwargs.a=1"),

@@ -203,3 +203,14 @@ def test_a_half_sent_answer_counts_as_none(run: Run, loop: LoopThread) -> None:
     run.learners[1].hold()
     assert sorted(run.collect(loop)) == [0, 2]
     loop.run(closed(server))
+
+
+def test_frozen_weights_arrive_once_in_the_runs_folder(run: Run, loop: LoopThread) -> None:
+    path = f"frozen/{'a' * 64}.safetensors"
+    for learner in run.learners:
+        (learner.directory.parent / "frozen").mkdir(exist_ok=True)
+        (learner.directory.parent / path).write_bytes(b"weights")
+        learner.hold()
+    assert not (run.directory / path).exists()
+    assert run.collect(loop) == {}
+    assert {file: file.read_bytes() for file in run.directory.rglob("frozen/*")} == {run.directory / path: b"weights"}

@@ -336,3 +336,21 @@ def test_in_an_outage_a_rank_of_a2c_starts_without_a_state_only_if_another_rank_
     finally:
         loop.run(other.stop())
         loop.stop()
+
+
+def test_frozen_weights_are_stored_once_and_reach_a_new_pod(pods, monkeypatch):
+    environment = {"id": "network_cases:Bit", "simulators": 2}
+    pods.write_plan(
+        environment=environment, policy={"network": "encoder_cases:Backbone"}, checkpoint={"everySteps": 10}
+    )
+    seen = []
+
+    def note(algorithm, counters):
+        seen.append(algorithm.setup.flat.tensors()["trunk.body.2.weight"])
+
+    pods.train(2, on_first=note)
+    monkeypatch.setenv("NO_HUB", "1")
+    pods.train(1, on_first=note)
+    assert pods.stored_starts() == [("seeded", 0), ("resumed", 20)]
+    assert torch.equal(*seen)
+    assert [key[:7] for key, each in pods.store.list("").items() if each.size > 1_000_000] == ["frozen/"]

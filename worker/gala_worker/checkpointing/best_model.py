@@ -22,6 +22,7 @@ from gala import names
 from gala.errors import CheckpointError
 from gala.plan import RunPlan
 from gala.support.safe_json import number
+from gala_worker.checkpointing.frozen_weights import FrozenWeights, Source
 from gala_worker.checkpointing.model_file import Model, load_model, save_with_record
 from gala_worker.flat import FlatState, Schema
 
@@ -38,7 +39,12 @@ def read_score(record: Mapping[str, Any], plan: RunPlan) -> float:
 
 
 def save_if_better(
-    learner_dir: Path, flat: FlatState, vector: Tensor, plan: RunPlan, record: Mapping[str, Any]
+    learner_dir: Path,
+    flat: FlatState,
+    vector: Tensor,
+    plan: RunPlan,
+    record: Mapping[str, Any],
+    frozen: FrozenWeights | None = None,
 ) -> None:
     """Save the evaluated parameters `vector` if they beat this learner's best model.
 
@@ -52,22 +58,33 @@ def save_if_better(
     if read_score(record, plan) > before:
         directory = learner_dir / names.BEST_DIRECTORY
         save_with_record(
-            directory, flat.tensors(vector), flat.schema.hash, plan.spec, record, description=flat.schema.description
+            directory,
+            flat.tensors(vector),
+            flat.schema.hash,
+            plan.spec,
+            record,
+            description=flat.schema.description,
+            frozen=frozen.store(vector) if frozen else None,
         )
 
 
-def find(run_dir: Path, plan: RunPlan, schema: Schema) -> Model | None:
+def find(run_dir: Path, plan: RunPlan, schema: Schema, built: Source = dict) -> Model | None:
     """Return the run's best model so far, if any. Unusable files are skipped with a warning."""
     best = None
     for path in [*run_dir.glob(MODEL), *sorted(run_dir.glob(f"learner-*/{MODEL}"))]:
         try:
-            model = load_model(path, schema)
+            model = load_model(path, schema, built)
         except CheckpointError as error:
             log.warning("%s", error)
             continue
         if read_score(model.record, plan) > (-math.inf if best is None else read_score(best.record, plan)):
             best = model
     return best
+
+
+def is_published_whole(plan: RunPlan) -> bool:
+    """Return whether the run's best model has its frozen weights. Programs from before encoders existed rely on it."""
+    return not plan.spec.policy.encoders
 
 
 def publish(run_dir: Path, plan: RunPlan, schema: Schema) -> Model | None:
@@ -79,7 +96,13 @@ def publish(run_dir: Path, plan: RunPlan, schema: Schema) -> Model | None:
     try:
         if best is not None:
             save_with_record(
-                directory, best.tensors, schema.hash, plan.spec, best.record, description=schema.description
+                directory,
+                best.tensors,
+                schema.hash,
+                plan.spec,
+                best.record,
+                description=schema.description,
+                frozen=None if is_published_whole(plan) else best.frozen,
             )
         elif directory.exists():  # left by an earlier run on the same volume
             shutil.rmtree(directory)

@@ -24,17 +24,19 @@ import shutil
 import stat
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 import safetensors
 import safetensors.torch
+import torch
 from torch import Tensor
 
 from gala import names
 from gala.errors import CheckpointError
 from gala.support import atomic
+from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.system import files
 
 log = logging.getLogger(__name__)
@@ -55,6 +57,8 @@ ROLLING_WINDOW: Final = "optimizer.rolling_window"
 """`[]` bool, always true: the run's learners use GALA-PPO's rolling window. The window itself is not stored."""
 INDEPENDENT_SIMULATORS: Final = "optimizer.independent_simulators"
 """`[]` bool, always true: the run's simulators step independently. A reader that ignores it steps them together."""
+FROZEN_WEIGHTS: Final = "frozen_weights"
+"""uint8, the JSON of the `Reference` to the tensors that a file's `VECTOR` leaves out."""
 FEATURES_VERSION: Final = 7
 """The version of a checkpoint that lists its features in `features`. A new feature needs no new version."""
 FEATURES: Final[Mapping[str, int]] = {
@@ -64,6 +68,7 @@ FEATURES: Final[Mapping[str, int]] = {
     CALLBACK_PREFIX: 5,
     NUM_FROZEN: 6,
     ROLLING_WINDOW: FEATURES_VERSION,
+    FROZEN_WEIGHTS: FEATURES_VERSION,
 }
 """The tensors that a reader must not ignore, by the beginning of their names, each with the oldest version that can
 hold it. A checkpoint has the oldest version that holds its tensors, so an older reader refuses only what it would
@@ -98,7 +103,7 @@ class LearnerCheckpoint:
     """The run's steps as known to this learner, minus `Counters.missed`."""
 
 
-def save(directory: Path, checkpoint: LearnerCheckpoint, keep: int = 2) -> Path:
+def save(directory: Path, checkpoint: LearnerCheckpoint, keep: int = 2, frozen: Reference | None = None) -> Path:
     """Write `checkpoint` into `directory`, keep only the newest `keep` up to its step, and return its folder.
 
     Checkpoints of later steps come from an earlier process and were unusable when this one started. They are neither
@@ -106,9 +111,15 @@ def save(directory: Path, checkpoint: LearnerCheckpoint, keep: int = 2) -> Path:
 
     Only one learner may write to `directory`: two writers would remove each other's partial checkpoints.
 
+    Args:
+        frozen: the tensors to leave out.
     Raises:
         CheckpointError: the write failed, or the counters are not JSON. Older checkpoints are intact.
     """
+    if frozen is not None:
+        reference = torch.frombuffer(bytearray(frozen.to_json().encode()), dtype=torch.uint8)
+        changed = {VECTOR: frozen.remove_from(checkpoint.tensors[VECTOR]), FROZEN_WEIGHTS: reference}
+        checkpoint = replace(checkpoint, tensors=checkpoint.tensors | changed)
     target = directory / names.checkpoint_directory(checkpoint.global_steps)
     partial = directory / f"{_PARTIAL_PREFIX}{target.name}-{os.getpid()}"
     try:
@@ -130,24 +141,26 @@ def save(directory: Path, checkpoint: LearnerCheckpoint, keep: int = 2) -> Path:
     return target
 
 
-def load_latest(directory: Path, schema_hash: str) -> LearnerCheckpoint | None:
+def load_latest(directory: Path, schema_hash: str, built: Source = dict) -> LearnerCheckpoint | None:
     """Return the newest usable checkpoint in `directory`, if any.
 
     Checkpoints that are truncated, have another schema or hold non-finite values are skipped with a warning.
     """
     for path in list_checkpoints(directory):
         try:
-            return load(path, schema_hash)
+            return load(path, schema_hash, built)
         except CheckpointError as error:
             if path not in list_checkpoints(directory):  # a running learner has replaced it with a newer one
-                return load_latest(directory, schema_hash)
+                return load_latest(directory, schema_hash, built)
             log.warning("%s; trying the previous checkpoint", error)
     return None
 
 
-def load(path: Path, schema_hash: str | None = None) -> LearnerCheckpoint:
+def load(path: Path, schema_hash: str | None = None, built: Source = dict) -> LearnerCheckpoint:
     """Read the checkpoint folder `path`, and check its schema if `schema_hash` is given.
 
+    Args:
+        built: gives a newly built network's tensors, in case the run's frozen weights are missing.
     Raises:
         CheckpointError: it is unreadable, damaged, or has another schema.
     """
@@ -166,12 +179,16 @@ def load(path: Path, schema_hash: str | None = None) -> LearnerCheckpoint:
             content = file.read(size)  # safetensors cannot open paths that are not UTF-8
         if hashlib.sha256(content).hexdigest() != record["tensors"]["sha256"]:
             raise CheckpointError("checksum mismatch")
-        return _make_checkpoint(record, safetensors.torch.load(content))
+        tensors = safetensors.torch.load(content)
+        if FROZEN_WEIGHTS in tensors:
+            frozen = Reference.from_json(tensors.pop(FROZEN_WEIGHTS).numpy().tobytes())
+            tensors[VECTOR] = frozen.insert_into(tensors[VECTOR], frozen.find(path, built))
+        return _make_checkpoint(record, tensors)
     except FileNotFoundError as error:
         raise CheckpointError(f"refusing the checkpoint {path}: no {Path(error.filename).name} in it") from error
     except OSError as error:
         raise CheckpointError(f"cannot read the checkpoint {path}: {error.strerror or error}") from error
-    except (safetensors.SafetensorError, KeyError, RuntimeError) as error:
+    except (safetensors.SafetensorError, KeyError, TypeError, ValueError, RuntimeError) as error:
         raise CheckpointError(f"refusing the checkpoint {path}: its tensors cannot be read: {error}") from error
     except CheckpointError as error:
         raise CheckpointError(f"refusing the checkpoint {path}: {error}") from error

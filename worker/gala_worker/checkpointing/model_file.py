@@ -9,6 +9,7 @@ would see different inputs without them.
 The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
 `network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
 The optional `observations` and `actions` are null, or their layouts (`environments.spaces.layout`).
+gala-model/5 may have `frozenWeights`, the `Reference` to the tensors that it leaves out.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import json
 import math
 import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,6 +35,7 @@ from gala.plan import RunPlan
 from gala.spec import Policy, RunSpec
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
+from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.spaces.layout import report_other_order
@@ -47,6 +49,8 @@ THIRD_FORMAT: Final = "gala-model/3"
 """For Dict and Tuple actions, which the readers of `FORMAT` cannot play. It has the same keys."""
 FOURTH_FORMAT: Final = "gala-model/4"
 """Likewise for hidden layers in the heads."""
+FIFTH_FORMAT: Final = "gala-model/5"
+"""For frozen encoders, and for a file without its frozen weights."""
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
 MAX_SHOWN_BOUNDS: Final = 6
@@ -70,15 +74,32 @@ class Model:
     """The version of `gala.formats.conventions` that it was trained with."""
     description: ModelDescription | None = None
     """None in gala-model/1."""
+    frozen: Reference | None = None
+    """The tensors that its file leaves out."""
+
+    def complete(self, path: Path, built: Source = dict) -> Model:
+        """Return the model of `path` with its frozen weights; see `Reference.find`. Raises: CheckpointError."""
+        try:
+            return self if self.frozen is None else replace(self, tensors=self.tensors | self.frozen.find(path, built))
+        except CheckpointError as error:
+            raise CheckpointError(f"{path} {error}") from error
 
 
 def export_model(
-    learner_dir: Path, flat: FlatState, plan: RunPlan, rank: int, counters: Counters, *, weight: float = 1.0
+    learner_dir: Path,
+    flat: FlatState,
+    plan: RunPlan,
+    rank: int,
+    counters: Counters,
+    *,
+    weight: float = 1.0,
+    frozen: Reference | None = None,
 ) -> Path:
     """Write a learner's `final/model.safetensors` and `final/model.json`, each atomically.
 
     Args:
         weight: the learner's weight in the average of all models; differs from 1 only with push-sum.
+        frozen: the tensors to leave out.
 
     Raises:
         OSError: the write failed.
@@ -97,7 +118,9 @@ def export_model(
         **record_history(counters),
     }
     directory, schema = learner_dir / names.FINAL_DIRECTORY, flat.schema
-    return save_with_record(directory, flat.tensors(), schema.hash, plan.spec, record, description=schema.description)
+    return save_with_record(
+        directory, flat.tensors(), schema.hash, plan.spec, record, description=schema.description, frozen=frozen
+    )
 
 
 def save_with_record(
@@ -108,9 +131,12 @@ def save_with_record(
     record: Mapping[str, Any],
     *,
     description: ModelDescription | None = None,
+    frozen: Reference | None = None,
 ) -> Path:
     """Write `model.safetensors` and the human-readable `model.json` into `directory`, each atomically."""
-    path = save_model(directory / names.MODEL_FILE, tensors, schema_hash, spec, record, description=description)
+    path = save_model(
+        directory / names.MODEL_FILE, tensors, schema_hash, spec, record, description=description, frozen=frozen
+    )
     text = json.dumps({"schema": schema_hash, **record}, indent=2) + "\n"
     atomic.replace(directory / names.MODEL_RECORD_FILE, text.encode())
     return path
@@ -124,12 +150,38 @@ def save_model(
     record: Mapping[str, Any],
     *,
     description: ModelDescription | None = None,
+    frozen: Reference | None = None,
 ) -> Path:
     """Write a model file atomically, creating its folder. `description` is that of the policy's schema."""
-    description = description or ModelDescription()
-    has_layers = spec.trainer is None and (spec.policy.head_sizes or spec.policy.value_head_sizes)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    atomic.replace(path, _serialise(tensors, schema_hash, spec, record, description, frozen))
+    return path
+
+
+def read_whole(path: Path, spec: RunSpec) -> bytes:
+    """Return the content of a run's model file, with its frozen weights. Raises: OSError, CheckpointError."""
+    if model_card.FROZEN_WEIGHTS not in (model_card.read_metadata(path) or {}):
+        return path.read_bytes()
+    model = load_model(path)
+    return _serialise(model.tensors, model.schema_hash, spec, model.record, model.description, None)
+
+
+def _serialise(
+    tensors: Mapping[str, Tensor],
+    schema_hash: str,
+    spec: RunSpec,
+    record: Mapping[str, Any],
+    description: ModelDescription | None,
+    frozen: Reference | None,
+) -> bytes:
+    description, policy = description or ModelDescription(), Policy() if spec.trainer else spec.policy
+    needs = {
+        FIFTH_FORMAT: frozen or policy.encoders,
+        FOURTH_FORMAT: policy.head_sizes or policy.value_head_sizes,
+        THIRD_FORMAT: description.actions,
+    }
     metadata = {
-        "format": FOURTH_FORMAT if has_layers else THIRD_FORMAT if description.actions else FORMAT,
+        "format": next(filter(needs.get, needs), FORMAT),
         "schema": schema_hash,
         "spec": json.dumps(without_secrets(spec)),
         "record": json.dumps(record),
@@ -139,9 +191,10 @@ def save_model(
         "observations": json.dumps(description.observations),
         "actions": json.dumps(description.actions),
     }
-    path.parent.mkdir(parents=True, exist_ok=True)
-    atomic.replace(path, safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata))
-    return path
+    if frozen is not None:
+        metadata[model_card.FROZEN_WEIGHTS] = frozen.to_json()
+        tensors = {name: tensor for name, tensor in tensors.items() if name not in frozen.spans}
+    return safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata)
 
 
 def _serialise_bounds(description: ModelDescription) -> dict[str, list[float | None]] | None:
@@ -157,12 +210,27 @@ def without_secrets(spec: RunSpec) -> dict[str, Any]:
     return spec.model_dump(mode="json", by_alias=True, exclude={"worker": worker})
 
 
-def load_model(path: Path, schema: Schema | None = None) -> Model:
-    """Read a model file, and check its tensors against `schema` if that is given.
+def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -> Model:
+    """Read a model with its frozen weights, and check its tensors against `schema` if that is given.
 
     Raises:
-        CheckpointError: it is missing or damaged, is not the model of the card.json beside it, has another schema, or
-            holds non-finite values.
+        CheckpointError: as `read_model` and `Model.complete`, or it has another schema.
+    """
+    model = read_model(path).complete(path, built)
+    if schema is not None and (difference := schema.describe_mismatch(model.tensors)):
+        raise CheckpointError(f"{path} is of another network: {difference}")
+    if schema is not None and (description := model.description) is not None:
+        report_other_order(path, "observations", description.observations, schema.description.observations)
+        report_other_order(path, "actions", description.actions, schema.description.actions)
+    return model
+
+
+def read_model(path: Path) -> Model:
+    """Read a model file alone, without the frozen weights that it may leave out.
+
+    Raises:
+        CheckpointError: it is missing or damaged, is not the model of the card.json beside it, or holds non-finite
+            values.
     """
     try:
         content = path.read_bytes()  # safetensors cannot open paths that are not UTF-8
@@ -171,6 +239,7 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
         version = _parse_conventions(metadata, path)
         description = _parse_description(metadata)
         spec, record = (json.loads(metadata.get(key, "{}")) for key in ("spec", "record"))
+        frozen = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None
     except OSError as error:
         raise CheckpointError(f"cannot read the model {path}: {error.strerror or error}") from error
     except (safetensors.SafetensorError, KeyError, TypeError, ValueError, OverflowError, RuntimeError) as error:
@@ -183,11 +252,6 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
         )
     if (name := files.find_non_finite(tensors)) is not None:
         raise CheckpointError(f"{path} holds values that are not finite numbers, in {name} ({tensors[name].dtype})")
-    if schema is not None and (difference := schema.describe_mismatch(tensors)):
-        raise CheckpointError(f"{path} is of another network: {difference}")
-    if schema is not None and description is not None:
-        report_other_order(path, "observations", description.observations, schema.description.observations)
-        report_other_order(path, "actions", description.actions, schema.description.actions)
     spec, record = (part if isinstance(part, dict) else {} for part in (spec, record))
     return Model(
         tensors=tensors,
@@ -196,25 +260,15 @@ def load_model(path: Path, schema: Schema | None = None) -> Model:
         record=record,
         conventions=version,
         description=description,
+        frozen=frozen,
     )
 
 
 def read_conventions(path: Path) -> int | None:
     """Return a model's conventions from its header alone; None if it is unusable, which `load_model` explains."""
     try:
-        return _parse_conventions(_read_metadata(path) or {}, path)
+        return _parse_conventions(model_card.read_metadata(path) or {}, path)
     except (CheckpointError, AttributeError, KeyError, ValueError):
-        return None
-
-
-def _read_metadata(path: Path) -> dict[str, str] | None:
-    """Return the metadata from the header of a safetensors file; None if it is unreadable or no such file."""
-    try:
-        with path.open("rb") as file:
-            prefix = file.read(8)
-            (length,) = struct.unpack("<Q", prefix)
-            return dict(_metadata(prefix + file.read(min(length, model_card.MAX_HEADER_BYTES))))
-    except (OSError, struct.error, AttributeError, TypeError, ValueError, RecursionError):
         return None
 
 
@@ -224,8 +278,8 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT):
-        known = f"{ORIGINAL_FORMAT} to {FOURTH_FORMAT}"
+    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT, FIFTH_FORMAT):
+        known = f"{ORIGINAL_FORMAT} to {FIFTH_FORMAT}"
         raise CheckpointError(f"{path} is of format {name}, this GALA reads {known}; upgrade it")
     version = int(metadata["conventions"])
     if not conventions.ORIGINAL <= version <= conventions.LATEST:
@@ -262,7 +316,7 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
         UsageError: the model is unreadable or belongs to a different network, or has other action bounds.
     """
     try:
-        metadata = _read_metadata(Path(path))
+        metadata = model_card.read_metadata(Path(path))
         if metadata is None and path.endswith(_PICKLE_SUFFIXES):
             raise CheckpointError(
                 f"{path} is not a readable safetensors file; write the weights with "
@@ -272,7 +326,7 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
             # `activation` is a plain string in this released signature; `Policy` validates it.
             _load_own_weights(path, flat, Policy(activation=activation) if spec is None else spec.policy)  # type: ignore[arg-type]
             return
-        model = load_model(Path(path), flat.schema)
+        model = load_model(Path(path), flat.schema, flat.tensors)
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:
             raise CheckpointError(f"{path} is of another network: activation is {other} there and {activation} here")
@@ -354,7 +408,7 @@ def average(models: Sequence[Mapping[str, Tensor]], weights: Sequence[float] | N
     each = torch.tensor(weights or [1.0] * len(models), dtype=torch.float64)
     mean = {}
     for name, tensor in first.items():
-        if tensor.is_floating_point():
+        if tensor.is_floating_point() and not all(torch.equal(tensor, model[name]) for model in models[1:]):
             stacked = torch.stack([model[name].double() for model in models])
             mean[name] = (torch.tensordot(each, stacked, dims=1) / each.sum()).to(tensor.dtype)
         else:

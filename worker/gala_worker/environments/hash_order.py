@@ -77,7 +77,7 @@ def print_digest() -> NoReturn:
 
 
 def _play(spec: RunSpec) -> bytes:
-    raw, rng = bool(spec.policy.raw_observations), np.random.default_rng(spec.seed)
+    raw, rng = spec.policy.needs_raw_rows, np.random.default_rng(spec.seed)
     with closing(make_simulators(spec.evaluation_environment, 1, seed=spec.seed, raw=raw)) as simulators:
         digest = hashlib.sha256(simulators.reset(spec.seed).tobytes())
         for _ in range(STEPS):

@@ -37,7 +37,7 @@ class FrameSource(Protocol):
         """Return the simulator's current frame as a new array."""
 
 
-def make_rendered_simulator(environment: Environment) -> tuple[Simulators, FrameSource]:
+def make_rendered_simulator(environment: Environment, *, raw: bool = False) -> tuple[Simulators, FrameSource]:
     """Create a simulator that plays full episodes, and its frame source. Closing the simulator closes both.
 
     Raises:
@@ -46,7 +46,7 @@ def make_rendered_simulator(environment: Environment) -> tuple[Simulators, Frame
     if is_native_atari(environment):
         atari_simulators = _RenderedAtari(environment)
         return atari_simulators, atari_simulators
-    return _make_rendered(environment)
+    return _make_rendered(environment, raw)
 
 
 class _RenderedAtari(atari.AtariSimulators):
@@ -101,7 +101,7 @@ class _MirroredEmulators:
 class _RenderedVector(VectorSimulators):
     """A simulator whose frames come from the environment's `render`."""
 
-    def __init__(self, environment: Environment, *, passes_mode: bool) -> None:
+    def __init__(self, environment: Environment, *, passes_mode: bool, raw: bool) -> None:
         """`passes_mode` gives the constructor a `render_mode`; otherwise the attribute is set afterwards."""
         # pygame, which draws many environments, would otherwise warn about a missing display that it does not need.
         os.environ.setdefault("SDL_VIDEODRIVER", "dummy")
@@ -111,7 +111,7 @@ class _RenderedVector(VectorSimulators):
             kwargs[MODE_KEY] = "sync"
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", ".*not in the possible render_modes")  # observations are the fallback
-            super().__init__(environment.model_copy(update={"kwargs": kwargs}), 1, seed=0)
+            super().__init__(environment.model_copy(update={"kwargs": kwargs}), 1, seed=0, raw=raw)
         env = self._require_env()
         if not passes_mode:
             vectors = list(iter_layers(env))
@@ -134,8 +134,8 @@ class _RenderedObservations(VectorSimulators):
 
     frames_per_second = DEFAULT_FRAMES_PER_SECOND
 
-    def __init__(self, environment: Environment) -> None:
-        super().__init__(environment, 1, seed=0)
+    def __init__(self, environment: Environment, raw: bool) -> None:
+        super().__init__(environment, 1, seed=0, raw=raw)
         space = self.observation_space
         self._last_observations: Observations = np.zeros((1, *(space.shape or ())), space.dtype)
 
@@ -154,13 +154,13 @@ class _RenderedObservations(VectorSimulators):
         return image
 
 
-def _make_rendered(environment: Environment) -> tuple[Simulators, FrameSource]:
+def _make_rendered(environment: Environment, raw: bool) -> tuple[Simulators, FrameSource]:
     """Try the sources of frames in turn. Only one instance of the environment exists at a time."""
     problem = ""
     for passes_mode in (True, False):
         rendered = None
         try:
-            rendered = _RenderedVector(environment, passes_mode=passes_mode)
+            rendered = _RenderedVector(environment, passes_mode=passes_mode, raw=raw)
             rendered.reset(0)
             rendered.frame()
             return rendered, rendered
@@ -169,7 +169,7 @@ def _make_rendered(environment: Environment) -> tuple[Simulators, FrameSource]:
             if rendered is not None:
                 rendered.close()
                 break
-    fallback = _RenderedObservations(environment)  # raises again if the problem is not the rendering
+    fallback = _RenderedObservations(environment, raw)  # raises again if the problem is not the rendering
     try:
         fallback.frame()
     except SimulatorError:

@@ -213,7 +213,7 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int 
         count_rows(episodes),
         for_evaluation=True,
         seed=spec.seed,
-        raw=bool(spec.policy.raw_observations),
+        raw=spec.policy.needs_raw_rows,
         batch_size=batch_size,
     )
 
@@ -294,7 +294,7 @@ def evaluate(
             raise EvaluationInterrupted
         if step % CACHE_STEPS == 0:
             cache.begin()
-        inputs = torch.as_tensor(observations, device=device)
+        inputs = policy.encode(observations)
         if batch_check is not None:
             batch_check.observe(inputs)
         is_single = batch_check is not None and batch_check.acts_singly

@@ -83,6 +83,10 @@ class Evaluator(ABC):
         """The model's schema, for validating model files and checkpoints."""
         return self._flat.schema
 
+    def read_tensors(self) -> dict[str, Tensor]:
+        """Return copies of the model's present tensors, by their names in `schema`."""
+        return self._flat.tensors()
+
     def load(self, tensors: Mapping[str, Tensor]) -> None:
         """Load named tensors that match `schema`."""
         self._flat.load(tensors)

@@ -78,7 +78,7 @@ def record_video(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, 
 
 def _record(policy: ActorCritic, spec: RunSpec, path: Path, *, mode: Mode, seed: int) -> Video:
     environment_id = spec.environment.id
-    simulators, camera = make_rendered_simulator(spec.evaluation_environment)
+    simulators, camera = make_rendered_simulator(spec.evaluation_environment, raw=spec.policy.needs_raw_rows)
     stop = threading.Event()
     num_frames = 0
     with ExitStack() as resources:

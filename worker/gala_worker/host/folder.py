@@ -8,6 +8,7 @@ import logging
 import tempfile
 from pathlib import Path
 
+from gala.formats import frozen_files
 from gala.hosts import transfer
 from gala.storage.format import layout
 from gala_worker.host.client import STALL_SECONDS, LeaderClient
@@ -37,7 +38,7 @@ class LearnerFolder:
         for name, version in transfer.list_files(self._path).items():
             if name in received:
                 self._known[name] = version
-            elif not layout.checkpoint_of(name):
+            elif not (layout.checkpoint_of(name) or frozen_files.is_frozen(name)):
                 (self._path / name).unlink()
         return True
 

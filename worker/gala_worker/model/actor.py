@@ -21,7 +21,9 @@ def remove_critic(spec: RunSpec) -> RunSpec:
     """Return the spec of the actor alone."""
     # `true` would be refused if only the critic has a vector.
     normalises = False if spec.policy.normalize_observations is False else None
-    policy = spec.policy.model_copy(update={"critic": None, "normalize_observations": normalises})
+    hidden = tuple(f"{key}/" for key in (spec.policy.critic and spec.policy.critic.privileged) or ())
+    encoders = tuple(each for each in spec.policy.encoders or () if not f"{each.key}/".startswith(hidden)) or None
+    policy = spec.policy.model_copy(update={"critic": None, "normalize_observations": normalises, "encoders": encoders})
     return spec.model_copy(update={"policy": policy})
 
 
@@ -32,7 +34,10 @@ def extract_actor(
     assert spec.policy.critic is not None
     assert isinstance(observation_space, spaces.Box)
     space = hide_entries(observation_space, spec.policy.critic.privileged, PRIVILEGED)
-    actor = make_policy(space, action_space, remove_critic(spec).policy, seed=spec.seed, conventions=policy.conventions)
+    alone = remove_critic(spec).policy
+    if policy.encoders is not None and not alone.encoders:  # only the critic has any
+        space = hide_entries(policy.encoders.space, spec.policy.critic.privileged, PRIVILEGED)
+    actor = make_policy(space, action_space, alone, seed=spec.seed, conventions=policy.conventions)
     copy_actor(read_tensors(policy), actor)
     return actor.eval(), space
 

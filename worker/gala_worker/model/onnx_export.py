@@ -106,6 +106,8 @@ class ExportedPolicy(nn.Module):
             pins = binary_mask.to(torch.int32)[torch.arange(parts[0].shape[0]).clamp(max=binary_mask.shape[0] - 1)]
             flags = torch.stack((pins != 1, pins != 0), -1).flatten(1)
             action_mask = flags if action_mask is None else torch.cat((action_mask, flags), 1)
+        if policy.encoders is not None:
+            parts = policy.encoders.forward(parts)
         if isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw:
             output = policy.apply_heads(
                 policy.trunk.forward_raw([part.clone() for part in parts]), None, state, episode_start
@@ -185,6 +187,8 @@ def make_onnx(
     entries = list_entries(observation_space)
     per_key = per_key or (isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw)
     converted = [*entries.values()] if per_key and isinstance(observation_space, EntrySpace) else []
+    if policy.encoders is not None:
+        per_key, converted = True, [*policy.encoders.entries.values()]
     graph = ExportedPolicy(policy, action_space, entries=converted, with_value=with_value).eval()
     parts: dict[str, gymnasium.Space[Any]] = {"observation": observation_space}
     columns = observation_space.slices if isinstance(observation_space, EntrySpace) and len(entries) > 1 else {}
@@ -214,13 +218,14 @@ def make_onnx(
                 dynamo=True,
             )
     except Exception as error:
-        if not isinstance(policy.trunk, CustomTrunk):
+        if not isinstance(policy.trunk, CustomTrunk) and policy.encoders is None:
             raise
         reason: BaseException = error
         while reason.__cause__ is not None:  # each export stage wraps the root cause in generic advice
             reason = reason.__cause__
+        field = "spec.policy.network" if policy.encoders is None else "spec.policy"
         raise SimulatorError(
-            "spec.policy.network: cannot be exported to ONNX; the network must accept any batch size and must not "
+            f"{field}: cannot be exported to ONNX; the network must accept any batch size and must not "
             f"branch on tensor values: {describe_exception(reason)}"
         ) from error
     assert program is not None

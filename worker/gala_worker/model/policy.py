@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import gymnasium
 import torch
@@ -23,11 +24,12 @@ from gala_worker.model.distributions import (
     mask_logits,
 )
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
-from gala_worker.model.networks.inputs import Feed
+from gala_worker.model.networks.encoders import Encoders
+from gala_worker.model.networks.inputs import Feed, hide_entries
 from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
+from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
 from gala_worker.model.networks.trunks import Trunk as Trunk
-from gala_worker.model.networks.trunks import describe_trunks, plan_trunks
 from gala_worker.model.normalisation.images import FloatImageNormalisation, ImageNormalisation, measure_statistics
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.model.summary import NetworkSummary, summarise_network
@@ -37,6 +39,8 @@ if TYPE_CHECKING:
 
 POLICY_GAIN = 0.01
 VALUE_GAIN = 1.0
+
+_Built = TypeVar("_Built")
 
 
 class PolicyOutput(NamedTuple):
@@ -61,8 +65,11 @@ class ActorCritic(nn.Module):
     If the two trunks have different inputs, the observation statistics cover the actor's vector and then the critic's.
 
     The observations of a `MaskedSpace` end with an action mask. It is applied to the logits and is no input of a trunk.
+
+    With `encoders`, every method takes the observations that `encode` has returned.
     """
 
+    encoders: Encoders | None
     normalisation: RunningNormalisation | None
     critic_trunk: Trunk | None
     memory: nn.GRUCell | None
@@ -90,6 +97,7 @@ class ActorCritic(nn.Module):
         normalisation: RunningNormalisation | None = None,
         masked_space: MaskedSpace | None = None,
         conventions: int = 2,
+        encoders: Encoders | None = None,
     ) -> None:
         """Assemble the policy.
 
@@ -128,10 +136,19 @@ class ActorCritic(nn.Module):
         custom = [(prefix, module) for prefix, module in self.named_children() if isinstance(module, CustomTrunk)]
         self.frozen_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.frozen_tensors)
         """The names of the parameters and buffers that are not trained, nor as a rule sent; see `FlatState`."""
+        self.encoders = encoders
+        if encoders is not None:
+            self.frozen_tensors |= encoders.list_tensor_names()
         self.sent_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.sent_tensors)
         """The `frozen_tensors` that are sent all the same, because they differ between learners."""
         self.thawed_tensors: frozenset[str] = frozenset()
         """The parameters that are frozen for now but no `frozen_tensors`, because the run's code may unfreeze them."""
+
+    def encode(self, observations: Any) -> Tensor:
+        """Return the simulators' observations [B, ...] as a tensor on the device, after the frozen encoders if any."""
+        device = self.device
+        rows = observations if self.encoders is None else self.encoders.encode(observations, device)
+        return torch.as_tensor(rows, device=device)
 
     def forward(self, observations: Tensor, state: Tensor | None = None, starts: Tensor | None = None) -> PolicyOutput:
         """Run the policy for one step of every simulator.
@@ -353,6 +370,10 @@ def make_policy(
             f"the environment's observations are {observation_space}: supported are images and vectors (Box); "
             "wrap the environment in gymnasium.wrappers.FlattenObservation"
         )
+    encoders = None
+    if policy.encoders:
+        encoders = _build_seeded(partial(Encoders, observation_space, policy, conventions), seed)
+        observation_space = encoders.space
     masked_space = observation_space if isinstance(observation_space, MaskedSpace) else None
     space = observation_space if masked_space is None else masked_space.inner
     if masked_space is not None and masked_space.mask_size != count_mask_flags(action_space):
@@ -386,6 +407,7 @@ def make_policy(
             normalisation=RunningNormalisation(vector_size) if normalises else None,
             masked_space=masked_space,
             conventions=conventions,
+            encoders=encoders,
         )
         if policy.initialization == "torch":
             _reset_built_in_layers(model)
@@ -405,23 +427,26 @@ def make_policy(
         conventions=conventions,
         further_notes=([f"{num_frozen:,} are frozen and not sent"] if num_frozen else [])
         + ([f"the policy head has the hidden layers {list(policy.head_sizes)}"] if policy.head_sizes else [])
+        + ([] if encoders is None else encoders.notes)
         + describe_trunks(plans, policy),
     )
     low = high = None
     if isinstance(action_space, gymnasium.spaces.Box):
         low, high = (tuple(map(float, bound.flat)) for bound in (action_space.low, action_space.high))
     described = {"name": network, "parameters": model.summary.parameters, "description": model.summary.text}
+    privileged = policy.critic.privileged if policy.critic else None
+    observed = actor.space if encoders is None else hide_entries(encoders.raw_space, privileged, PRIVILEGED)
     model.model_description = ModelDescription(
         network=described,
         action_low=low,
         action_high=high,
-        observations=describe_layout(actor.space),
+        observations=describe_layout(observed),
         actions=describe_action_layout(action_space),
     )
     return model
 
 
-def _build_seeded(build: Callable[[], ActorCritic], seed: int) -> ActorCritic:
+def _build_seeded(build: Callable[[], _Built], seed: int) -> _Built:
     """Call `build` with the given seed, leaving the global RNG state unchanged."""
     # torch.manual_seed would also seed every GPU, where all learners' simulators would then draw the same numbers.
     gpus = [torch.cuda.current_device()] if torch.cuda.is_initialized() else []  # type: ignore[no-untyped-call]
@@ -436,7 +461,7 @@ def _reset_built_in_layers(module: nn.Module) -> None:
     """Give the layers torch's default initial weights, except those of a custom network."""
     if isinstance(module, nn.Linear | nn.Conv2d | nn.GRUCell):
         module.reset_parameters()
-    elif not isinstance(module, CustomTrunk):
+    elif not isinstance(module, CustomTrunk | Encoders):
         for child in module.children():
             _reset_built_in_layers(child)
 

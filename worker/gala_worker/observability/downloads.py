@@ -1,4 +1,4 @@
-"""The files that a finished learner serves: its metrics, TensorBoard events, final model and best model.
+"""The files that a finished learner serves: its metrics, TensorBoard events, models and frozen weights.
 
 `server` serves them while the worker holds, and `results.download` fetches them.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala import names
-from gala.formats import live_files
+from gala.formats import frozen_files, live_files
 
 SERVED: Final = (
     names.METRICS_FILE,
@@ -21,8 +21,8 @@ SERVED: Final = (
     f"{names.BEST_DIRECTORY}/{names.MODEL_RECORD_FILE}",
     f"{names.BEST_DIRECTORY}/{names.MODEL_FILE}",
 )
-"""The only paths that are served besides event files, relative to the learner's folder, in download order. Once the
-final model has arrived, so has everything that a run needs from the learner."""
+"""The paths that are served besides event files and frozen weights, relative to the learner's folder, in download
+order. Once the final model has arrived, so has everything that a run needs from the learner."""
 _CHUNK_BYTES: Final = 256 << 10
 """Each transfer holds at most two chunks in memory."""
 
@@ -33,8 +33,9 @@ class Downloads:
     def __init__(self, directory: Path) -> None:
         """Read each existing file once, for its size and checksum."""
         self._directory = directory
-        served = (*SERVED, *list_event_files(directory))
-        self._entries = {name: _entry(name, directory / name) for name in served if (directory / name).is_file()}
+        served = (*SERVED, *list_event_files(directory), *frozen_files.list_paths(directory.parent))
+        paths = {name: frozen_files.locate(directory, name) for name in served}
+        self._entries = {name: _entry(name, path) for name, path in paths.items() if path.is_file()}
 
     def listing(self) -> list[dict[str, Any]]:
         """Return `path`, `bytes` and `sha256` of each file."""
@@ -46,7 +47,7 @@ class Downloads:
         `name` is untrusted: it is only looked up, never joined to a path.
         """
         entry = self._entries.get(name)
-        return None if entry is None else (self._directory / entry["path"], entry["bytes"])
+        return None if entry is None else (frozen_files.locate(self._directory, entry["path"]), entry["bytes"])
 
 
 def list_event_files(directory: Path) -> list[str]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final
 
 from gala import names
-from gala.formats import live_files
+from gala.formats import frozen_files, live_files
 from gala_worker.observability.downloads import list_event_files
 from gala_worker.observability.metrics import MAX_PARTIAL_LINE
 
@@ -35,7 +35,7 @@ class LiveFile:
         if not live_files.is_live_path(path):
             raise FileNotFoundError(path)
         self._path = path
-        self._file = _open_regular_file(directory / path)
+        self._file = _open_regular_file(frozen_files.locate(directory, path))
         try:
             status = os.fstat(self._file.fileno())
             self.num_bytes = self._last_line_end(0, status.st_size) if self._has_lines else status.st_size
@@ -71,7 +71,7 @@ class LiveFile:
             return self._file.readline(min(_FIRST_LINE_BYTES, self.num_bytes))
         if self._path in live_files.REPLACED_FILES:
             return f"{status.st_ino} {status.st_mtime_ns} {status.st_size}".encode()
-        return self._path.encode()  # an event file's name is never used twice
+        return self._path.encode()  # the other names are never used for two contents
 
     def _last_line_end(self, start: int, end: int) -> int:
         """Return the position after the last newline before `end`, and at least `start`."""
@@ -82,8 +82,8 @@ class LiveFile:
 
 def list_files(directory: Path) -> list[dict[str, Any]]:
     """Return `path`, `bytes` and `id` of every file that is served from a learner's folder."""
-    entries = []
-    for path in (names.METRICS_FILE, *list_event_files(directory), *live_files.REPLACED_FILES):
+    entries, frozen = [], frozen_files.list_paths(directory.parent)
+    for path in (names.METRICS_FILE, *list_event_files(directory), *live_files.REPLACED_FILES, *frozen):
         with contextlib.suppress(OSError), contextlib.closing(LiveFile(directory, path)) as file:
             entries.append({live_files.PATH: path, live_files.BYTES: file.num_bytes, live_files.ID: file.id})
     return entries

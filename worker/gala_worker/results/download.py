@@ -24,7 +24,7 @@ import aiohttp
 
 from gala import names
 from gala.errors import RunError
-from gala.formats import live_files
+from gala.formats import frozen_files, live_files
 from gala.plan import LearnerPlan, RunPlan
 from gala.support import http_client
 from gala.support.safe_json import count, json_file
@@ -126,6 +126,8 @@ class _Downloader:
     plan: RunPlan
     num_fetched: int = 0
     transfers: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_TRANSFERS))
+    frozen_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """All learners serve the same frozen weights, of which one download is enough."""
     left_out: dict[int, str] = field(default_factory=dict)
 
     async def download_learner(self, learner: LearnerPlan) -> None:
@@ -192,13 +194,16 @@ class _Downloader:
         announced = await self._listing(base)
         if MODEL not in announced and learner.rank in self.plan.stateful_ranks:
             raise _DownloadError("it serves no final model")
+        for name in filter(frozen_files.is_frozen, announced):
+            async with self.frozen_lock:
+                await self._file(f"{base}/{name}", self.run_dir / name, announced[name])
         for name in SERVED:
             if name in announced and name != BEST:
                 await self._file(f"{base}/{name}", self._directory(learner.rank) / name, announced[name])
         if self.plan.spec.storage is not None:  # the learner stores its event files itself
             return
         try:
-            for name in sorted(announced.keys() - set(SERVED))[-live_files.MAX_EVENT_FILES :]:
+            for name in sorted(filter(live_files.is_event_file, announced))[-live_files.MAX_EVENT_FILES :]:
                 await self._file(f"{base}/{name}", self._directory(learner.rank) / name, announced[name])
         except (aiohttp.ClientError, OSError, ValueError, _DownloadError) as error:  # the run does not need them
             log.warning("cannot download the TensorBoard events of rank %d: %s", learner.rank, error)
@@ -253,7 +258,9 @@ async def _get(
 
 
 def _is_known_name(name: object) -> bool:
-    return name in SERVED or (isinstance(name, str) and live_files.is_event_file(name))
+    return name in SERVED or (
+        isinstance(name, str) and (live_files.is_event_file(name) or frozen_files.is_frozen(name))
+    )
 
 
 def _is_valid_entry(entry: dict[str, Any]) -> bool:

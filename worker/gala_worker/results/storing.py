@@ -155,6 +155,7 @@ class ResultsStorage:
     def _fetch_learners(self) -> None:
         """Download in advance what the learners serve too, so that one that has gone is not left out."""
         stored = storage.RunFiles(self._store)
+        run_files.fetch_frozen_weights(stored, self._run_dir)
         wanted = [path for path in stored.files if _METRICS.fullmatch(path)]
         for final in self._find_final_models(stored):
             wanted += [f"{final}/{names.MODEL_RECORD_FILE}", f"{final}/{names.MODEL_FILE}"]

@@ -105,11 +105,13 @@ class Collector:
         """The valid steps of the whole rollout in progress."""
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
         self.generator = torch.Generator(device).manual_seed(derive_action_seed(seed))
-        first = simulators.reset(seed)
+        first, self._encoders = simulators.reset(seed), policy.encoders
+        if self._encoders is not None:
+            first = self._encoders.encode(first, device)
         self._observations, self._starts = to_device(first, device), np.ones(shape[1], np.bool_)
         self._step: Callable[[Any], Transition] = simulators.step
         on_gpu = device.type == "cuda" and isinstance(simulators, VectorSimulators) and simulators
-        if steps_on_device := bool(on_gpu and on_gpu.prepare_device_steps(first)):
+        if steps_on_device := bool(on_gpu and self._encoders is None and on_gpu.prepare_device_steps(first)):
             assert on_gpu
             self._step = on_gpu.step_on_device
         options: dict[str, Any] = {"compute_type": compute_type, "steps_on_device": steps_on_device}
@@ -241,7 +243,10 @@ class Collector:
                 self.while_waiting()
             received = self._columns[received[0]], received[1]
         time_shares.switch(time_shares.ACTING)
-        return received
+        return received[0], self._idle or self._encode(received[1])
+
+    def _encode(self, step: Transition) -> Transition:
+        return step if self._encoders is None else self._encoders.encode_step(step, self._device)
 
     def _step_all(self) -> Transition:
         try:
@@ -402,7 +407,7 @@ class Collector:
     def _settle(self) -> None:
         """Return to lockstep. Independent steps that are under way are awaited and discarded."""
         if self._lengths is not None and self._pool is not None:
-            step = self._pool.receive_all()
+            step = self._encode(self._pool.receive_all())
             self._observations, self._starts = self._upload(self._read_observations(step)), step.starts.copy()
         self._lengths = self._pool = None
 

@@ -21,7 +21,7 @@ from typing import Any, Final
 from gala import names, storage
 from gala.algorithms import ALGORITHMS
 from gala.errors import GalaError, RunError, describe_exception
-from gala.formats import worker_status
+from gala.formats import frozen_files, worker_status
 from gala.plan import RunPlan
 from gala.support.safe_json import count, json_file
 from gala_worker.checkpointing import best_model
@@ -243,6 +243,7 @@ class LearnerStorage:
             self._plan = continued
         with self._pause_metrics():
             storage.restore(lease, self._folder, prefix=self._prefix, include=_is_restored)
+        run_files.fetch_frozen_weights(storage.RunFiles(self._store, frozen_files.DIRECTORY), self._run_dir)
         self._restore_best(lease)
         run_files.store_description(lease, self._plan, self._run_dir)
         with self._lock:

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.errors import CheckpointError, SpecError
-from gala.formats import conventions
+from gala.formats import conventions, frozen_files
 from gala.plan import RunPlan
 from gala.run_folder.rundir import RunRecord
 from gala.spec import GalaRun, parse
@@ -100,6 +100,13 @@ def store_code(store: Store, run_dir: Path) -> None:
             store.upload(path, bundle)
 
 
+def fetch_frozen_weights(stored: RunFiles, run_dir: Path) -> None:
+    """Download those of the `stored` files that are frozen weights, if `run_dir` lacks them. Raises: StorageError."""
+    for path in filter(frozen_files.is_frozen, stored.files):
+        if not (run_dir / path).exists():
+            stored.download(path, run_dir / path)
+
+
 def read_score(record: Mapping[str, Any], uids: Collection[str]) -> float:
     """Return the mean return in a model's record; minus infinity if it has none or its uid is not among `uids`."""
     mean_return = number(record, "evaluation", "meanReturn")
@@ -119,8 +126,9 @@ def store_best(lease: Lease, folder: Path, plan: RunPlan) -> None:
     stored = read_json(lease.store, BEST_RECORD)
     stored_score = read_score(stored, [stored.get("uid", "")])  # whatever is stored belongs to this run
     if score > stored_score or (score == stored_score and stored.get("uid") != plan.run_uid):
-        for path in (best_model.MODEL, BEST_RECORD):
-            lease.replace(path, (folder / path).read_bytes())
+        file, is_whole = folder / best_model.MODEL, best_model.is_published_whole(plan)
+        lease.replace(best_model.MODEL, model_file.read_whole(file, plan.spec) if is_whole else file.read_bytes())
+        lease.replace(BEST_RECORD, (folder / BEST_RECORD).read_bytes())
 
 
 def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:
@@ -131,7 +139,7 @@ def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:
     Raises: OSError.
     """
     try:
-        model = model_file.load_model(folder / best_model.MODEL)
+        model = model_file.read_model(folder / best_model.MODEL)
     except CheckpointError:  # missing or unusable
         return
     if model.record.get("uid") != plan.run_uid and read_score(model.record, uids) > -math.inf:
@@ -143,4 +151,5 @@ def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:
             plan.spec,
             record,
             description=model.description,
+            frozen=model.frozen,
         )

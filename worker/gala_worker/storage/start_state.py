@@ -17,6 +17,7 @@ from gala.storage.format import layout
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR
+from gala_worker.storage.run_files import fetch_frozen_weights
 
 log = logging.getLogger(__name__)
 
@@ -25,7 +26,7 @@ def fetch_newest(store: Store, schema_hash: str, scratch: Path, *, above_steps: 
     """Return the newest usable checkpoint of any rank that has more than `above_steps`, in the form of a peer's state.
 
     Args:
-        scratch: a folder for temporary files.
+        scratch: the learner's folder, for temporary files.
 
     Raises: StorageError.
     """
@@ -34,6 +35,7 @@ def fetch_newest(store: Store, schema_hash: str, scratch: Path, *, above_steps: 
     for path in sorted(found, key=layout.checkpoint_steps, reverse=True):
         if layout.checkpoint_steps(path) <= above_steps:
             break
+        fetch_frozen_weights(stored, scratch.parent)
         with tempfile.TemporaryDirectory(prefix=".stored-", dir=scratch) as folder:
             for name in layout.CHECKPOINT_FILES:
                 stored.download(f"{path}/{name}", Path(folder, name))

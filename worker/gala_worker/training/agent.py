@@ -17,6 +17,7 @@ import torch
 from gymnasium.vector.utils import batch_space
 from torch import Tensor
 
+from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.formats.conventions import UNWRAPPED
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
@@ -46,7 +47,7 @@ from gala_worker.system import debugging
 from gala_worker.system.device import choose_compute_type, choose_threads
 from gala_worker.system.seeding import seed_global_rngs
 from gala_worker.training.algorithm_factory import make_algorithm
-from gala_worker.training.fresh_policy import Blueprint
+from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
@@ -73,7 +74,7 @@ def _shows_transitions(spec: RunSpec) -> bool:
 def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None) -> Simulators:
     """Create a rank's simulators. Those of PPO reset within the step, so that every row of a rollout is a real step."""
     environment, num = spec.environment, spec.environment.simulators
-    seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), bool(spec.policy.raw_observations)
+    seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
     options |= {"resets_at_once": ALGORITHMS[spec.algorithm].update == "PPO", "keeps_last": _shows_transitions(spec)}
     if watch and not is_atari(environment.id) and (starts := watch.count_earlier_starts()):
@@ -102,6 +103,7 @@ class Agent:
         threads: int,
         may_unwrap: bool = False,
         watch: SimulatorWatch | None = None,
+        run_dir: Path | None = None,
     ) -> None:
         """Create the simulators and a matching policy, initialised from the run's seed.
 
@@ -129,11 +131,20 @@ class Agent:
             self._spec = self._spec.model_copy(update={"hyperparameters": hyperparameters})
         self._simulators_have_gpu_memory = self._measure_gpu_memory() > allocated
         spaces = self._simulators.observation_space, self._simulators.action_space
-        self._blueprint = Blueprint(self._spec, *spaces, plan.seed, Path.cwd())
-        self._checks_model = me.rank == plan.ranks[-plan.num_acting]
+        fresh = self._fresh = FreshPolicy(Blueprint(self._spec, *spaces, plan.seed, Path.cwd()))
+        first = plan.ranks[-plan.num_acting]
+        self._checks_model = is_first = me.rank == first
+        folder = run_dir / names.learner_directory(first) if run_dir else None
         try:
-            memory.add_simulators(self._simulators)
-            policy = self._blueprint.build(partial(classify_frozen_tensors, self._blueprint))
+            if not self._spec.policy.encoders:
+                memory.add_rollout(spaces[0], self._simulators.num_simulators)
+            elif is_first:  # the other learners do not wait for this one's check
+                fresh.start()
+            policy = fresh.blueprint.build(partial(classify_frozen_tensors, fresh, is_first=is_first, folder=folder))
+            if not is_first:
+                fresh.close()
+            if policy.encoders is not None:
+                memory.add_rollout(policy.encoders.space, self._simulators.num_simulators)
             memory.add_network(policy)
             self._has_numpy_form = numpy_mlp.is_supported(policy, torch.float32)  # on the CPU, where it still is
             policy.to(device)
@@ -158,13 +169,14 @@ class Agent:
         )
         is_scene = getattr(self._simulators, "is_batched", False) and not has_independent_instances(environment)
         self.findings = Findings(self.network.name, policy.log_std is not None, is_scene)
-        self.threads = choose_threads(threads, images=self.sees_images and not _is_tiny_cnn(policy), device=device)
+        is_large = (self.sees_images and not _is_tiny_cnn(policy)) or policy.encoders is not None
+        self.threads = choose_threads(threads, images=is_large, device=device)
         """The number of torch threads."""
         compute_type = choose_compute_type(plan.spec.precision, device, convolutional=policy.is_convolutional)
         self.precision = str(compute_type).removeprefix("torch.")
         self._acting = PolicySetup(
             policy=policy,
-            observation_space=spaces[0],
+            observation_space=spaces[0] if policy.encoders is None else policy.encoders.space,
             compute_type=compute_type,
             num_rows=self._simulators.num_simulators,
         )
@@ -203,7 +215,7 @@ class Agent:
 
     def _sample_observations(self, between_steps: Callable[[], None]) -> Iterator[Tensor]:
         """Yield observations [B, ...] of random play, equal on all ranks and counted neither as steps nor as scores."""
-        simulators = self._simulators
+        simulators, encoders = self._simulators, self._acting.policy.encoders
         actions = batch_space(simulators.action_space, simulators.num_simulators)
         actions.seed(self._spec.seed)
         space, rng = simulators.observation_space, np.random.default_rng(self._spec.seed)
@@ -219,7 +231,7 @@ class Agent:
             # Terminal float images are zeros, which may be far outside the range of the others.
             measured = rows if self._spec.policy.normalize_images else rows[~step.terminated]
             if len(measured):
-                yield torch.from_numpy(measured)
+                yield torch.from_numpy(measured if encoders is None else encoders.encode(measured, self._device))
         simulators.pop_episodes()
 
     def begin(
@@ -254,7 +266,7 @@ class Agent:
             between_steps=between_steps,
         )
         is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
-        if is_small and self._device.type == "cuda" and not self.simulates_on_gpu:
+        if is_small and self._device.type == "cuda" and not (self.simulates_on_gpu or self._spec.policy.encoders):
             log.warning(
                 "spec.worker.gpus: is %d, but a small MLP (%s parameters) probably trains faster on the CPU, where it"
                 " runs in NumPy; set it to 0",
@@ -265,8 +277,8 @@ class Agent:
 
     def make_checks(self, collector: Collector, notices: Notices) -> NetworkChecks:
         """Create the checks of the network. Only the first rank that acts checks the stored model."""
-        blueprint = self._blueprint if self._checks_model else None
-        return NetworkChecks(self._acting.policy, self.flat, collector, notices, blueprint)
+        fresh = self._fresh if self._checks_model else None
+        return NetworkChecks(self._acting.policy, self.flat, collector, notices, fresh)
 
     def describe_unused_loss(self) -> str:
         """Return a notice if the network has an auxiliary loss that the run does not use; else ""."""
@@ -294,4 +306,5 @@ class Agent:
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""
+        self._fresh.close()
         self._simulators.close()

@@ -26,6 +26,7 @@ from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint
+from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation import agreement
@@ -83,6 +84,8 @@ class CheckpointManager:
         self._telemetry = telemetry
         self._notices = notices or Notices(metrics, telemetry)
         self._next_checkpoint = self._next_evaluation = math.inf
+        self._frozen: FrozenWeights | None = None
+        """None until the first `set_plan`, before which the parameters are restored."""
         self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
@@ -103,7 +106,7 @@ class CheckpointManager:
 
     def load_latest(self) -> checkpoint.LearnerCheckpoint | None:
         """Return this rank's newest readable checkpoint, if any."""
-        return checkpoint.load_latest(self._checkpoints, self._flat.schema.hash)
+        return checkpoint.load_latest(self._checkpoints, self._flat.schema.hash, self._flat.tensors)
 
     def report_fallback(self, restored: checkpoint.LearnerCheckpoint) -> None:
         """Publish a notice if the learner resumes from `restored` although it has a newer checkpoint."""
@@ -111,7 +114,7 @@ class CheckpointManager:
         if len(existing) < 2:
             return
         try:
-            checkpoint.load(existing[0], self._flat.schema.hash)
+            checkpoint.load(existing[0], self._flat.schema.hash, self._flat.tensors)
         except CheckpointError as error:
             steps = f"{restored.global_steps:,} steps"
             self._notices.add(f"learner {self._rank} fell back to an older checkpoint, at {steps}: {error}")
@@ -165,6 +168,7 @@ class CheckpointManager:
 
     def set_plan(self, plan: RunPlan, counters: Counters) -> None:
         """Schedule the next checkpoint and evaluation according to `plan`."""
+        self._frozen = self._frozen or FrozenWeights(self._flat, self._learner_dir.parent)
         before, self._plan = self._plan.spec, plan
         servers = plan.spec.evaluation.servers
         if servers != before.evaluation.servers or (servers and plan.spec.learners != before.learners):
@@ -202,8 +206,9 @@ class CheckpointManager:
         weight = self._algorithm.stats().weight
         tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
         content = capture(self._flat, tensors, counters, generator, weight=weight)
+        frozen = self._frozen.store(content.tensors[checkpoint.VECTOR]) if self._frozen else None
         try:
-            path = checkpoint.save(self._checkpoints, content, self._plan.spec.checkpoint.keep)
+            path = checkpoint.save(self._checkpoints, content, self._plan.spec.checkpoint.keep, frozen)
         except CheckpointError as error:
             if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EMFILE:
                 raise CheckpointError(
@@ -247,8 +252,11 @@ class CheckpointManager:
     def _export(self, counters: Counters, give_up: Callable[[], bool]) -> None:
         weight, deadline = self._algorithm.stats().weight, time.monotonic() + DISK_FULL_SECONDS
         while True:
+            frozen = self._frozen.store(self._flat.gather()) if self._frozen else None
             try:
-                export_model(self._learner_dir, self._flat, self._plan, self._rank, counters, weight=weight)
+                export_model(
+                    self._learner_dir, self._flat, self._plan, self._rank, counters, weight=weight, frozen=frozen
+                )
             except OSError as error:
                 if give_up() or time.monotonic() >= deadline:
                     raise
@@ -309,7 +317,7 @@ class CheckpointManager:
             "evaluation": result.document(),
         }
         try:
-            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record)
+            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record, self._frozen)
             self._clear_error(complaints.BEST_MODEL_NOT_SAVED)
             self._on_saved()
         except OSError as error:

@@ -12,7 +12,9 @@ import pickle
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
@@ -59,29 +61,78 @@ class Blueprint(NamedTuple):
 
     @property
     def custom_networks(self) -> list[str]:
-        """The custom networks of the actor and the critic, as `package.module:name`."""
+        """The custom networks of the actor and the critic, and the encoders, as `package.module:name`."""
         policy = self.spec.policy
-        return [name for name in (policy.network, policy.critic and policy.critic.network) if name and ":" in name]
+        names = policy.network, policy.critic and policy.critic.network, *(each.id for each in policy.encoders or ())
+        return [name for name in names if name and ":" in name]
+
+
+class FreshPolicy:
+    """Answers questions about a new policy. One interpreter serves them until `close`, since a build can take long."""
+
+    def __init__(self, blueprint: Blueprint) -> None:
+        self.blueprint = blueprint
+        self._child: subprocess.Popen[bytes] | None = None
+        self._resources = ExitStack()
 
     def ask(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
-        """Return `question(policy)` for a new policy, or None after a logged failure. Both must be picklable."""
+        """Return `question(policy)`, or None after a logged failure. Both must be picklable."""
         try:
-            if not self.custom_networks:
-                return question(self.build())
-            child = subprocess.run(
-                [sys.executable, "-P", "-c", f"from {__name__} import serve; serve()"],
-                input=pickle.dumps(sys.path) + pickle.dumps((self, question)),
-                capture_output=True,
-                cwd=self.directory,
-                check=True,
-            )
-            answer: _Answer = pickle.loads(child.stdout)
+            return self._ask_child(question) if self.blueprint.custom_networks else question(self.blueprint.build())
         except Exception as error:  # a user's space may not be picklable, and a failed check must not end a run
-            output = error.stderr if isinstance(error, subprocess.CalledProcessError) else b""
-            cause = output.decode(errors="replace").strip().rpartition("\n")[2] or describe_exception(error)
+            cause = str(error) if isinstance(error, ChildProcessError) else describe_exception(error)
             log.warning("a check of the network is skipped, because a second copy cannot be built: %s", cause)
+            self.close()
             return None
+
+    def start(self) -> None:
+        """Let the interpreter begin its build, for a question that is sure to come. `ask` reports a failure."""
+        with suppress(Exception):
+            self._open_child()
+
+    def _open_child(self) -> subprocess.Popen[bytes]:
+        if self._child is None or self._child.poll() is not None:
+            blueprint = pickle.dumps(sys.path) + pickle.dumps(self.blueprint)
+            self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            child = subprocess.Popen(
+                [sys.executable, "-P", "-c", f"from {__name__} import serve; serve()"],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=self._errors,
+                cwd=self.blueprint.directory,
+            )
+            self._child = self._resources.enter_context(child)
+            self._resources.callback(child.kill)
+            _send(child, blueprint)
+        return self._child
+
+    def _ask_child(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
+        request, child = pickle.dumps(question), self._open_child()
+        assert child.stdout is not None
+        try:
+            _send(child, request)
+            answer: _Answer = pickle.load(child.stdout)
+        except (EOFError, ValueError):
+            if self._child is None:  # the learner is stopping
+                return None
+            code = child.wait(TIMEOUT_SECONDS)
+            self._errors.seek(0)
+            last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+            raise ChildProcessError(last_line or f"exit code {code}") from None
         return answer
+
+    def close(self) -> None:
+        """End the interpreter, if any. A later question starts another."""
+        self._child = None
+        with suppress(BrokenPipeError):
+            self._resources.pop_all().close()
+
+
+def _send(child: subprocess.Popen[bytes], content: bytes) -> None:
+    assert child.stdin is not None
+    with suppress(BrokenPipeError):  # its answer is then missing
+        child.stdin.write(content)
+        child.stdin.flush()
 
 
 def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, policy: ActorCritic) -> Tensor:
@@ -92,13 +143,18 @@ def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, 
 
 
 def serve() -> NoReturn:
-    """Answer the question on the standard input."""
+    """Answer the questions on the standard input."""
     signal.alarm(TIMEOUT_SECONDS)  # also ends a child whose learner has died
     user_program.host()
-    with os.fdopen(os.dup(1), "wb") as answers:
+    with os.fdopen(os.dup(1), "wb") as answers, os.fdopen(os.dup(0), "rb") as questions:
         os.dup2(2, 1)  # a user's code may print
-        sys.path[:] = pickle.load(sys.stdin.buffer)
-        blueprint, question = pickle.load(sys.stdin.buffer)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # or ask for input
+        sys.path[:] = pickle.load(questions)
         torch.set_num_threads(1)
-        pickle.dump(question(blueprint.build()), answers)
+        policy = pickle.load(questions).build()
+        while questions.peek(1):
+            signal.alarm(TIMEOUT_SECONDS)
+            pickle.dump(pickle.load(questions)(policy), answers)
+            answers.flush()
+            signal.alarm(0)
     exit_now(0)

@@ -7,18 +7,23 @@ decides this by itself from the run's code, so all come to the same answer in wh
 from __future__ import annotations
 
 import logging
+import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
+import safetensors.torch
 import torch
 from torch import Tensor
 
 from gala.errors import SimulatorError
+from gala.support import atomic
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
+from gala_worker.model.networks import encoders
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
 from gala_worker.system.user_modules import import_object, import_user_module
-from gala_worker.training.fresh_policy import Blueprint
+from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 
 log = logging.getLogger("gala_worker.model.frozen")  # its warnings are notices
 
@@ -26,11 +31,21 @@ FROZEN_TENSORS_DIFFER: Final = "FrozenTensorsDiffer"
 """The kind of the notice that the network's constructor gives other frozen tensors in each process."""
 ROUNDING: Final = 1e-4
 """The relative difference up to which two tensors are equal. Results may depend on the number of threads."""
+FINGERPRINTS_FILE: Final = ".fingerprints"
+"""In the folder of the first rank that acts: those of its second build. A cache for the learners on the same disk."""
+WAIT_SECONDS: Final = 60.0
 _CHUNK: Final = 1 << 20
 
 
-def classify_frozen_tensors(blueprint: Blueprint, policy: ActorCritic) -> None:
-    """Set `thawed_tensors` and `sent_tensors` of a newly built policy, and update its `frozen_tensors`."""
+def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first: bool, folder: Path | None) -> None:
+    """Set `thawed_tensors` and `sent_tensors` of a newly built policy, and update its `frozen_tensors`.
+
+    Args:
+        is_first: this is the first rank that acts. Only it checks the encoders.
+        folder: that rank's, if the run has one.
+    Raises:
+        SimulatorError: an encoder differs between builds.
+    """
     if not policy.frozen_tensors:
         return
     # Only these have an average.
@@ -38,19 +53,23 @@ def classify_frozen_tensors(blueprint: Blueprint, policy: ActorCritic) -> None:
         name
         for name, tensor in read_tensors(policy).items()
         if name in policy.frozen_tensors
+        and not name.startswith(encoders.PREFIX)
         and (tensor.dtype, tensor.layout) == (torch.float32, torch.strided)
         and tensor.isfinite().all()
     }
-    if (parameters := floats & dict(policy.named_parameters()).keys()) and _may_unfreeze(blueprint):
+    if (parameters := floats & dict(policy.named_parameters()).keys()) and _may_unfreeze(fresh.blueprint):
         policy.thawed_tensors = frozenset(parameters)
         policy.frozen_tensors -= parameters
         policy.sent_tensors -= parameters
-    if not policy.frozen_tensors or (theirs := blueprint.ask(compute_fingerprints)) is None:
+    if not any(is_first or not name.startswith(encoders.PREFIX) for name in policy.frozen_tensors):
         return
-    ours = compute_fingerprints(policy)
-    differing = [name for name, own in ours.items() if name in theirs and _differ(own, theirs[name])]
-    if not differing:
+    if not (differing := _list_differing(fresh, compute_fingerprints(policy), is_first, folder)):
         return
+    if name := next((name for name in differing if name.startswith(encoders.PREFIX)), None):
+        raise SimulatorError(
+            f"{encoders.FIELD}: the tensor {name} differs each time the encoder is built, so each learner would see "
+            "other features; load it from a file, or draw it in the constructor from a generator with a fixed seed"
+        )
     if floats.intersection(differing):
         # All of them: a small tensor may be equal by chance in one learner's comparison and not in another's.
         policy.sent_tensors = policy.frozen_tensors & floats
@@ -65,17 +84,37 @@ def classify_frozen_tensors(blueprint: Blueprint, policy: ActorCritic) -> None:
     )
 
 
+def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool, folder: Path | None) -> list[str]:
+    """Return the tensors that have other fingerprints in a new process. One such process can vouch for all learners."""
+    if folder is not None and not is_first and folder.is_dir():
+        file, deadline = folder / FINGERPRINTS_FILE, time.monotonic() + WAIT_SECONDS
+        while not file.exists() and time.monotonic() < deadline:
+            time.sleep(0.1)  # another process writes it, perhaps on another machine
+        with suppress(OSError, safetensors.SafetensorError):
+            known = safetensors.torch.load(file.read_bytes())
+            if all(name in known and not _differ(own, known[name]) for name, own in ours.items()):
+                return []
+    theirs = fresh.ask(compute_fingerprints) or {}
+    differing = [name for name, own in ours.items() if name in theirs and _differ(own, theirs[name])]
+    if folder is not None and is_first:
+        with suppress(OSError):
+            atomic.replace(
+                folder / FINGERPRINTS_FILE, safetensors.torch.save({} if differing else theirs), durable=False
+            )
+    return differing
+
+
 def compute_fingerprints(policy: ActorCritic) -> dict[str, Tensor]:
     """Return for each frozen tensor float64 [3]: its norm and two fixed projections."""
-    fingerprints = {}
+    angles = torch.arange(_CHUNK, dtype=torch.float64)
+    fingerprints, waves = {}, torch.stack((angles.cos(), angles.sin()))
     for name, tensor in read_tensors(policy).items():
         if name in policy.frozen_tensors and tensor.layout is torch.strided:
             numbers = (torch.view_as_real(tensor) if tensor.is_complex() else tensor).detach().flatten()
             sums = torch.zeros(3, dtype=torch.float64)
             for chunk in torch.split(numbers, _CHUNK):
                 values = chunk.to("cpu", torch.float64).nan_to_num(0.5, 2.0, -2.0)
-                angles = torch.arange(len(values), dtype=torch.float64)
-                sums += torch.stack((values @ values, values @ angles.cos(), values @ angles.sin()))
+                sums += torch.stack((values @ values, *(waves[:, : len(values)] @ values)))
             sums[0] = sums[0].sqrt()
             fingerprints[name] = sums
     return fingerprints

@@ -6,6 +6,7 @@ import logging
 import math
 import os
 from dataclasses import replace
+from typing import Any
 
 import gymnasium
 import torch
@@ -14,7 +15,6 @@ from gala import names
 from gala.placement import memory, pods
 from gala.plan import RunPlan
 from gala.support.cgroups import find_memory_limit
-from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model.networks.trunks import plan_trunks
 from gala_worker.system import address
@@ -31,16 +31,16 @@ class MemoryCheck:
         self._sizes = memory.read_sizes(plan.spec)
         self._check()
 
-    def add_simulators(self, simulators: Simulators) -> None:
+    def add_rollout(self, space: gymnasium.Space[Any], rows: int) -> None:
         """Check the rollout, and the network if it is an MLP. Raises: also as `plan_trunks`."""
-        spec, space = self._plan.spec, simulators.observation_space
+        spec = self._plan.spec
         if not isinstance(space, gymnasium.spaces.Box):  # building the policy says what is wrong
             return
         inner = space.inner if isinstance(space, MaskedSpace) else space
         actor = plan_trunks(inner, spec.policy, spec.environment.conventions)[0]
         self._sizes = memory.Sizes(
             observation_bytes=math.prod(space.shape) * min(space.low.itemsize, 4),  # float64 is converted
-            rows=simulators.num_simulators,
+            rows=rows,
             parameters=memory.count_mlp_weights(spec, actor.vector_size) if actor.network == "mlp" else 0,
         )
         self._check()

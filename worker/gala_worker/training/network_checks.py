@@ -28,7 +28,8 @@ from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.observability.notices import Notices
 from gala_worker.rollout import Collector
-from gala_worker.training.fresh_policy import Blueprint, compute_stored_outputs
+from gala_worker.training.fresh_policy import FreshPolicy, compute_stored_outputs
+from gala_worker.training.frozen_cost import FrozenCostCheck
 
 log = logging.getLogger(__name__)
 
@@ -42,29 +43,34 @@ MIN_ROWS: Final = 16
 INTERVAL_SECONDS: Final = 60.0
 """The longest interval of the first check, which also runs whenever the number of updates has doubled. The second
 runs once after this time, so that a long run is told early, and at the end."""
+MIN_REMAINING: Final = 3.0
+"""A run is long if the steps that it has left are this many times those that it has just made."""
 
 
 class NetworkChecks:
     """Runs the checks when they are due. Owned by the learner thread."""
 
     def __init__(
-        self, policy: ActorCritic, flat: FlatState, collector: Collector, notices: Notices, blueprint: Blueprint | None
+        self, policy: ActorCritic, flat: FlatState, collector: Collector, notices: Notices, fresh: FreshPolicy | None
     ) -> None:
-        """Prepare the checks. Without `blueprint` the stored model is not checked: one learner of a run does that."""
+        """Prepare the checks. Without `fresh` the stored model is not checked: one learner of a run does that."""
         self._policy, self._flat, self._collector, self._notices = policy, flat, collector, notices
-        self._blueprint = blueprint
+        self._fresh, self._first_progress = fresh, math.inf
+        self._frozen_cost = FrozenCostCheck(policy, notices)
         self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(collector.observations))))
         self._updates, self._due_updates = 0, 1
         self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
         self._loading: threading.Thread | None = None
 
-    def after_update(self) -> None:
-        """Count an update, or an actor's rollout, and run the checks that are due."""
+    def after_update(self, progress: float) -> None:
+        """Count an update, or an actor's rollout, and run the checks that are due. `progress` is from 0 to 1."""
         self._updates += 1
+        self._first_progress = min(self._first_progress, progress)
         now = time.monotonic()
         if self._updates >= self._due_updates or now >= self._due_time:
             self._due_updates, self._due_time = 2 * self._updates, now + INTERVAL_SECONDS
-            self._check(with_stored_model=now >= self._stored_due_time)
+            is_long = 1.0 - progress >= MIN_REMAINING * (progress - self._first_progress)
+            self._check(with_stored_model=now >= self._stored_due_time and is_long)
 
     def finish(self, give_up: Callable[[], bool]) -> None:
         """Run both checks on the last parameters, and wait for them unless `give_up` returns true."""
@@ -93,6 +99,8 @@ class NetworkChecks:
             with torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
                 acting = torch.cat([run(batch, learning=False) for batch in self._batches])
                 learning = run(observations, learning=True)
+                if self._fresh is not None and self._frozen_cost.measure(observations):
+                    self._flat.vector.copy_(before)
         except Exception as error:  # a user's network may take only the batch sizes that training has
             log.info("the checks of the network are skipped: %s", describe_exception(error))
             return
@@ -104,20 +112,19 @@ class NetworkChecks:
                 "eval() on that part",
                 kind=PROBABILITIES_DIFFER,
             )
-        if with_stored_model and (blueprint := self._blueprint) is not None:
+        if with_stored_model and (fresh := self._fresh) is not None:
             self._stored_due_time = math.inf
             question = partial(compute_stored_outputs, self._flat.tensors(), observations.cpu())
-            check = partial(self._check_stored_model, blueprint, question, acting)
-            if blueprint.custom_networks:
+            check = partial(self._check_stored_model, fresh, question, acting)
+            if fresh.blueprint.custom_networks:
                 self._loading = threading.Thread(target=check, name="model check", daemon=True)
                 self._loading.start()
             else:
                 check()  # it seeds this process's RNG for a moment
 
-    def _check_stored_model(
-        self, blueprint: Blueprint, question: Callable[[ActorCritic], Tensor], live: Tensor
-    ) -> None:
-        stored = blueprint.ask(question)
+    def _check_stored_model(self, fresh: FreshPolicy, question: Callable[[ActorCritic], Tensor], live: Tensor) -> None:
+        stored = fresh.ask(question)
+        fresh.close()  # a forward pass may have left state in the copy
         if stored is not None and (difference := compare_outputs(self._policy.actions, live, stored)).is_significant:
             self._notices.add(
                 f"spec.policy.network: the stored model, loaded afresh, acts differently from the network that was "

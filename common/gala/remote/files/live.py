@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 
 from gala import names
 from gala.errors import ClusterError, NotFoundError, RunError, UsageError
-from gala.formats import live_files
+from gala.formats import frozen_files, live_files
 from gala.placement import pods
 from gala.remote.archive import MAX_BYTES
 from gala.remote.client import RemoteCluster
@@ -97,7 +97,8 @@ def _download_learner(
     connection: PodConnection, run: RunView, rank: int, folder: Path, include: Callable[[str], bool]
 ) -> None:
     """Download one learner's files. They appear together, so that a model always has its own record beside it."""
-    entries = {path: entry for path, entry in list_files(connection, run, rank).items() if include(path)}
+    listed, present = list_files(connection, run, rank), frozen_files.list_paths(folder)
+    entries = {path: entry for path, entry in listed.items() if include(path) and path not in present}
     learner = folder / names.learner_directory(rank)
     try:
         with tempfile.TemporaryDirectory(prefix=".", dir=folder) as scratch:
@@ -107,8 +108,9 @@ def _download_learner(
                 with part.open("wb") as file:
                     download_file(connection, entries[path], (learner / path).stat().st_size if has_start else 0, file)
             for path, part in parts.items():
-                (learner / path).parent.mkdir(parents=True, exist_ok=True)
-                with part.open("rb") as new, (learner / path).open("ab" if is_event_file(path) else "wb") as file:
+                target = frozen_files.locate(learner, path)
+                target.parent.mkdir(parents=True, exist_ok=True)
+                with part.open("rb") as new, target.open("ab" if is_event_file(path) else "wb") as file:
                     shutil.copyfileobj(new, file)
     except (ConnectionError, TimeoutError):
         raise  # the port-forward explains these

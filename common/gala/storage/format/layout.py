@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from gala import names
-from gala.formats import diagnostics
+from gala.formats import diagnostics, frozen_files
 from gala.support.paths import stays_inside
 
 CHECKPOINT_FILES: Final = (names.CHECKPOINT_TENSORS_FILE, names.CHECKPOINT_RECORD_FILE)
@@ -58,7 +58,7 @@ def record_of(path: str) -> str | None:
 
 
 def folder_of(member: str) -> str:
-    """Return the folder outside which a member writes only public files and bundles; "" for the whole run."""
+    """Return the folder outside which a member writes only public files and those named by hash; "" for none."""
     return member if member.startswith("learner-") else ""
 
 
@@ -67,11 +67,18 @@ def is_bundle(path: str) -> bool:
     return path.startswith(f"{names.CODE_DIRECTORY}/")
 
 
+def is_named_by_hash(path: str) -> bool:
+    """Return whether every writer would store the same bytes under this name."""
+    return is_bundle(path) or frozen_files.is_frozen(path)
+
+
 def has_results(paths: Iterable[str]) -> bool:
     """Return whether a run has stored more than a run that failed at its start."""
     return any(
         is_run_file(path)
-        and not (is_log(path) or is_bundle(path) or path in RECORD_FILES or path.endswith(names.CONVENTIONS_FILE))
+        and not (
+            is_log(path) or is_named_by_hash(path) or path in RECORD_FILES or path.endswith(names.CONVENTIONS_FILE)
+        )
         for path in paths
     )
 

@@ -65,7 +65,7 @@ def download_run(
             copied += _download_newest(stored, parent, folder, 1 if checkpoints == "newest" else None, report)
     for path in sort_plain_files(paths):
         target = folder / path
-        is_final = layout.is_growing(path) or layout.is_bundle(path)
+        is_final = layout.is_growing(path) or layout.is_named_by_hash(path)
         is_current = is_final and target.is_file() and target.stat().st_size == stored.files[path].size
         if is_current or stored.download(path, target):
             copied.append(path)
@@ -83,7 +83,7 @@ def download_run(
 
 
 def download_model(uri: str, folder: Path, *, best: bool = False) -> Path:
-    """Copy one model file into `folder` and return its path.
+    """Copy one model file into `folder`, with the frozen weights that it leaves out, and return its path.
 
     Args:
         uri: a model file, a folder that has one, or a run.
@@ -105,6 +105,9 @@ def download_model(uri: str, folder: Path, *, best: bool = False) -> Path:
                     card = open_store(model.removesuffix(names.MODEL_FILE)).read(names.CARD_FILE)
             if damage := model_card.describe_damage(target, safe_json.json_object(card or b"") or {}):
                 raise CheckpointError(f"{model} {damage}; restore it, or use another model")
+            if (in_run := MODEL_IN_RUN.fullmatch(model)) and (path := model_card.find_frozen_weights(target)):
+                with contextlib.suppress(StorageRefusedError):
+                    open_store(in_run[1]).download(path, folder / path)
             return target
     raise StorageRefusedError(
         f"there is no model at {uri}; give a model file, or a finished run, which has {kind}/{names.MODEL_FILE}"

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from gala import names
 from gala.errors import RunError, describe_io_error
+from gala.formats import frozen_files
 from gala.pickled import code_file
 from gala.storage.backend.errors import StorageRefusedError
 from gala.storage.backend.store import open_store
@@ -53,6 +54,9 @@ def copy_for_evaluation(uri: str, *, best: bool = False) -> Iterator[Path]:
             raise StorageRefusedError(f"{uri} has no best model: no periodic evaluation has been stored")
         if names.PLAN_FILE not in copied or not any(path.endswith(".safetensors") for path in copied):
             raise RunError(f"{uri} has nothing to evaluate yet: no final model and no intact checkpoint is stored")
+        if any(map(layout.checkpoint_of, copied)) or best:
+            with _translate_disk_errors():
+                download_run(uri, folder, include=frozen_files.is_frozen)
         yield folder
 
 

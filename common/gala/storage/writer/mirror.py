@@ -20,7 +20,7 @@ from typing import IO, Any, NamedTuple
 
 from gala import names
 from gala.errors import GalaError, SupersededError, describe_exception
-from gala.formats import diagnostics
+from gala.formats import diagnostics, frozen_files
 from gala.storage.backend.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.format import layout
 from gala.storage.writer.copying import copy_to_own_paths
@@ -101,6 +101,7 @@ class Mirror:
         self._report = report
         self._folder = folder
         self._prefix = f"{prefix.strip('/')}/".lstrip("/")
+        self._run_dir = folder.parent if self._prefix else folder
         self._include = include or (lambda _: True)
         self._intervals = intervals or MirrorIntervals()
         self._status = MirrorStatus()
@@ -221,6 +222,8 @@ class Mirror:
                 if path in stored and not layout.is_growing(path)
             }
         writer, is_whole = self._writer, True
+        for path in filter(frozen_files.is_frozen, local):  # before the checkpoints that need them
+            self._upload(writer, [path], local)
         for folder, checkpoints in layout.group_checkpoints(local).items():
             for checkpoint in checkpoints[: self.keep]:  # the newest first, in case the next outage is near
                 is_whole &= self._upload(writer, layout.files_of(checkpoint), local) or checkpoint != checkpoints[0]
@@ -256,7 +259,9 @@ class Mirror:
                     with contextlib.suppress(FileNotFoundError):
                         if stat.S_ISREG((status := file.stat()).st_mode):
                             found[self._prefix + relative] = _Version.of(status)
-        return found
+        # Last, so that every checkpoint that was found has its weights.
+        frozen = filter(self._include, frozen_files.list_paths(self._run_dir))
+        return found | {path: _Version.of((self._run_dir / path).stat()) for path in frozen}
 
     def _count_pending(self, local: dict[str, _Version]) -> None:
         kept = {each for group in layout.group_checkpoints(local).values() for each in group[: self.keep]}
@@ -331,11 +336,13 @@ class Mirror:
             raise GalaError("the mirror is closed")
 
     def _local_path(self, path: str) -> Path:
-        return self._folder / path.removeprefix(self._prefix)
+        return self._run_dir / path if frozen_files.is_frozen(path) else self._folder / path.removeprefix(self._prefix)
 
 
 def _is_stored(writer: FileWriter, paths: list[str], files: Sequence[IO[bytes]], size: int) -> bool:
-    """Return whether a bundle or a checkpoint is stored already. Its name or its record has the content's checksum."""
+    """Return whether a file is stored already, if its name or its record has the content's checksum."""
+    if frozen_files.is_frozen(paths[0]):  # a learner's listing does not cover it
+        return writer.stored.store.size(paths[0]) == size
     if writer.size(paths[0]) != size:
         return False
     if layout.checkpoint_of(paths[0]):

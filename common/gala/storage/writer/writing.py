@@ -50,7 +50,7 @@ class FileWriter:
         if layout.is_public(path):
             file.seek(0)
             self._lease.replace(path, file.read(size))
-        elif layout.is_bundle(path):  # every writer would store the same bytes under this name
+        elif layout.is_named_by_hash(path):
             store.upload_open(path, file, size)
         else:
             self._write(path, "whole", 0, size, lambda key: store.upload_open(key, file, size))

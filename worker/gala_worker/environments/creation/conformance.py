@@ -17,6 +17,7 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
+from gala_worker.environments.spaces.observations import TOKENIZE_REMEDY
 
 log = logging.getLogger(__name__)
 
@@ -181,7 +182,10 @@ class ObservationChecker:
 def report_text_entries(environment_id: str, checker: ObservationChecker) -> None:
     """Log the entries of the observations that the policy does not see."""
     if checker.text_entries:
-        log.warning("%s: the policy does not see the text in %s", environment_id, ", ".join(checker.text_entries))
+        entries = ", ".join(checker.text_entries)
+        log.warning(
+            "%s: the policy does not see the text in %s; if it should, %s", environment_id, entries, TOKENIZE_REMEDY
+        )
 
 
 def conform_last(checker: ObservationChecker, observation: Any, previous: Any, terminated: bool) -> Any:

@@ -25,7 +25,7 @@ class RemoteSimulator(WithoutAttributes):
 
     def __init__(self, spec: RunSpec, limits: Limits, *, seed: int, index: int) -> None:
         """Prepare a process for the simulator with this `simulator_index`. The calling thread must outlive it."""
-        environment, raw = spec.evaluation_environment, bool(spec.policy.raw_observations)
+        environment, raw = spec.evaluation_environment, spec.policy.needs_raw_rows
         self._spec, self._environment, self._raw = spec, environment, raw
         self._make = partial(create, import_seed=seed, num=1, first_index=index, raw=raw)
         self.supervisor = Supervisor(limits, threads=environment.threads_per_process)

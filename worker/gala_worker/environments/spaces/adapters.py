@@ -22,8 +22,9 @@ from gala_worker.environments.spaces.observations import (
     is_text,
     walk_space,
 )
-from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace
+from gala_worker.environments.spaces.packing import MaskedSpace, PackedSpace, RawSpace
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
+from gala_worker.environments.spaces.tokens import Tokens
 
 
 class SpaceAdapter:
@@ -178,6 +179,10 @@ class SpaceAdapter:
         if isinstance(space, MaskedSpace):
             row, _ = space.split(row)
             space = space.inner
+        if isinstance(space, RawSpace):
+            name = max(space.parts, key=lambda name: space.parts[name].low.size * (len(space.parts[name].shape) > 1))
+            convert = adapt_observations("", space.parts[name], self._options["conventions"])[1]
+            row = convert(space.unpack(row[None])[name], None)[0]
         if isinstance(space, PackedSpace):
             row = space.largest_image(row)
         if row.ndim != 3:
@@ -193,6 +198,8 @@ def _to_batch(space: gymnasium.Space[Any], value: Any, name: str, sizes: set[int
     """Return `value` as a batch of `space`, and add the batch size of each array to `sizes`: None if it had none."""
     if all(is_text(leaf) for _, leaf in walk_space(space)):
         return None
+    if isinstance(space, Tokens) and _holds_text(value):
+        value = space.encode(value) if isinstance(value, str) else [*map(space.encode, value)]
     if isinstance(space, spaces.Dict):
         keys = [key for key, part in space.items() if not is_text(part)]
         is_list = isinstance(value, list | tuple) and len(value) > 0

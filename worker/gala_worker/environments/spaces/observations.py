@@ -31,6 +31,9 @@ MIN_MATRIX_SIDE: Final = 20
 """The side from which any matrix counts as an image. Smaller ones are often tables, such as vehicles x features."""
 MIN_GRID_SIDE: Final = 10
 """The side from which a Box with channels counts as an image, if it is square or has its channels last."""
+TOKENIZE_REMEDY: Final = (
+    "add {id: 'gala_worker.text:Tokenize'} to spec.environment.wrappers, as `gala init instructions` does"
+)
 
 Converter = Callable[[Any, Flags | None], npt.NDArray[Any]]
 """Converts a batch. The flags `[B]` mark terminal observations, which may hold anything."""
@@ -90,7 +93,7 @@ def walk_space(space: gymnasium.Space[Any], keys: Keys = ()) -> Iterator[tuple[K
 
 def remove_keys(space: gymnasium.Space[Any], names: Collection[str], prefix: str = "") -> gymnasium.Space[Any]:
     """Return a nested Dict without the keys `names`, such as `arm/torque`, and without the Dicts that this empties."""
-    if not isinstance(space, spaces.Dict):
+    if not isinstance(space, spaces.Dict) or not any(name.startswith(prefix) for name in names):
         return space
     kept = (
         (key, remove_keys(part, names, f"{prefix}{key}/"))
@@ -295,7 +298,9 @@ def _unsupported(
     refused = {path[0] for path, leaf in leaves if not isinstance(leaf, numeric) and not is_text(leaf)}
     kept = list(dict.fromkeys(path[0] for path, leaf in leaves if path[0] not in refused and not is_text(leaf)))
     remedy = "write a gymnasium.ObservationWrapper that returns a Box, and list it in spec.environment.wrappers"
-    if kept:
+    if all(is_text(leaf) for _, leaf in walk_space(inner)):
+        remedy = f"for a tokeniser's ids, {TOKENIZE_REMEDY}"
+    elif kept:
         remedy = (
             "to leave it out, add to spec.environment.wrappers: "
             f"{{id: 'gymnasium.wrappers:FilterObservation', kwargs: {{filter_keys: {kept}}}}}"

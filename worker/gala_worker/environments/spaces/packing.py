@@ -76,6 +76,13 @@ class _ByteSpace(EntrySpace):
         flat = (shown[name].reshape(len(shown[name]), -1) for name in self.parts)
         return np.concatenate([np.ascontiguousarray(part).view(np.uint8) for part in flat], axis=1)
 
+    def unpack(self, rows: Rows) -> dict[str, npt.NDArray[Any]]:
+        """Return a copy [B, ...] of each part of rows [B, N]."""
+        return {
+            name: rows[:, self.slices[name]].copy().view(part.dtype).reshape(len(rows), *part.shape)
+            for name, part in self.parts.items()
+        }
+
     def __repr__(self) -> str:
         return str(spaces.Dict({**self.parts}))
 

@@ -18,7 +18,7 @@ from gala.errors import SimulatorError, describe_exception
 from gala_worker.environments.spaces.packing import RawSpace
 from gala_worker.flat import UserModule
 from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, set_evaluation_mode
-from gala_worker.model.networks.inputs import nest, unpack_raw
+from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.model.summary import describe_custom_inputs
 from gala_worker.system.user_modules import import_object
@@ -36,6 +36,12 @@ def convert_inputs(inputs: Tensor, reader: PackedReader | None, raw: RawSpace | 
     if reader is not None:
         return reader.split_by_name(inputs)
     return inputs / (255.0 if inputs.dtype == torch.uint8 else 1.0)
+
+
+def make_trial_rows(space: RawSpace) -> Tensor:
+    """Return two rows of ones, within the bounds. Zeros could be a set with every item masked."""
+    ones = {name: np.ones((2, *part.shape), part.dtype).clip(part.low, part.high) for name, part in space.parts.items()}
+    return torch.from_numpy(space.pack(ones))
 
 
 class CustomTrunk(UserModule):
@@ -63,12 +69,7 @@ class CustomTrunk(UserModule):
         """The network and its inputs, for an error that the trial batch did not reveal."""
         if isinstance(space, RawSpace):
             self.sees_images = any(len(part.shape) > 2 for part in space.parts.values())
-            # Ones, because zeros could be a set with every item masked.
-            ones = {
-                name: np.ones((2, *part.shape), part.dtype).clip(part.low, part.high)
-                for name, part in space.parts.items()
-            }
-            trial = torch.from_numpy(space.pack(ones))
+            trial = make_trial_rows(space)
         else:
             self.sees_images = space.dtype == np.uint8 or len(space.shape) == 3
             trial = torch.zeros(2, *space.shape, dtype=torch.float32 if reader is None else torch.uint8)
@@ -151,11 +152,10 @@ def make_custom_trunk(
     make = import_object(field, policy.network)
     argument: gymnasium.Space[Any] = space if reader is None else gymnasium.spaces.Dict({**reader.parts})
     if isinstance(space, RawSpace):
-        originals = ((entry.keys, entry.original) for entry in space.entries.values())
-        argument = nest(originals, gymnasium.spaces.Dict, gymnasium.spaces.Tuple)
+        argument = nest_spaces((entry.keys, entry.original) for entry in space.entries.values())
     receives = f"receives {describe_custom_inputs(space, normalises=policy.normalize_observations is not False)}"
     try:
-        with _seed_like_torch():
+        with seed_like_torch():
             trunk = CustomTrunk(make(argument, **copy.deepcopy(policy.kwargs)), space, reader)
     except (Exception, SystemExit) as error:  # user code may raise anything
         detail = "" if reader is None else f" for {space}"
@@ -173,7 +173,7 @@ def _read_versions(module: nn.Module) -> dict[str, int]:
 
 
 @contextmanager
-def _seed_like_torch() -> Iterator[None]:
+def seed_like_torch() -> Iterator[None]:
     """Seed Python's and NumPy's RNGs inside the context: frozen tensors must be equal in all processes."""
     before = random.getstate(), np.random.get_state()
     random.seed(torch.initial_seed())

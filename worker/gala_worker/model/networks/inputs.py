@@ -111,6 +111,12 @@ def nest(
     return make_tuple([part for _, part in parts]) if isinstance(parts[0][0], Position) else make_dict(parts)
 
 
+def nest_spaces(items: Iterable[tuple[Keys, spaces.Space[Any]]]) -> spaces.Space[Any]:
+    """Arrange spaces in the Dict and Tuple spaces that their keys describe."""
+    nested: spaces.Space[Any] = nest(items, spaces.Dict, spaces.Tuple)
+    return nested
+
+
 def _reinterpret(rows: Tensor, space: spaces.Box) -> Tensor:
     """View contiguous rows [B, N] as a batch of `space`."""
     dtype = getattr(torch, np.dtype(space.dtype).name)

@@ -117,6 +117,8 @@ def describe_trunks(plans: Sequence[TrunkPlan], policy: Policy) -> list[str]:
         notes += [f"only the critic sees {', '.join(critic.privileged)}"] if critic.privileged else []
         notes += [f"only the actor sees {', '.join(critic.ignored)}"] if critic.ignored else []
         roles = {"the actor": plans[0], "the critic": plans[1]}
+    if not policy.raw_observations and any(name.endswith("input_ids") for name in list_entries(plans[0].space)):
+        notes.append("token ids are read as quantities; embed them with policy.encoders or policy.rawObservations")
     normalises = policy.normalize_observations is not False
     return notes + [
         f"{role} receives {describe_custom_inputs(plan.space, normalises=normalises)}"

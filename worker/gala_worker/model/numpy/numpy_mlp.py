@@ -51,7 +51,9 @@ def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
         "policy.stateDependentExploration": isinstance(policy.actions, StateDependentGaussian),
         "actions of several kinds": isinstance(policy.actions, Product),
         "its precision": not compute_type == policy.value_head.weight.dtype == torch.float32,
-        "frozen parameters": not all(parameter.requires_grad for parameter in policy.parameters()),
+        "frozen parameters": not all(
+            each.requires_grad or name in policy.frozen_tensors for name, each in policy.named_parameters()
+        ),
     }
     return next((name for name, applies in obstacles.items() if applies), "")
 

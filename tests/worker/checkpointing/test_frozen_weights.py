@@ -1,0 +1,109 @@
+"""Frozen weights are stored once, and every reader gets the whole network."""
+
+import shutil
+
+import pytest
+import safetensors.torch
+import torch
+from gymnasium import spaces
+
+import gala
+from gala import storage
+from gala.errors import CheckpointError
+from gala.spec import Policy
+from gala_worker.checkpointing import checkpoint
+from gala_worker.checkpointing.frozen_weights import FrozenWeights
+from gala_worker.checkpointing.state import Counters, capture
+from gala_worker.flat import FlatState
+from gala_worker.model import make_policy
+from network_cases import BIT, Bit, model_of, play
+
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
+
+BACKBONE = "encoder_cases:Backbone"
+
+
+def build(network=BACKBONE, seed=1):
+    policy = make_policy(BIT, spaces.Discrete(2), Policy(network=network, critic={}), seed=seed)
+    return policy, FlatState(policy, policy.gossiped_buffers())
+
+
+def save(flat, frozen, run_dir):
+    state = capture(flat, {}, Counters())
+    return checkpoint.save(run_dir / "learner-0/checkpoints", state, frozen=frozen.store(flat.gather()))
+
+
+def list_large(folder):
+    """Return the first folder of each file that holds the backbone."""
+    return sorted(file.relative_to(folder).parts[0] for file in folder.rglob("*") if file.stat().st_size > 1_900_000)
+
+
+def test_a_checkpoint_takes_them_only_from_where_their_checksum_matches(tmp_path):
+    flat = build()[1]
+    saved = save(flat, FrozenWeights(flat, tmp_path), tmp_path)
+    assert list_large(tmp_path) == ["frozen"]
+    assert torch.equal(checkpoint.load(saved).tensors["vector"], flat.gather())
+    (file,) = (tmp_path / "frozen").iterdir()
+    file.write_bytes(file.read_bytes()[:-4] + bytes(4))
+    with pytest.raises(CheckpointError, match=f"frozen/{file.name}, which is missing or damaged"):
+        checkpoint.load(saved, built=build(seed=2)[1].tensors)
+    assert torch.equal(checkpoint.load(saved, built=build()[1].tensors).tensors["vector"], flat.gather())
+    FrozenWeights(flat, tmp_path).store(flat.gather())  # a restarted learner repairs the file
+    assert torch.equal(checkpoint.load(saved).tensors["vector"], flat.gather())
+
+
+@pytest.mark.parametrize("network", [BACKBONE, "network_cases:frozen"])
+def test_changed_or_small_ones_stay_in_the_checkpoint(tmp_path, network):
+    policy, flat = build(network)
+    frozen = FrozenWeights(flat, tmp_path)
+    if network == BACKBONE:
+        policy.trunk.body[0].weight.data[0] += 1  # as a callback may update a target network
+    stored = safetensors.torch.load_file(save(flat, frozen, tmp_path) / "state.safetensors")
+    assert torch.equal(stored["vector"], flat.gather())
+    assert not (tmp_path / "frozen").exists()
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_path, monkeypatch, s3, is_declared):
+    def train(steps):
+        return gala.train(
+            name="a",
+            algorithm="IMPALA" if is_declared else "GALA-PPO",
+            environment={"id": Bit, "simulators": 8},
+            policy={"encoders": [BACKBONE]} if is_declared else {"network": BACKBONE},
+            learners=2,
+            total_steps=steps,
+            seed=1,
+            hyperparameters={"rollout_length": 8, "learning_rate": 0.005, "discount": 0.5},
+            evaluation={"episodes": 2, "every_steps": 1500},
+            callbacks=[{"id": "encoder_cases:AwaitBest", "kwargs": {"run_dir": str(tmp_path / "runs/a")}}],
+            storage={"uri": s3.uri},
+            worker={"gpus": 0},
+            output=tmp_path / "runs",
+            progress=False,
+        )
+
+    run, copies = train(4000), ["final", "frozen"] if is_declared else ["best", "final", "frozen"]
+    assert (run.score, list_large(run.path)) == (10, copies)
+    alone = shutil.copy(model_of(run.path), tmp_path)
+    assert play(gala.load(alone, Bit()), Bit()) == 10
+
+    monkeypatch.setenv("NO_HUB", "1")
+    with pytest.raises(CheckpointError, match="needs its run's frozen/"):
+        gala.load(alone, Bit())
+    assert play(gala.load(shutil.copy(run.path / "final/model.safetensors", tmp_path), Bit()), Bit()) == 10
+    assert play(gala.load(f"{s3.uri}/a/learner-0/final", Bit()), Bit()) == 10
+    shutil.rmtree(run.path)
+    run = train(6000)
+    assert run.score == 10
+    assert [each["meanReturn"] for each in run.metrics if each.get("meanReturn") is not None][-1] > 8
+    assert (
+        gala.load(f"{s3.uri}/a", Bit(), best=True)
+        .policy.get_parameter("encoders.of_observation.body.0.weight" if is_declared else "trunk.body.0.weight")
+        .any()
+    )
+    objects = storage.open_store(f"{s3.uri}/a").list("")
+    assert sorted(key.partition("/")[0] for key, each in objects.items() if each.size > 1_900_000) == copies

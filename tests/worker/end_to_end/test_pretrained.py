@@ -1,0 +1,57 @@
+"""Rings with the real MiniLM from the Hugging Face Hub: what a frozen model costs, and the template `instructions`."""
+
+import runpy
+from pathlib import Path
+
+import pytest
+import yaml
+
+import gala
+from encoder_cases import MINILM, MiniLm, Orders
+from gala_worker.text import Tokenize
+from gala_worker.training import frozen_cost
+from network_cases import events
+
+ROOT = Path(__file__).parents[3]
+
+pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.timeout(1200)]
+
+
+@pytest.mark.parametrize("is_declared", [True, False])
+def test_a_frozen_model_is_built_and_stored_rarely_and_if_declared_runs_once(tmp_path, monkeypatch, is_declared):
+    monkeypatch.setenv("CALLS", str(tmp_path / "calls"))
+    wrapper = {"id": Tokenize, "kwargs": {"tokenizer": MINILM, "length": 3}}
+    run = gala.train(
+        algorithm="GALA-PPO",
+        environment={"id": Orders, "simulators": 4, "wrappers": [wrapper]},
+        policy={"encoders": [MiniLm]} if is_declared else {"network": MiniLm, "raw_observations": True},
+        learners=2,
+        total_steps=2000 if is_declared else 384,
+        seed=1,
+        hyperparameters={"rollout_length": 8, "minibatches": 1, "epochs": 2, "learning_rate": 3e-3, "discount": 0.1},
+        gossip={"max_staleness": 0},  # so that the first learner, which checks, gets its share of so few steps
+        evaluation={"episodes": 2},
+        worker={"gpus": 0},
+        output=tmp_path,
+        progress=False,
+    )
+    calls = (tmp_path / "calls").read_text().split()
+    assert run.score == 10
+    assert calls.count("build") == 4  # two learners, their check, and the final evaluation
+    assert (sum(int(each) for each in calls if each != "build") < 30) == is_declared
+    assert (frozen_cost.KIND in {event.get("noticeKind") for event in events(run.path, "notice")}) != is_declared
+    assert sorted(file.parent.name for file in run.path.rglob("*") if file.stat().st_size > 5e6) == ["final", "frozen"]
+
+
+@pytest.mark.parametrize(("pretrained", "lowest", "highest"), [(True, 0.8, 1.0), (False, 0.0, 0.55)])
+def test_the_template_follows_unseen_wordings_only_with_pretraining(tmp_path, monkeypatch, pretrained, lowest, highest):
+    monkeypatch.chdir(ROOT)
+    document = yaml.safe_load((ROOT / "examples/instructions.yaml").read_text())
+    document["spec"]["policy"]["encoders"][0]["kwargs"]["pretrained"] = pretrained
+    assert lowest <= gala.train(document, output=tmp_path, progress=False).score <= highest
+
+
+def test_the_templates_unseen_wordings_share_only_an_article_with_the_others():
+    wordings = runpy.run_path(ROOT / "examples/instructions.py")["WORDINGS"]
+    training, unseen = (set(" ".join(each.values()).replace(",", "").split()) for each in wordings.values())
+    assert training & unseen == {"the"}

@@ -1,0 +1,65 @@
+"""Text observations: `Tokenize`, and the messages that name it."""
+
+import pytest
+
+import gala
+from encoder_cases import MINILM, NestedOrders, Orders
+from gala.errors import SimulatorError
+from gala.spec import Environment
+from gala_worker.environments import make_simulators
+from gala_worker.text import Tokenize, Tokens
+from network_cases import Bit, play, train
+
+TOKENIZE = "gala_worker.text:Tokenize"
+
+
+def test_the_messages_about_text_name_the_wrapper(caplog):
+    with pytest.raises(SimulatorError, match=TOKENIZE):
+        make_simulators(Environment(id="encoder_cases:Orders"), 1)
+    make_simulators(Environment(id="encoder_cases:NestedOrders"), 1).close()
+    assert TOKENIZE in caplog.text
+
+
+def test_chosen_entries_become_bytes_and_a_cut_is_reported(caplog):
+    env = Tokenize(NestedOrders(), length=5, keys=["task/1"])
+    assert env.reset(seed=1)[0] in env.observation_space
+    seen = env.observation({"task": (0, "né"), "remark": "stays"})
+    assert (seen["remark"], seen["task"][0]) == ("stays", 0)
+    assert [part.tolist() for part in seen["task"][1].values()] == [[110, 195, 169, 0, 0], [1, 1, 1, 0, 0]]
+    assert "cut off" not in caplog.text
+    assert bytes(Tokens(length=5).encode("forward")["input_ids"].tolist()) == b"forwa"
+    assert "more than 5 tokens" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("game", "options", "message"),
+    [
+        (Bit, {}, "has no Text"),
+        (NestedOrders, {"keys": ["goal"]}, r"task/1.*got \['goal'\]"),
+        (Orders, {"length": 0}, "from 1 to 65,536, got 0"),
+        (Orders, {"tokenizer": __file__}, "cannot be loaded.*tokenizer.json"),
+    ],
+)
+def test_mistakes_are_named(game, options, message):
+    with pytest.raises(SimulatorError, match=message):
+        Tokenize(game(), **options)
+
+
+@pytest.mark.slow
+def test_the_ids_are_those_of_transformers():
+    from transformers import AutoTokenizer
+
+    theirs, ours = AutoTokenizer.from_pretrained(MINILM), Tokens(MINILM, 8)
+    for text in ("", "Open the Door!", "Straße 你好 🙂", "far too many words " * 9):
+        expected = theirs(text, padding="max_length", truncation=True, max_length=8, return_token_type_ids=False)
+        assert {key: ids.tolist() for key, ids in ours.encode(text).items()} == dict(expected)
+
+
+@pytest.mark.learning
+@pytest.mark.usefixtures("one_compute_thread")
+def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
+    environment = {"id": "encoder_cases:Orders", "simulators": 8, "wrappers": [{"id": TOKENIZE}]}
+    policy = {"network": "encoder_cases:FirstLetter", "rawObservations": True}
+    model = gala.load(train(tmp_path, "", 1000, environment=environment, policy=policy, seed=1))
+    assert play(model, Orders()) == play(model, Tokenize(Orders())) == 10
+    assert model.predict(["right", "left", "left"])[0].tolist() == [1, 0, 0]

@@ -1,0 +1,117 @@
+"""`policy.encoders`: a policy learns as if the environment had returned the features, which are computed once."""
+
+import numpy as np
+import onnxruntime
+import pytest
+import safetensors.torch
+import torch
+
+import gala
+from encoder_cases import Noisy
+from gala.errors import GalaError, SimulatorError
+from gala.spec import Policy
+from gala_worker import evaluate, export
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.flat import FlatState
+from gala_worker.model import make_policy
+from gala_worker.model.networks import encoders
+from gala_worker.training.fresh_policy import FreshPolicy
+from network_cases import model_of, play, train
+
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
+
+DOUBLER = {"id": "encoder_cases:Doubler", "key": "bit"}
+NOISY = {"id": "encoder_cases:Noisy", "simulators": 8}
+
+
+@pytest.fixture
+def without_second_build(monkeypatch):
+    monkeypatch.setattr(FreshPolicy, "start", lambda self: None)
+    monkeypatch.setattr(FreshPolicy, "ask", lambda self, question: None)
+
+
+def build(*listed):
+    """Return a policy, and a function that encodes observations with the given bits."""
+    adapter = SpaceAdapter(Noisy.observation_space, Noisy.action_space, raw=True)
+    policy = make_policy(adapter.observation_space, adapter.action_space, Policy(encoders=listed), seed=1)
+
+    def encode(*bits):
+        batch = [{"bit": [bit], "day": 2, "action_mask": [1, 1, 0]} for bit in bits]
+        return policy.encode(adapter.convert_input(batch)[0]).tolist()
+
+    return policy, encode
+
+
+def test_features_replace_their_entry_and_are_computed_once_until_weights_are_loaded():
+    policy, encode = build(DOUBLER)
+    flat, body = FlatState(policy.train(), policy.gossiped_buffers()), policy.encoders.of_bit.body
+    assert encode(1, 2) == [[2, -2, 0, 0, 1, 1, 1, 0], [4, -4, 0, 0, 1, 1, 1, 0]]
+    before = body.inputs
+    assert [row[0] for row in encode(2, 0.5, 1, 0.5)] == [4, 1, 2, 1]
+    assert (body.inputs - before, body.training) == (1, False)
+    assert flat.schema.frozen == {"encoders.of_bit.body.factor"}
+    flat.load(flat.tensors() | {"encoders.of_bit.body.factor": torch.tensor([3.0, 0.0])})
+    assert encode(1)[0][:2] == [3, 0]
+
+
+def test_a_full_cache_keeps_the_last_batch(monkeypatch):
+    monkeypatch.setattr(encoders, "MAX_CACHED", 3)
+    policy, encode = build(DOUBLER)
+    encode(0, 1)
+    encode(2, 3)
+    before = policy.encoders.of_bit.body.inputs
+    assert [row[0] for row in encode(3, 2, 1)] == [6, 4, 2]
+    assert policy.encoders.of_bit.body.inputs == before + 1
+
+
+@pytest.mark.parametrize(
+    ("listed", "message"),
+    [
+        ([DOUBLER | {"key": "byte"}], r"encoders\[0\].key.*its keys are bit, day"),
+        ([DOUBLER, DOUBLER], r"encoders\[1\].key.*overlap"),
+        ([DOUBLER | {"kwargs": {"size": 1}}], r"encoders\[0\].*cannot be made.*size"),
+        ([DOUBLER | {"kwargs": {"fault": "flat"}}], r"features \[2, H\].*got \[4\]"),
+        ([DOUBLER | {"kwargs": {"fault": "dict"}}], "one tensor of features, got dict"),
+        ([DOUBLER | {"kwargs": {"fault": "centred"}}], "alone than in a batch"),
+    ],
+)
+def test_mistakes_are_named(listed, message):
+    with pytest.raises(GalaError, match=message):
+        build(*listed)[1](0, 1)
+
+
+@pytest.mark.learning
+def test_an_encoder_that_differs_between_processes_is_refused(tmp_path):
+    with pytest.raises(SimulatorError, match=r"of_bit\.body\.factor differs each time"):
+        train(tmp_path, "", environment=NOISY, policy={"encoders": [DOUBLER | {"kwargs": {"fault": "unseeded"}}]})
+
+
+@pytest.mark.learning
+@pytest.mark.usefixtures("without_second_build")
+@pytest.mark.parametrize(
+    ("algorithm", "policy"),
+    [("GALA-PPO", {}), ("PPO", {"recurrent": True}), ("GALA-A2C", {"critic": {"privileged": ["day"]}})],
+)
+def test_training_equals_that_on_an_environment_that_returns_the_features(tmp_path, algorithm, policy):
+    settings = {"algorithm": algorithm, "seed": 1, "hyperparameters": {"rolloutLength": 16}}
+    train(tmp_path / "a", "", 500, environment=NOISY, policy=policy | {"encoders": [DOUBLER]}, **settings)
+    train(tmp_path / "b", "", 500, environment=NOISY | {"id": "encoder_cases:doubled"}, policy=policy, **settings)
+    encoded, plain = (safetensors.torch.load_file(model_of(tmp_path / name)) for name in "ab")
+    assert encoded.pop("encoders.of_bit.body.factor").tolist() == [2, -2]
+    torch.testing.assert_close(encoded, plain, rtol=0, atol=0)
+
+
+@pytest.mark.learning
+@pytest.mark.usefixtures("without_second_build")
+def test_predict_onnx_and_videos_take_the_raw_observation(tmp_path):
+    environment = NOISY | {"independent": True, "processes": 2}
+    train(tmp_path, "", 2000, environment=environment, policy={"encoders": [DOUBLER]}, seed=1)
+    assert play(gala.load(model_of(tmp_path), Noisy()), Noisy()) == 10
+    assert evaluate.main([str(tmp_path), "--episodes=1", f"--video={tmp_path}/a.gif"]) == 0
+    assert export.main([str(tmp_path), f"{tmp_path}/a.onnx"]) == 0
+    inputs = {
+        "bit": np.float32([[0], [1], [0]]),
+        "day": np.arange(3),
+        "action_mask": np.tile([True, True, False], (3, 1)),
+    }
+    assert onnxruntime.InferenceSession(f"{tmp_path}/a.onnx").run(["action"], inputs)[0].tolist() == [0, 1, 0]

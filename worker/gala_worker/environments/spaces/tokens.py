@@ -1,0 +1,95 @@
+"""The space of a text as a tokeniser's ids."""
+
+from __future__ import annotations
+
+import functools
+import logging
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+from gymnasium import spaces
+
+from gala.errors import SimulatorError, describe_exception
+
+log = logging.getLogger(__name__)
+
+MAX_LENGTH: Final = 65_536
+_FILE: Final = "tokenizer.json"
+_reported_lengths: set[int] = set()
+
+
+class Tokens(spaces.Dict):
+    """The space of one text as `input_ids` and `attention_mask`, both int64 [length] and padded on the right."""
+
+    def __init__(self, tokenizer: str | None = None, length: int = 32) -> None:
+        """Load the tokeniser.
+
+        Args:
+            tokenizer: a model's name on the Hugging Face Hub, its folder, or its tokenizer.json. None: UTF-8 bytes.
+            length: the number of tokens, with the special ones. A longer text is cut, with a warning.
+        Raises:
+            SimulatorError: the tokeniser cannot be loaded, or the length is invalid.
+        """
+        if type(length) is not int or not 1 <= length <= MAX_LENGTH:
+            raise SimulatorError(f"length must be a whole number from 1 to {MAX_LENGTH:,}, got {length!r:.40}")
+        if tokenizer is not None and Path(tokenizer).exists():  # another process may have another working directory
+            tokenizer = str(Path(tokenizer).absolute())
+        self.tokenizer, self.length = tokenizer, length
+        size = 256 if tokenizer is None else _load_tokenizer(tokenizer, length).get_vocab_size()
+        highest = {"input_ids": size - 1, "attention_mask": 1}
+        super().__init__([(key, spaces.Box(0, high, (length,), np.int64)) for key, high in highest.items()])
+
+    def encode(self, text: str) -> dict[str, npt.NDArray[np.int64]]:
+        """Return the element of this space for a text. Raises: SimulatorError if it is no string."""
+        if not isinstance(text, str):
+            raise SimulatorError(f"a text observation must be a str, got {text!r:.80}")
+        content = text.encode(errors="replace")
+        if self.tokenizer is None:
+            ids, is_cut = [*content[: self.length].ljust(self.length, b"\0")], len(content) > self.length
+            mask = np.arange(self.length) < len(content)
+        else:
+            found = _load_tokenizer(self.tokenizer, self.length).encode(content.decode())
+            ids, mask, is_cut = found.ids, found.attention_mask, bool(found.overflowing)
+        if is_cut and self.length not in _reported_lengths:
+            _reported_lengths.add(self.length)
+            log.warning("a text has more than %d tokens, and is cut off; raise the length of Tokenize", self.length)
+        return {"input_ids": np.array(ids, np.int64), "attention_mask": np.array(mask, np.int64)}
+
+
+@functools.cache
+def _load_tokenizer(name: str, length: int) -> Any:
+    """Return a `tokenizers.Tokenizer` that cuts and pads to `length`. Unlike transformers, it imports no torch."""
+    try:
+        import tokenizers
+
+        tokenizer = tokenizers.Tokenizer.from_str(_find_file(name).read_text(encoding="utf-8-sig"))
+    except ImportError as error:
+        raise SimulatorError(f"{error}; install tokenizers, or list it in spec.code.requirements") from error
+    except Exception as error:  # tokenizers raises the base class
+        raise SimulatorError(
+            f"the tokenizer {name} cannot be loaded: {describe_exception(error)}; name a model or a folder that has a "
+            f"{_FILE}, which AutoTokenizer's save_pretrained writes"
+        ) from error
+    if length <= (special := tokenizer.num_special_tokens_to_add(False)):
+        raise SimulatorError(f"length must exceed the {special} special tokens of {name}, got {length}")
+    pad_ids = (tokenizer.padding or {}).get("pad_id"), *map(tokenizer.token_to_id, ("[PAD]", "<pad>")), 0
+    tokenizer.enable_padding(length=length, pad_id=next(each for each in pad_ids if each is not None))
+    tokenizer.enable_truncation(length)
+    return tokenizer
+
+
+def _find_file(name: str) -> Path:
+    """Return a tokeniser's file. The cache comes first, since each of many simulators' processes would ask the hub."""
+    if (path := Path(name)).exists():
+        return path / _FILE if path.is_dir() else path
+    import huggingface_hub
+
+    if isinstance(cached := huggingface_hub.try_to_load_from_cache(name, _FILE), str):
+        return Path(cached)
+    try:
+        return Path(huggingface_hub.hf_hub_download(name, _FILE))
+    finally:
+        # An open connection would be taken for one to the simulator's server. Before 1.0 there is no close_session.
+        getattr(huggingface_hub, "close_session", huggingface_hub.get_session().close)()
