@@ -25,9 +25,9 @@ from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.optimizers.rmsprop import RMSprop
 from gala_worker.environments import make_simulators
 from gala_worker.environments.base import Observations
-from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, make_policy
-from gala_worker.system.device import configure_torch
+from gala_worker.model.flat import FlatState
+from gala_worker.system.hardware.device import configure_torch
 
 SIMULATORS = 16
 ROLLOUT = 5

@@ -38,8 +38,8 @@ import torch
 from gala import names
 from gala.support.certificates import make_certificate
 from gala_worker.gossip.peer import GossipPeer
-from gala_worker.system.device import configure_torch
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.hardware.device import configure_torch
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.codec import as_bytes
 from gala_worker.transport.grpc.tls import MutualTls

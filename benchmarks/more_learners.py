@@ -34,7 +34,7 @@ from gala.algorithms import GALA_PPO, PPO
 from gala.spec import RunSpec
 from gala.spec.defaults import DEFAULT_SIMULATORS
 from gala_worker.evaluation.episodes import evaluate, make_evaluation_policy, make_evaluation_simulators
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 
 ROWS: Final = Path(__file__).parent / "results/ppo/more-learners.jsonl"
 TASKS: Final = (*defaults.TASKS, *defaults.HELD_OUT)

@@ -21,10 +21,10 @@ from gala.spec import parse
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import evaluate
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
-from gala_worker.rewards import ReturnStatistics, configure_rewards
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
+from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
 
 SPEC: Final = parse(
     {

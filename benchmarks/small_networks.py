@@ -63,8 +63,8 @@ def write_plan(file: Path, folder: Path, learners: int | None) -> int:
 def serve_rounds(contender: str, folder: Path, rank: int) -> None:
     """Run one learner. It pauses until a line of standard input gives a round's steps, and answers with JSON."""
     from gala_worker.algorithms.gala import Gala
-    from gala_worker.config import WorkerConfig
-    from gala_worker.worker import Worker
+    from gala_worker.learner.worker import Worker
+    from gala_worker.system.config import WorkerConfig
 
     total_seconds: Any = dict
     with suppress(ImportError):  # an older checkout has no timers

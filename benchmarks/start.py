@@ -3,7 +3,7 @@
     python benchmarks/start.py [--rounds 10] [--learners N ...] [--json]
 
 Reports the CPU seconds (user and system) of three fresh processes: `import torch`, all of a worker's imports, and the
-same without garbage collection, as the worker's entry point does it (`gala_worker.system.slow_imports`). With
+same without garbage collection, as the worker's entry point does it (`gala_worker.system.lifecycle.slow_imports`). With
 `--learners`, it reports those of a whole `gala run` of 2,000 CartPole steps instead, with and without the fork server.
 The cases run in turn, so that noise affects all alike.
 """
@@ -20,12 +20,13 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-WORKER: Final = "import gala_worker.worker"
+WORKER: Final = "import gala_worker.learner.worker"
 PROGRAMS: Final = {
     "torch alone": "import torch",
     "a worker": WORKER,
     "without collection": (
-        "from gala_worker.system.slow_imports import without_garbage_collection as quiet\nwith quiet():\n    " + WORKER
+        "from gala_worker.system.lifecycle.slow_imports import without_garbage_collection as quiet\nwith quiet():\n    "
+        + WORKER
     ),
 }
 RUN: Final = """

@@ -34,9 +34,9 @@ from gala_worker.baselines.parameter_server.impala_rollouts import Batch
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.base import WithoutAttributes
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 
 SIMULATORS = 32

@@ -14,8 +14,8 @@ from gala import cli, names, spec
 from gala.plan import plan
 from gala_worker.results.archive import Archive
 from gala_worker.results.server import ResultsServer, ResultsStatus
-from gala_worker.system.access import Access
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.access import Access
+from gala_worker.system.network.loop_thread import LoopThread
 
 
 class FinishedLearner(ResultsServer):

@@ -14,8 +14,8 @@ import staged_training
 from gala import names
 from gala.spec import Policy
 from gala_worker.checkpointing.state import Counters, capture, restore
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
 from gala_worker.training.frozen_tensors import FROZEN_TENSORS_DIFFER
 from network_cases import BIT, Bit, events, model_of, play, train

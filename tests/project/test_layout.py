@@ -39,7 +39,9 @@ def test_the_operator_and_the_common_part_import_without_torch() -> None:
 
 @pytest.mark.slow
 def test_the_worker_imports_without_kubernetes() -> None:
-    done = import_without(WITHOUT_KUBERNETES, "gala_worker.worker", "gala_worker.evaluate", "gala_worker.finalize")
+    done = import_without(
+        WITHOUT_KUBERNETES, "gala_worker.learner.worker", "gala_worker.evaluate", "gala_worker.finalize"
+    )
     assert done.returncode == 0, done.stderr
 
 
@@ -50,5 +52,5 @@ def test_the_command_line_imports_without_kubernetes_and_aiohttp() -> None:
 
 
 def test_an_absent_module_is_really_absent_in_these_tests() -> None:
-    done = import_without(WITHOUT_TORCH, "gala_worker.worker")
+    done = import_without(WITHOUT_TORCH, "gala_worker.learner.worker")
     assert "ModuleNotFoundError" in done.stderr

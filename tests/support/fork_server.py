@@ -43,7 +43,7 @@ from unittest import mock
 PRELOADED = (
     "torch",
     "torch._dynamo",  # imported by torch.optim and by the stand-in GPU
-    "gala_worker.worker",
+    "gala_worker.learner.worker",
     "matplotlib.figure",
     "matplotlib.backends.backend_svg",
     "gala.cli",
@@ -321,7 +321,9 @@ def _main() -> None:
     connection = socket.socket(fileno=int(sys.argv[1]))
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # signals to a process group are not for servers
     gc.disable()
-    importlib.import_module("gala_worker.system.grpc_variables").set_defaults()  # as a worker does before its imports
+    importlib.import_module(
+        "gala_worker.system.network.grpc_variables"
+    ).set_defaults()  # as a worker does before its imports
     for name in PRELOADED:
         importlib.import_module(name)
     for finalizer in list(weakref.finalize._registry):

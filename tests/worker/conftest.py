@@ -27,8 +27,8 @@ from gala.spec import Environment
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.environments.creation import connections, registry
 from gala_worker.gossip import peer_state
-from gala_worker.system import fork_safety
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.user_code import fork_safety
 from gala_worker.testing.network import MemoryNetwork
 from grpc_ring import Ring
 from hub_group import HubGroup

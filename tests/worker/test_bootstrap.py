@@ -21,9 +21,9 @@ from user_project import MAZE_PROJECT, build_document, commit_files, use_only_in
 
 PROBE = """
 import json, subprocess, sys
-from gala_worker.system.user_modules import import_user_module
+from gala_worker.system.user_code.user_modules import import_user_module
 
-child = "from gala_worker.system.user_modules import import_object; print(import_object('id', 'maze:FOUND'))"
+child = "from gala_worker.system.user_code.user_modules import import_object; print(import_object('id', 'maze:FOUND'))"
 print(json.dumps([sys.argv[1:], subprocess.check_output([sys.executable, "-P", "-c", child], text=True)]))
 """
 SHIPPED = {
@@ -87,7 +87,7 @@ def test_a_repository_with_src_and_a_dependency_without_a_wheel_works_in_a_pod(t
     storage.open_store(f"{uri}/maze").write(bundle.locate(packed.sha256), packed.data)
     run = spec.parse(remote_code.with_bundle(document, spec.Bundle(sha256=packed.sha256)))
     probe = """
-from gala_worker.system.user_modules import import_object
+from gala_worker.system.user_code.user_modules import import_object
 names = ("maze_rl.env:Maze", "maze_rl:VERSION", "maze_walls:WALLS")
 maze, *values = (import_object("id", name) for name in names)
 print(maze().forks, *values)

@@ -12,7 +12,7 @@ from gala.plan import plan
 from gala.spec import parse
 from gala_worker import plan_file
 from gala_worker.checkpointing import model_file
-from gala_worker.flat import FlatState, ModelDescription
+from gala_worker.model.flat import FlatState, ModelDescription
 
 
 def make_plan(uid="a", **policy):

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.gpu, pytest.mark.slow, pytest.mark.usefixtures("gpu_pr
 def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(
-            "gala_worker.worker.check_in_subprocess", lambda spec, rank: None
+            "gala_worker.learner.worker.check_in_subprocess", lambda spec, rank: None
         )  # it takes seconds on a GPU
         harness = WorkerHarness(tmp_path, monkeypatch)
         environment = {"id": name, "simulators": 2, "kwargs": {"device": device}}
@@ -30,7 +30,7 @@ def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
 @on_gpu
 def test_a_network_on_the_cpu_or_a_large_one_gets_no_notice(fields, tmp_path):
     with pytest.MonkeyPatch.context() as monkeypatch:
-        monkeypatch.setattr("gala_worker.worker.check_in_subprocess", lambda spec, rank: None)
+        monkeypatch.setattr("gala_worker.learner.worker.check_in_subprocess", lambda spec, rank: None)
         harness = WorkerHarness(tmp_path, monkeypatch)
         environment = {"id": "CartPole-v1", "simulators": 2}
         harness.write_plan(learners=1, environment=environment, **{"worker": {"gpus": 1}} | fields)

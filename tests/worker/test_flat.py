@@ -4,7 +4,7 @@ import pytest
 import torch
 from torch import nn
 
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 
 
 class Net(nn.Module):

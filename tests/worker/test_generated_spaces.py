@@ -22,8 +22,8 @@ from gala_worker.environments import make_simulators
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.spaces.masks import MaskChecker
 from gala_worker.environments.spaces.observations import walk_space
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from run_documents import with_spec
 
 INTEGERS = (np.int8, np.uint8, np.int16, np.uint16, np.int32, np.uint32, np.int64, np.uint64)

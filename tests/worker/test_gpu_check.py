@@ -12,7 +12,7 @@ from gala.report.read import LearnerRecords, Run
 from gala_worker.gpu_check import checks, model_checks
 from gala_worker.gpu_check.__main__ import main
 from gala_worker.gpu_check.cases import CASES
-from gala_worker.system import device
+from gala_worker.system.hardware import device
 from gpu_process import FakeGpuWorkers
 from run_documents import lasting
 

@@ -14,10 +14,10 @@ from gala.errors import RunError, SpecError, UsageError
 from gala.plan import RunPlan, plan
 from gala.spec import parse
 from gala_worker import plan_file
-from gala_worker.config import WorkerConfig
+from gala_worker.learner.worker import Worker
 from gala_worker.plan_file import PlanFile
 from gala_worker.system import files
-from gala_worker.worker import Worker
+from gala_worker.system.config import WorkerConfig
 
 MISSING = os.strerror(errno.ENOENT)
 

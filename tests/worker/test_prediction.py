@@ -16,8 +16,8 @@ from gala import spec
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala_worker.checkpointing import model_file
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.players import evaluation_seed, open_plan
 
 STORED = Path(__file__).parents[1] / "compatibility/runs-f04ae67"

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from gala_worker.rewards import MAX_NORMALISED_REWARD, ReturnStatistics, RewardNormalisation
+from gala_worker.rollout.rewards import MAX_NORMALISED_REWARD, ReturnStatistics, RewardNormalisation
 
 T, B = 6, 3
 

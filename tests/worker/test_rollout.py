@@ -14,10 +14,10 @@ from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import Transition, make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
-from gala_worker.rewards import ReturnStatistics, RewardNormalisation
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
+from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from gala_worker.system import time_shares
 from gpu_process import on_gpu
 from plain_path import plain_path

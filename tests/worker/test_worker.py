@@ -15,11 +15,11 @@ from safetensors.torch import save_file
 
 from gala import names
 from gala.errors import UsageError
-from gala_worker import learner
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import load_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters
 from gala_worker.environments import Simulators, Transition, make_simulators
+from gala_worker.learner import loop as learner
 from gala_worker.observability import monitor, server
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.rollout import Collector

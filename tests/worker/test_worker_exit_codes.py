@@ -11,9 +11,9 @@ from collections.abc import Callable
 import pytest
 
 from gala_worker import __main__
-from gala_worker import worker as module
-from gala_worker.config import WorkerConfig
-from gala_worker.worker import Worker
+from gala_worker.learner import worker as module
+from gala_worker.learner.worker import Worker
+from gala_worker.system.config import WorkerConfig
 
 
 def exit_code(monkeypatch: pytest.MonkeyPatch, worker: Callable[[WorkerConfig], Worker]) -> int:
@@ -51,7 +51,8 @@ def test_a_crash_ends_stderr_with_the_whole_error_in_one_line(
 def test_a_forked_child_dies_of_sigterm_although_the_learner_handles_it() -> None:
     program = """
 import multiprocessing, signal, threading
-from gala_worker import __main__, worker
+from gala_worker import __main__
+from gala_worker.learner import worker
 
 class Forking:
     def __init__(self, config): ...

@@ -22,12 +22,15 @@ from gala import names
 from gala.errors import GalaError, describe_exception
 from gala.processes.guarded import CONTAINMENT
 from gala.processes.signals import WARNING_SIGNALS
-from gala_worker.system import grpc_variables, open_files, stop_signals, user_program
-from gala_worker.system.init_process import fork_from_init
-from gala_worker.system.slow_imports import exit_now, without_garbage_collection
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.lifecycle.slow_imports import exit_now, without_garbage_collection
+from gala_worker.system.network import grpc_variables
+from gala_worker.system.processes import open_files
+from gala_worker.system.processes.init_process import fork_from_init
+from gala_worker.system.user_code import user_program
 
 if TYPE_CHECKING:
-    from gala_worker.worker import Worker
+    from gala_worker.learner.worker import Worker
 
 
 def main(report: Callable[[str], None] = lambda error: print(error, file=sys.stderr)) -> int:  # noqa: T201
@@ -53,11 +56,11 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
     open_files.raise_limit()
     grpc_variables.set_defaults()
     try:
-        from gala_worker.config import WorkerConfig
+        from gala_worker.system.config import WorkerConfig
 
         config = WorkerConfig.from_environment(os.environ)
         with without_garbage_collection():
-            from gala_worker import worker  # slow: imported last, so that configuration errors appear at once
+            from gala_worker.learner import worker  # slow: imported last, so that configuration errors appear at once
 
         with stop_signals.reset_in_forks():
             workers.append(worker.Worker(config))
@@ -77,7 +80,7 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
 def _import_worker() -> None:
     grpc_variables.set_defaults()
     with without_garbage_collection():  # it also freezes the objects, so that a fork's collections do not copy them
-        import gala_worker.worker  # noqa: F401
+        import gala_worker.learner.worker  # noqa: F401
 
 
 if __name__ == "__main__" and sys.argv[1:] == [names.FORK_SERVER_OPTION]:

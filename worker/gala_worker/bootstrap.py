@@ -28,7 +28,7 @@ from gala.plan import RunPlan
 from gala.spec.code import SETUP_SECONDS
 from gala.storage.backend.errors import backoff_seconds
 from gala.support import atomic
-from gala_worker.config import ResultsConfig
+from gala_worker.system.config import ResultsConfig
 
 log = logging.getLogger("gala_worker.bootstrap")
 

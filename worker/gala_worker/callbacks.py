@@ -29,10 +29,10 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.pool.calls import DECLARATION
 from gala_worker.environments.pool.simulators import PooledSimulators
+from gala_worker.inference.prediction import Predictor
+from gala_worker.inference.snapshots import take_snapshot
 from gala_worker.model.transitions import Transitions as Transitions
 from gala_worker.observability.telemetry import Telemetry
-from gala_worker.prediction import Predictor
-from gala_worker.snapshots import take_snapshot
 
 MAX_MEASURES: Final = 256
 """The number of names that a learner's callbacks may log. Every record repeats them all."""

@@ -23,9 +23,9 @@ from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
 from gala.formats import worker_status
 from gala_worker.evaluation.progress import throttle
-from gala_worker.system import user_program
-from gala_worker.system.entrypoint import run_command
-from gala_worker.system.slow_imports import exit_now, exit_on_ctrl_c
+from gala_worker.system.lifecycle.entrypoint import run_command
+from gala_worker.system.lifecycle.slow_imports import exit_now, exit_on_ctrl_c
+from gala_worker.system.user_code import user_program
 
 if TYPE_CHECKING:
     from gala_worker.evaluation.episodes import EvaluationResult, Mode

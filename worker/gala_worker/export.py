@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from gala.errors import UsageError
 from gala.support import atomic
 from gala.support.installation import installed_version
-from gala_worker.system import user_program
-from gala_worker.system.entrypoint import run_command
-from gala_worker.system.slow_imports import exit_now, exit_on_ctrl_c
+from gala_worker.system.lifecycle.entrypoint import run_command
+from gala_worker.system.lifecycle.slow_imports import exit_now, exit_on_ctrl_c
+from gala_worker.system.user_code import user_program
 
 if TYPE_CHECKING:
     import onnx_ir

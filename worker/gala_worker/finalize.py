@@ -62,14 +62,14 @@ from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import throttle
-from gala_worker.flat import ModelDescription, Schema
 from gala_worker.gossip import history
+from gala_worker.model.flat import ModelDescription, Schema
 from gala_worker.observability import servers
 from gala_worker.observability.metrics import read_notices, read_records
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, find_endless_steps, open_plan
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 MAX_LAG_FRACTION: Final = 0.05
 """A model that trails the most advanced one (or the total steps, if fewer) by more than this fraction is stale and is

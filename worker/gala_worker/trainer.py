@@ -44,8 +44,8 @@ from torch.nn.parameter import is_lazy
 from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, RunSpec
 from gala_worker.environments.creation.registry import make_env
-from gala_worker.flat import FlatState
-from gala_worker.system.user_modules import import_object
+from gala_worker.model.flat import FlatState
+from gala_worker.system.user_code.user_modules import import_object
 
 FIELD: Final = "spec.trainer.id"
 _MEMBERS: Final = ("update", "evaluate")

@@ -1,4 +1,4 @@
-"""`gala.load`. The implementation is in `gala_worker.prediction`, which needs torch and is imported on first use."""
+"""`gala.load`. Its implementation, `gala_worker.inference.prediction`, needs torch and is imported on first use."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -
     if not isinstance(path, str | os.PathLike) or not os.fspath(path):
         raise UsageError(f"gala.load: path must be a run's folder or a model file, got {path!r:.80}")
     require_extra("worker", "gala.load")
-    from gala_worker.prediction import load_predictor  # .importlinter allows this one
+    from gala_worker.inference.prediction import load_predictor  # .importlinter allows this one
 
     is_stored = storage.is_uri(path)
     with storage.copy_for_loading(str(path), best=best) if is_stored else contextlib.nullcontext(Path(path)) as local:

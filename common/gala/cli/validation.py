@@ -87,7 +87,7 @@ def _look_up_ids(ids: Collection[str]) -> dict[str, Problem]:
     """Ask the worker, which alone imports Gymnasium, for the ids that it refuses. Without a worker there are none."""
     if not ids or find_missing_modules("worker"):
         return {}
-    command = [sys.executable, "-P", "-m", "gala_worker.check_ids", *sorted(ids)]
+    command = [sys.executable, "-P", "-m", "gala_worker.environments.check_ids", *sorted(ids)]
     try:
         output = subprocess.run(command, capture_output=True, timeout=LOOKUP_SECONDS, check=True).stdout
     except (OSError, subprocess.SubprocessError) as error:

@@ -57,7 +57,7 @@ class InProcessWorker(GuardedProcess):
         """
         if self._code is not None:
             return
-        from gala_worker.debug import run_worker  # .importlinter allows this one
+        from gala_worker.learner.debug import run_worker  # .importlinter allows this one
 
         code = 1
         try:

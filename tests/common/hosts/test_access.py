@@ -18,7 +18,7 @@ from gala.local.hosts.table import Blocks, HostTable
 from gala.processes.ports import PortReservation, parse_address
 from gala.run_folder.rundir import RunDirectory
 from gala_worker.host import client
-from gala_worker.system.access import Access
+from gala_worker.system.network.access import Access
 
 # aiohttp does not wait for the end of a TLS connection that it closes.
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")]

@@ -14,7 +14,7 @@ from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.tensorboard import EventFile
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from remote_cluster import SPEC, FakeCluster
 
 

@@ -17,8 +17,8 @@ from gala.spec import Environment, RunSpec
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators, make_simulators
 from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 
 PPO_SETTINGS = {

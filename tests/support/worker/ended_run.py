@@ -13,7 +13,7 @@ from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import make_evaluation_policy
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 
 
 def make_plan(environment: str = "CartPole-v1", **spec: Any) -> RunPlan:

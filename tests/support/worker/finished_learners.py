@@ -14,17 +14,17 @@ from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.checkpointing import best_model, model_file
 from gala_worker.checkpointing.state import Counters
-from gala_worker.config import ResultsConfig
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import make_evaluation_policy
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 from gala_worker.observability.downloads import Downloads
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.results import pipeline
 from gala_worker.results.download import DownloadTimeouts, download_all
-from gala_worker.system.access import OPEN, Access
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.config import ResultsConfig
+from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.loop_thread import LoopThread
 
 QUICK = DownloadTimeouts(learner_seconds=0.5, total_seconds=1.0, first_retry_seconds=0.05, longest_retry_seconds=0.1)
 STEPS = 1000

@@ -16,8 +16,8 @@ from gala import names
 from gala.formats import conventions
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.config import WorkerConfig
-from gala_worker.worker import Worker
+from gala_worker.learner.worker import Worker
+from gala_worker.system.config import WorkerConfig
 from ports import free_ports
 
 BIT = spaces.Box(0.0, 1.0, (1,), np.float32)

@@ -15,10 +15,10 @@ from gala_worker.algorithms.updates.a2c import A2C, Update
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Transition
 from gala_worker.environments.spaces.packing import MaskedSpace
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
-from gala_worker.rewards import ReturnStatistics, RewardNormalisation
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Rollout
+from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from plain_path import plain_path
 
 ACTIONS: dict[str, spaces.Space[Any]] = {

@@ -16,10 +16,10 @@ from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore_training_state
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.algorithm_factory import make_algorithm
 from waiting import PATIENCE_SECONDS
 

@@ -13,7 +13,7 @@ from torch import Tensor
 
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ranks import Rank
 
 SIMULATORS = 4

@@ -16,11 +16,11 @@ from gala.spec import parse
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.checkpointing.state import Counters
-from gala_worker.config import WorkerConfig
+from gala_worker.learner.worker import Worker
 from gala_worker.rollout import Collector
+from gala_worker.system.config import WorkerConfig
 from gala_worker.training import agent
 from gala_worker.transport.stats import GossipStats
-from gala_worker.worker import Worker
 from ports import free_ports
 
 STEPS_PER_UPDATE = 10

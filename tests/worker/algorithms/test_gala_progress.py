@@ -19,7 +19,7 @@ from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import Counters
 from gala_worker.finalize import load_models
 from gala_worker.rollout import RolloutInterrupted
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ports import hold_port
 from ranks import Rank
 from waiting import eventually

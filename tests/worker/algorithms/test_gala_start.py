@@ -10,7 +10,7 @@ import pytest
 
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.stats import GossipStats
 from ports import hold_port
 from ranks import Rank

@@ -12,8 +12,8 @@ from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.vectors import RunningNormalisation
 from gala_worker.rollout import Collector
 from gpu_process import on_fake_gpu, on_gpu

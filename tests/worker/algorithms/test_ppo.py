@@ -25,9 +25,9 @@ from gala_worker.algorithms.updates.ppo import (
 )
 from gala_worker.algorithms.updates.returns import compute_targets
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Rollout
 from plain_path import plain_path
 

@@ -17,8 +17,8 @@ from torch import Tensor
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from toy_environments import Make
 

@@ -16,10 +16,10 @@ from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.gradient import Terms
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
-from gala_worker.rewards import ReturnStatistics, RewardNormalisation
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
+from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
 from gala_worker.testing.simulators import VirtualSimulators
 from random_learner import NO_RING
 

@@ -17,8 +17,8 @@ from gala_worker.algorithms.updates.window import Window
 from gala_worker.environments import make_simulators
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, RolloutInterrupted
 from gala_worker.rollout.actors import TorchActor
 from gpu_process import on_fake_gpu

@@ -14,8 +14,8 @@ from gala.spec import Policy
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.state import Counters, capture
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from network_cases import BIT, Bit, model_of, play
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -9,7 +9,7 @@ from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.related_models import RelatedModels
 from gala_worker.checkpointing.state import Counters
 from gala_worker.finalize import finalize
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 
 
 def record(*steps, score=None):

@@ -11,8 +11,8 @@ from torch import nn
 from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore
-from gala_worker.flat import FlatState
-from gala_worker.rewards import ReturnStatistics
+from gala_worker.model.flat import FlatState
+from gala_worker.rollout.rewards import ReturnStatistics
 
 
 def learner(value: float) -> tuple[FlatState, dict[str, torch.Tensor]]:

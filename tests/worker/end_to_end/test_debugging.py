@@ -19,7 +19,7 @@ from gala import names
 from gala.formats.notices import read_notices
 from gala.run_folder.rundir import RunDirectory
 from gala_worker.observability import monitor
-from gala_worker.system.debugging import BREAKPOINT_SKIPPED
+from gala_worker.system.user_code.debugging import BREAKPOINT_SKIPPED
 
 pytestmark = pytest.mark.processes
 

@@ -10,7 +10,7 @@ import torch
 import yaml
 
 from gala.spec import parse
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 from gala_worker.trainer import Task, make_trainer
 
 ROOT = Path(__file__).parents[3]

@@ -16,7 +16,7 @@ import gala
 from gala.errors import UsageError
 from gala.spec import parse
 from gala_worker.checkpointing import model_file
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 from gala_worker.trainer import Task, make_trainer, seed_rngs
 from network_cases import Reach, play
 

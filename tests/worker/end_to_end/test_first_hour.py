@@ -13,7 +13,7 @@ import pytest
 import composite_actions
 import gala
 from gala.formats.notices import MLP_IN_TORCH, read_notices
-from gala_worker.system.debugging import SHARED_PROCESS
+from gala_worker.system.user_code.debugging import SHARED_PROCESS
 from run_documents import lasting
 
 pytestmark = [pytest.mark.processes, pytest.mark.learning, pytest.mark.timeout(600)]

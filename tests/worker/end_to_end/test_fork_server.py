@@ -24,7 +24,7 @@ pytestmark = pytest.mark.processes
 PROBE = """
 import json, os, sys
 state = {"pid": os.getpid(), "parent": os.getppid(), "group": os.getpgrp(), "input": sys.stdin.read()}
-state |= {"arguments": sys.argv[1:], "variables": dict(os.environ), "is_forked": "gala_worker.worker" in sys.modules}
+state |= {"arguments": sys.argv[1:], "variables": dict(os.environ), "is_forked": "gala_worker.learner" in sys.modules}
 if state["is_forked"]:
     import numpy, random, torch
     state |= {"draws": [numpy.random.rand(), torch.rand(1).item(), random.random()], "threads": torch.get_num_threads()}

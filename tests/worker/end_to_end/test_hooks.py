@@ -18,7 +18,7 @@ from gala import storage
 from gala.plan import plan
 from gala.processes import trackers
 from gala.spec import Tracking
-from gala_worker import worker
+from gala_worker.learner import worker
 from gala_worker.results import pipeline
 from gala_worker.results.download import DownloadTimeouts
 from gala_worker.results.server import ResultsStatus

@@ -19,9 +19,9 @@ from gala_worker.environments import Episode, make_simulators
 from gala_worker.environments.check import check_environment
 from gala_worker.environments.rendering import make_rendered_simulator
 from gala_worker.evaluation.evaluators import Player
-from gala_worker.flat import FlatState
+from gala_worker.inference.snapshots import take_snapshot
 from gala_worker.model import make_policy
-from gala_worker.snapshots import take_snapshot
+from gala_worker.model.flat import FlatState
 from game_environments import Echo, Unequal
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread", "registered_environments")

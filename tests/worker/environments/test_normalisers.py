@@ -17,12 +17,12 @@ from batched_environments import PPO_SETTINGS, describe
 from gala.formats import conventions
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.config import WorkerConfig
 from gala_worker.environments import make_simulators
 from gala_worker.finalize import finalize
+from gala_worker.learner.worker import Worker
 from gala_worker.plan_file import PlanFile
 from gala_worker.players import open_plan
-from gala_worker.worker import Worker
+from gala_worker.system.config import WorkerConfig
 from normalised_tank import Tank, make_clipped
 from ports import free_ports
 

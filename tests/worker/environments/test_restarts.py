@@ -127,7 +127,7 @@ def test_a_fork_server_starts_with_a_long_tmpdir(tmp_path):
     program = """if True:
         import multiprocessing, tempfile
         from gala_worker.environments.creation.registry import prepare_start_method
-        from gala_worker.system import fork_safety
+        from gala_worker.system.user_code import fork_safety
         fork_safety.is_fork_safe = lambda: False
         context = multiprocessing.get_context(method := prepare_start_method())
         context.set_forkserver_preload([])

@@ -256,7 +256,7 @@ def test_a_containers_first_process_reaps_orphans_and_forwards_signals(end, code
         pytest.skip("needs a PID namespace")
     program = f"""if True:
         import os, subprocess, time
-        from gala_worker.system.init_process import fork_from_init
+        from gala_worker.system.processes.init_process import fork_from_init
         fork_from_init()
         shell = subprocess.run("true & echo $!; exit 3", shell=True, stdout=subprocess.PIPE)
         while os.path.exists(f"/proc/{{int(shell.stdout)}}"):

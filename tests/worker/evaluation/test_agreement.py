@@ -14,12 +14,12 @@ import torch
 from gala.formats.notices import read_notices
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.config import WorkerConfig
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.agreement import KIND, LastEpisodes, check_modes, disagrees
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.finalize import finalize
-from gala_worker.worker import Worker
+from gala_worker.learner.worker import Worker
+from gala_worker.system.config import WorkerConfig
 from ports import free_ports
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -18,8 +18,8 @@ from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
 from gala_worker.evaluation import episodes, evaluators, process, scheduler
 from gala_worker.evaluation.isolation import has_independent_instances
+from gala_worker.learner.worker import Worker
 from gala_worker.players import MIN_ENDLESS_STEPS, Player, evaluation_seed
-from gala_worker.worker import Worker
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 

@@ -14,9 +14,9 @@ from torch import nn
 
 from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
-from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
 from gala_worker.model.batch import forward_batch
+from gala_worker.model.flat import FlatState
 
 IMAGES = spaces.Box(0, 255, (3, 10, 12), np.uint8)
 VECTOR = spaces.Box(-1, 1, (5,), np.float32)

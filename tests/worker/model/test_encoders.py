@@ -12,8 +12,8 @@ from gala.errors import GalaError, SimulatorError
 from gala.spec import Policy
 from gala_worker import evaluate, export
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
 from gala_worker.training.fresh_policy import FreshPolicy
 from network_cases import model_of, play, train

@@ -18,8 +18,8 @@ from gala.plan import Address, plan
 from gala.spec import Policy, parse
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import Counters, capture, restore
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from network_cases import BIT, Bit, events, model_of, play, train
 from ports import hold_port
 from ranks import Rank

@@ -16,11 +16,11 @@ from gala import names
 from gala.spec import Policy
 from gala_worker.checkpointing.model_file import load_model
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.cache.sparse_trunk import SparseTrunk
+from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.images import ImageNormalisation, measure_statistics
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 from gala_worker.training import agent
 from images_and_vectors import BOTH, observe
 from worker_harness import WorkerHarness, over_after

@@ -19,8 +19,8 @@ from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.packing import PackedSpace
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.rollout import Collector
 from toy_environments import Make, Spaces

@@ -7,8 +7,8 @@ from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from gpu_process import on_gpu
 

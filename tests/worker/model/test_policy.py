@@ -14,8 +14,8 @@ from torch.nn import functional
 
 from gala.errors import SimulatorError, SpecError
 from gala.spec import Policy
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.multi_input import MultiInputTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, to_patches
 from images_and_vectors import BOTH

@@ -12,8 +12,8 @@ import gala
 from ended_run import make_plan
 from gala.errors import UsageError
 from gala_worker.checkpointing.model_file import load_pretrained
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from network_cases import BIT, Bit, events, frozen, play, train
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -13,7 +13,7 @@ from gala.formats import live_files
 from gala.support import atomic
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 
 EVENTS = "tensorboard/events.out.tfevents.1700000000.run-0.7.0"
 

@@ -17,7 +17,7 @@ from gala_worker.observability import server as server_module
 from gala_worker.observability.downloads import Downloads
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
-from gala_worker.system import address
+from gala_worker.system.network import address
 from http_worker import Clock, Worker, serve
 
 

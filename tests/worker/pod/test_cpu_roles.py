@@ -3,9 +3,9 @@
 import pytest
 
 from gala.plan import plan
-from gala_worker import worker
-from gala_worker.config import WorkerConfig
-from gala_worker.system import device
+from gala_worker.learner import worker
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.hardware import device
 from local_run import a_run
 
 

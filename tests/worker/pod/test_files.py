@@ -4,9 +4,9 @@ import asyncio
 
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.config import WorkerConfig
 from gala_worker.pod import files
 from gala_worker.results.download import DownloadTimeouts, download_all
+from gala_worker.system.config import WorkerConfig
 from ports import free_ports
 
 MODEL = "final/model.safetensors"

@@ -14,9 +14,9 @@ from gala import names
 from gala.formats import access, pod_status
 from gala.plan import plan
 from gala.processes import gpus
-from gala_worker.config import WorkerConfig
 from gala_worker.pod.process import PodLog
 from gala_worker.pod.runner import PodRunner
+from gala_worker.system.config import WorkerConfig
 from local_pods import LocalPods
 from local_run import a_run
 from waiting import eventually

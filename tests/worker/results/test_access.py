@@ -9,14 +9,14 @@ import pytest
 from finished_learners import QUICK, finished_run
 from gala.errors import RunError
 from gala.formats.access import OPEN_PATHS, digest, to_headers
-from gala_worker.config import ResultsConfig
 from gala_worker.observability.downloads import Downloads
 from gala_worker.pod.files import FilesServer
 from gala_worker.results import pipeline
 from gala_worker.results.download import copy_result
 from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
-from gala_worker.system.access import Access
+from gala_worker.system.config import ResultsConfig
+from gala_worker.system.network.access import Access
 from waiting import eventually
 
 POD_IP = "127.0.0.9"

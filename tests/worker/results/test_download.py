@@ -17,7 +17,7 @@ from finished_learners import Run, finished_run
 from gala.errors import RunError
 from gala.plan import Address
 from gala_worker.checkpointing import best_model, model_file
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 
 
 @pytest.fixture

@@ -30,8 +30,8 @@ from gala_worker import evaluate
 from gala_worker.results import pipeline
 from gala_worker.results.archive import Archive
 from gala_worker.results.server import ResultsServer, ResultsStatus
-from gala_worker.system.access import Access
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.access import Access
+from gala_worker.system.network.loop_thread import LoopThread
 
 pytestmark = pytest.mark.slow
 

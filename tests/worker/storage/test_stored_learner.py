@@ -18,14 +18,14 @@ from gala.errors import SupersededError, UsageError
 from gala.formats import conventions
 from gala.plan import RunPlan
 from gala.run_folder.rundir import RunDirectory
-from gala_worker import startup
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.state import ACTION_GENERATOR
+from gala_worker.learner import startup
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.storage import log_copy
 from gala_worker.storage.learner import LearnerStorage, acquire_lease
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from storage_link import open_link
 from stored_runs import read_run_file
 from waiting import eventually
@@ -297,7 +297,7 @@ def test_the_copy_of_the_log_has_each_record_of_a_worker_and_of_its_libraries_on
     program = """
 import logging, sys
 from gala_worker.storage.log_copy import copy_output
-from gala_worker.system.user_program import configure_logging
+from gala_worker.system.user_code.user_program import configure_logging
 
 configure_logging(logging.INFO, "%(message)s")
 with copy_output(sys.argv[1]):

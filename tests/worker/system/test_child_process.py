@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from gala_worker.system.child_process import call_in_child
+from gala_worker.system.processes.child_process import call_in_child
 
 # Earlier tests may have left threads in this process. The children here take no lock that those could hold.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork.. may lead to deadlocks:DeprecationWarning")

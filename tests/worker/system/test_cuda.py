@@ -13,11 +13,11 @@ import torch
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.model import ActivationCache, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
-from gala_worker.system.device import choose_device, configure_torch, current_selection
+from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
 from gala_worker.testing.fleet import small_plan
 from gala_worker.testing.network import MemoryNetwork
 from gala_worker.training.agent import Agent

@@ -11,8 +11,8 @@ import torch
 
 from gala.formats import worker_status
 from gala_worker.observability.telemetry import Telemetry
-from gala_worker.system import device
-from gala_worker.system.device import choose_compute_type, choose_device, choose_threads
+from gala_worker.system.hardware import device
+from gala_worker.system.hardware.device import choose_compute_type, choose_device, choose_threads
 
 
 @pytest.fixture(autouse=True)
@@ -135,7 +135,7 @@ import torch
 from torch._native import registry, triton_utils
 from torch._native.ops.bmm_outer_product import triton_impl
 from torch._vendor.packaging.version import Version
-from gala_worker.system.device import configure_torch
+from gala_worker.system.hardware.device import configure_torch
 
 if not triton_utils.runtime_available():  # register the override, as importing a CUDA build does
     triton_utils._check_runtime_available = lambda: (True, Version("3.7.1"))

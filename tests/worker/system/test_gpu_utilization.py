@@ -6,7 +6,7 @@ import pynvml
 import pytest
 import torch
 
-from gala_worker.system.gpu_utilization import GpuUtilization
+from gala_worker.system.hardware.gpu_utilization import GpuUtilization
 
 GPU = torch.device("cuda", 1)
 

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from gala_worker.system import open_files
+from gala_worker.system.processes import open_files
 from grpc_ring import WAIT_SECONDS
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 
 CPUINFO = "processor\t: 0\nvendor_id\t: GenuineIntel\nflags\t\t: fpu sse2 avx512f avx512_bf16\n\nprocessor\t: 1\n"
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gala_worker.system.slow_imports import without_garbage_collection
+from gala_worker.system.lifecycle.slow_imports import without_garbage_collection
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from batched_environments import describe, make_spec
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.evaluators import Player
 from gala_worker.evaluation.process import EvaluationProcess
-from gala_worker.system import stop_signals
+from gala_worker.system.lifecycle import stop_signals
 from intrusive_environments import STOP_SIGNALS
 from worker_harness import WorkerHarness
 

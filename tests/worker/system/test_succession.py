@@ -9,13 +9,19 @@ import time
 import pytest
 
 from gala.errors import SupersededError
-from gala_worker.system import succession
-from gala_worker.system.succession import MOVED_SECONDS, FolderClaim, OwnName, exit_on_replacement, points_here
+from gala_worker.system.lifecycle import succession
+from gala_worker.system.lifecycle.succession import (
+    MOVED_SECONDS,
+    FolderClaim,
+    OwnName,
+    exit_on_replacement,
+    points_here,
+)
 
 OLD_LEARNER = """
 import sys, time
 from pathlib import Path
-from gala_worker.system import succession
+from gala_worker.system.lifecycle import succession
 succession.POLL_SECONDS = 0.02
 with succession.exit_on_replacement(3, succession.FolderClaim(Path(sys.argv[1]), "uid", 10), "127.0.0.1"):
     print("training", flush=True)

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from gala_worker.system.user_modules import import_user_module
+from gala_worker.system.user_code.user_modules import import_user_module
 
 PREALLOCATE = "XLA_PYTHON_CLIENT_PREALLOCATE"
 

@@ -8,11 +8,13 @@ import sys
 import pytest
 
 from gala.errors import SimulatorError, describe_exception
-from gala_worker.system.user_modules import import_user_module
+from gala_worker.system.user_code.user_modules import import_user_module
 
 HOST = """
 import atexit, logging
-from gala_worker.system import slow_imports, user_modules, user_program
+from gala_worker.system.lifecycle import slow_imports
+from gala_worker.system.user_code import user_modules
+from gala_worker.system.user_code import user_program
 atexit.register(print, "a library's handler")
 user_program.configure_logging(logging.INFO, "%(name)s: %(message)s")
 user_program.host()
@@ -72,7 +74,7 @@ def test_the_message_of_argparse_is_part_of_the_error(tmp_path, monkeypatch):
 @pytest.mark.parametrize("call", ["breakpoint()", "import pdb; pdb.set_trace()"])
 def test_a_breakpoint_in_a_fork_is_skipped_and_reported_once_by_the_parent(call):
     program = f"""import os, sys
-from gala_worker.system import debugging
+from gala_worker.system.user_code import debugging
 debugging.skip_breakpoints()
 if os.fork() == 0:
     sys.stderr = sys.stdout

@@ -13,9 +13,9 @@ from gala.plan import plan
 from gala.spec import parse
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.config import WorkerConfig
-from gala_worker.rewards import ReturnStatistics, configure_rewards
-from gala_worker.worker import Worker
+from gala_worker.learner.worker import Worker
+from gala_worker.rollout.rewards import ReturnStatistics, configure_rewards
+from gala_worker.system.config import WorkerConfig
 from plain_path import plain_path
 from ranks import Agent
 from worker_harness import WorkerHarness

@@ -12,8 +12,8 @@ import torch
 from gala.errors import RunError, SimulatorError
 from gala.formats.worker_status import WorkerStatus
 from gala_worker.checkpointing import checkpoint
-from gala_worker.config import WorkerConfig
-from gala_worker.worker import Worker
+from gala_worker.learner.worker import Worker
+from gala_worker.system.config import WorkerConfig
 from worker_harness import ScriptedAlgorithm, WorkerHarness, over_after
 
 

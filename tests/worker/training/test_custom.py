@@ -30,7 +30,7 @@ from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture
 from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.custom import CustomAgent
 from ports import free_ports
 

@@ -18,14 +18,14 @@ from torch import nn
 from gala.errors import SimulatorError
 from gala.spec import RunSpec, parse
 from gala_worker.algorithms.gossiping import LATE_JOIN_SECONDS
-from gala_worker.config import WorkerConfig
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.gossip.peer import GossipPeer
+from gala_worker.learner.worker import Worker
+from gala_worker.system.config import WorkerConfig
 from gala_worker.trainer import RNG_LOCK, Task, make_trainer
 from gala_worker.training.custom import CustomAgent
-from gala_worker.worker import Worker
 from worker_harness import WorkerHarness
 
 CPU = torch.device("cpu")

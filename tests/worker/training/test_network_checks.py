@@ -10,9 +10,9 @@ import gala
 from gala.errors import SimulatorError
 from gala.spec import Policy
 from gala_worker.evaluation.differences import compare_outputs
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
 from gala_worker.model.distributions import MASKED_LOGIT, make_distribution
+from gala_worker.model.flat import FlatState
 from gala_worker.training import fresh_policy
 from gala_worker.training.network_checks import PROBABILITIES_DIFFER, STORED_MODEL_DIFFERS
 from network_cases import BIT, events, last_mean_return, play, train

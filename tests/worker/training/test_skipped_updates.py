@@ -23,8 +23,8 @@ from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, B
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from gala_worker.training.skipped_updates import MAX_CONSECUTIVE_SKIPS, MAX_FIRST_SKIPS, SkippedUpdates
 from toy_environments import LENGTH, Flawed

@@ -26,10 +26,10 @@ from gala.plan import LearnerPlan, RunPlan
 from gala.spec.mode import Marks, Traits, choose_mode
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.stats import GossipStats
 

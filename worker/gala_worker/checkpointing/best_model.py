@@ -24,7 +24,7 @@ from gala.plan import RunPlan
 from gala.support.safe_json import number
 from gala_worker.checkpointing.frozen_weights import FrozenWeights, Source
 from gala_worker.checkpointing.model_file import Model, load_model, save_with_record
-from gala_worker.flat import FlatState, Schema
+from gala_worker.model.flat import FlatState, Schema
 
 log = logging.getLogger(__name__)
 

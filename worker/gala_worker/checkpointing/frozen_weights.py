@@ -25,7 +25,7 @@ from gala import names
 from gala.errors import CheckpointError, SpecError
 from gala.formats import frozen_files
 from gala.support import atomic
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 from gala_worker.system import files
 
 FORMAT: Final = "gala-frozen/1"

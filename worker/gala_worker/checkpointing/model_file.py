@@ -39,7 +39,7 @@ from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.spaces.layout import report_other_order
-from gala_worker.flat import FlatState, ModelDescription, Schema
+from gala_worker.model.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
 

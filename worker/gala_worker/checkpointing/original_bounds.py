@@ -16,8 +16,8 @@ from pydantic import ValidationError
 from gala.formats import conventions
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
-from gala_worker.flat import ModelDescription
-from gala_worker.system.child_process import call_in_child
+from gala_worker.model.flat import ModelDescription
+from gala_worker.system.processes.child_process import call_in_child
 
 log = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ from gala import names
 from gala.errors import CheckpointError
 from gala.support.safe_json import number
 from gala_worker.checkpointing.checkpoint import NUM_FROZEN, VECTOR, LearnerCheckpoint
-from gala_worker.flat import FlatState
-from gala_worker.rewards import ReturnStatistics
+from gala_worker.model.flat import FlatState
+from gala_worker.rollout.rewards import ReturnStatistics
 
 log = logging.getLogger(__name__)
 

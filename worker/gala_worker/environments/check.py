@@ -33,10 +33,10 @@ from gala_worker.environments.creation.registry import (
 )
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
-from gala_worker.system import user_program
-from gala_worker.system.child_process import call_in_child
-from gala_worker.system.seeding import seed_global_rngs
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.processes.child_process import call_in_child
+from gala_worker.system.user_code import user_program
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
 

@@ -19,8 +19,8 @@ from gala.formats.notices import Notice
 from gala.spec import RunSpec
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.factory import make_simulators
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 KIND: Final = "EnvironmentDependsOnHashSeed"
 VARIABLE: Final = "PYTHONHASHSEED"

@@ -42,8 +42,8 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks, report_ignored_mask
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
-from gala_worker.system import stop_signals
-from gala_worker.system.user_modules import disable_jax_preallocation
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.user_code.user_modules import disable_jax_preallocation
 
 if TYPE_CHECKING:
     from torch import Tensor

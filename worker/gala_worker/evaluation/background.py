@@ -28,9 +28,9 @@ from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, 
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess
-from gala_worker.flat import Schema
-from gala_worker.system import debugging
-from gala_worker.system.seeding import disable_global_seeding
+from gala_worker.model.flat import Schema
+from gala_worker.system.user_code import debugging
+from gala_worker.system.user_code.seeding import disable_global_seeding
 
 log = logging.getLogger(__name__)
 

@@ -28,7 +28,7 @@ from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
-from gala_worker.system.seeding import derive_action_seed
+from gala_worker.system.user_code.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
 

@@ -51,8 +51,8 @@ from gala_worker.evaluation.outcomes import (
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.scheduler import Occasion, Row, Scheduler
 from gala_worker.evaluation.slots import LocalSlot, Slot, is_batched, make_remote_slots
-from gala_worker.flat import FlatState, Schema
-from gala_worker.system.device import choose_device, configure_torch
+from gala_worker.model.flat import FlatState, Schema
+from gala_worker.system.hardware.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 
 CPU: Final = torch.device("cpu")

@@ -53,9 +53,10 @@ from gala_worker.evaluation.outcomes import (
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.scheduler import Occasion, Scheduler
 from gala_worker.evaluation.slots import find_start_seconds
-from gala_worker.flat import Schema
-from gala_worker.system import stop_signals, user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.model.flat import Schema
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 if TYPE_CHECKING:
     import psutil

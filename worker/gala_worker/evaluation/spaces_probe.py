@@ -24,8 +24,8 @@ from gala_worker.environments.attributes import read_attribute
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 _PROGRAM: Final = f"import sys, {__name__} as probe; probe.answer(sys.argv[1])"
 _REMEDY: Final = "or pass an instance of the environment: gala.load(path, env)"

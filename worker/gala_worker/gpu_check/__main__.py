@@ -22,7 +22,7 @@ from gala.support.cores import available_cores
 from gala_worker.finalize import package_versions
 from gala_worker.gpu_check.cases import CASES
 from gala_worker.gpu_check.checks import Finding, check_case
-from gala_worker.system.device import choose_device, configure_torch, current_selection
+from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
 
 LOG_LINES: Final = 15
 

@@ -18,7 +18,7 @@ from gala.support.safe_json import mapping
 from gala_worker import players
 from gala_worker.gpu_check import model_checks
 from gala_worker.gpu_check.cases import Case
-from gala_worker.system.device import choose_compute_type
+from gala_worker.system.hardware.device import choose_compute_type
 
 MIN_EXPLAINED_VARIANCE: Final = 0.2
 MAX_DISAGREEMENT: Final = 0.5

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 import torch
 from torch import Tensor
 
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.cache.rollout import ActivationCache
+from gala_worker.model.flat import FlatState
 from gala_worker.players import Player
 
 PLAYED_STEPS: Final = 300

@@ -21,7 +21,7 @@ from gala.hosts import slurm
 from gala.processes.ports import parse_address
 from gala_worker.host.client import LeaderClient
 from gala_worker.host.runner import HostRunner
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
 
 PATIENCE_SECONDS: Final = 900.0
 """The time for which learners train on without their leader, which may be resumed meanwhile."""

@@ -15,7 +15,6 @@ from gala.formats.conventions import UNWRAPPED
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
-from gala_worker.flat import ModelDescription
 from gala_worker.model.distributions import (
     ActionDistribution,
     DiagonalGaussian,
@@ -23,6 +22,7 @@ from gala_worker.model.distributions import (
     make_distribution,
     mask_logits,
 )
+from gala_worker.model.flat import ModelDescription
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import torch
 from torch import Tensor
 
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 
 if TYPE_CHECKING:
     from gala.spec import Policy

@@ -15,7 +15,6 @@ from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.formats.simulator_restarts import RISE_KIND, RestartTally, describe_rise
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
-from gala_worker.config import WorkerConfig
 from gala_worker.environments.creation import connections
 from gala_worker.observability import servers
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, StallWatch, exit_on_hang
@@ -23,8 +22,9 @@ from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
-from gala_worker.system import debugging
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.user_code import debugging
 
 MAX_SERVERS: Final = 1024
 TALLY_GROWTH: Final = 1.1

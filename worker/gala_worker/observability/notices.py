@@ -16,7 +16,7 @@ from gala_worker.observability.telemetry import Telemetry
 log = logging.getLogger(__name__)
 
 SOURCES: Final = (
-    "gala_worker.system.debugging",
+    "gala_worker.system.user_code.debugging",
     "gala_worker.algorithms.custom",
     "gala_worker.algorithms.optimizers",
     "gala_worker.checkpointing.state",

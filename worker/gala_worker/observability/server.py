@@ -34,8 +34,8 @@ from gala_worker.observability import live
 from gala_worker.observability.downloads import Downloads, read_chunks
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.metrics import to_json
-from gala_worker.system.access import OPEN, Access
-from gala_worker.system.http_server import WorkerServer
+from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.http_server import WorkerServer
 
 READY_STATES: Final = frozenset({"training", "waiting"})
 MAX_HOLD_FACTOR: Final = 30

@@ -26,11 +26,11 @@ from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
 from gala_worker.environments import Episode
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.outcomes import summarise_info
-from gala_worker.flat import Schema
+from gala_worker.model.flat import Schema
 from gala_worker.observability.episode_window import EpisodeWindow
 from gala_worker.system import time_shares
-from gala_worker.system.device import current_selection
-from gala_worker.system.gpu_utilization import GpuUtilization
+from gala_worker.system.hardware.device import current_selection
+from gala_worker.system.hardware.gpu_utilization import GpuUtilization
 from gala_worker.transport.stats import GossipStats
 
 _RATE_HALF_LIFE_SECONDS: Final = 5.0

@@ -19,7 +19,7 @@ from typing import Final
 from gala import names
 from gala.errors import GalaError
 from gala.formats import pod_status
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
 
 TERMINATION_LOG: Final = Path("/dev/termination-log")
 """The kubelet mounts a file here, and copies it into the container's status."""
@@ -38,9 +38,9 @@ def main(arguments: Sequence[str] | None = None, command: tuple[str, ...] | None
         signal.signal(number, lambda received, frame: os._exit(128 + received))
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
 
-    from gala_worker.config import WorkerConfig
     from gala_worker.pod.process import PodLog
     from gala_worker.pod.runner import WORKER_COMMAND, PodRunner
+    from gala_worker.system.config import WorkerConfig
 
     try:
         config = WorkerConfig.from_environment(os.environ)

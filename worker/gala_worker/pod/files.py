@@ -18,10 +18,10 @@ from gala import names
 from gala.errors import GalaError
 from gala.placement import pods
 from gala.plan import RunPlan
-from gala_worker.config import WorkerConfig
 from gala_worker.observability.downloads import Downloads, read_chunks
-from gala_worker.system.access import Access
-from gala_worker.system.http_server import WorkerServer
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.network.access import Access
+from gala_worker.system.network.http_server import WorkerServer
 
 
 class FilesServer(WorkerServer):

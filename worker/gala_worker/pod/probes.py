@@ -12,7 +12,7 @@ import aiohttp
 from gala.processes.ports import LOOPBACK
 from gala.support import http_client
 from gala_worker.pod.supervisor import PodLearner, PodSupervisor
-from gala_worker.system import address as addresses
+from gala_worker.system.network import address as addresses
 
 TIMEOUT_SECONDS: Final = 5.0
 """A learner on a busy node may take seconds to respond."""

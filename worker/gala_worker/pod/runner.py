@@ -26,11 +26,11 @@ from gala.processes.guard import adopt_orphans
 from gala.processes.supervisor import build_worker_environment
 from gala.spec.pod.worker import PodTemplate
 from gala.support.cores import threads_per_learner
-from gala_worker.config import WorkerConfig
 from gala_worker.pod.probes import probe_forever
 from gala_worker.pod.process import PipedProcess, PodLog, reap_orphans
 from gala_worker.pod.server import SupervisorServer
 from gala_worker.pod.supervisor import PodSupervisor
+from gala_worker.system.config import WorkerConfig
 
 log = logging.getLogger(__name__)
 

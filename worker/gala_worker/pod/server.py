@@ -16,8 +16,8 @@ from aiohttp import web
 from gala.formats import pod_status
 from gala.plan import RunPlan
 from gala_worker.pod.supervisor import PodSupervisor
-from gala_worker.system.access import OPEN, Access
-from gala_worker.system.http_server import WorkerServer
+from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.http_server import WorkerServer
 
 
 class SupervisorServer(WorkerServer):

@@ -18,9 +18,9 @@ from typing import Final, NoReturn
 
 from gala import names
 from gala.errors import GalaError
-from gala_worker.system import user_program
-from gala_worker.system.init_process import fork_from_init
-from gala_worker.system.slow_imports import exit_now, without_garbage_collection
+from gala_worker.system.lifecycle.slow_imports import exit_now, without_garbage_collection
+from gala_worker.system.processes.init_process import fork_from_init
+from gala_worker.system.user_code import user_program
 
 LISTEN: Final = f"all:{names.PORT_HTTP}"
 """The default address. Any host name means all interfaces."""
@@ -42,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     signal.signal(signal.SIGTERM, on_signal)
     signal.signal(signal.SIGINT, on_signal)
     try:
-        from gala_worker.config import ResultsConfig
+        from gala_worker.system.config import ResultsConfig
 
         config = ResultsConfig.from_environment(os.environ)
         with without_garbage_collection():

@@ -32,7 +32,7 @@ from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
 from gala_worker.observability.downloads import SERVED, checksum
 from gala_worker.results import archive
-from gala_worker.system.access import OPEN, Access
+from gala_worker.system.network.access import OPEN, Access
 
 log = logging.getLogger(__name__)
 

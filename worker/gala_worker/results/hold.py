@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Final
 
 from gala.plan import RunPlan
-from gala_worker.config import WorkerConfig
 from gala_worker.observability.downloads import Downloads
 from gala_worker.observability.monitor import Monitor
 from gala_worker.results.hosted import HostedResults
-from gala_worker.system.stop_flag import StopFlag
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.lifecycle.stop_flag import StopFlag
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.storage import StorageRefusedError
 from gala_worker.results.server import ResultsStatus
-from gala_worker.system.access import OPEN, Access
+from gala_worker.system.network.access import OPEN, Access
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,6 @@ from gala.run_folder.rundir import RunDirectory, RunRecord, State
 from gala.support.safe_json import count, json_file, json_object, number
 from gala_worker import plan_file
 from gala_worker.checkpointing import model_file
-from gala_worker.config import ResultsConfig
 from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.finalize import finalize
 from gala_worker.observability.downloads import checksum
@@ -32,8 +31,9 @@ from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.results.storing import ResultsStorage
 from gala_worker.storage.run_files import make_document
 from gala_worker.system import files
-from gala_worker.system.access import OPEN, Access
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.config import ResultsConfig
+from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
 

@@ -24,8 +24,8 @@ from gala.formats import result_archive, worker_status
 from gala.plan import RunPlan
 from gala_worker.observability.metrics import to_json
 from gala_worker.results.archive import Archive
-from gala_worker.system.access import OPEN, Access
-from gala_worker.system.http_server import WorkerServer
+from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.http_server import WorkerServer
 
 log = logging.getLogger(__name__)
 

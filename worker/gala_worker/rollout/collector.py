@@ -28,11 +28,11 @@ from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.transitions import Outcomes, Transitions, select_transitions
-from gala_worker.rewards import RewardNormalisation
 from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
 from gala_worker.rollout.records import Recording, Rollout, Segment
+from gala_worker.rollout.rewards import RewardNormalisation
 from gala_worker.system import time_shares
-from gala_worker.system.seeding import derive_action_seed
+from gala_worker.system.user_code.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
 

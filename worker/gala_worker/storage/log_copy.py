@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, TextIO, cast
 
-from gala_worker.system.user_program import OWN_LOGGERS
+from gala_worker.system.user_code.user_program import OWN_LOGGERS
 
 MAX_BYTES: Final = 64 << 20
 """The most that one process adds. An environment that prints at every step must not fill the pod's disk."""

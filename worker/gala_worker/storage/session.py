@@ -12,11 +12,11 @@ from typing import Final
 from gala import names
 from gala.errors import GalaError
 from gala.plan import RunPlan
-from gala_worker.config import WorkerConfig
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.storage.log_copy import copy_output
-from gala_worker.system.stop_flag import StopFlag
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.lifecycle.stop_flag import StopFlag
 
 log = logging.getLogger(__name__)
 

@@ -36,16 +36,16 @@ from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.isolation import has_independent_instances
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
+from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.observability.notices import Notices
-from gala_worker.rewards import configure_rewards
 from gala_worker.rollout import Collector
-from gala_worker.system import debugging
-from gala_worker.system.device import choose_compute_type, choose_threads
-from gala_worker.system.seeding import seed_global_rngs
+from gala_worker.rollout.rewards import configure_rewards
+from gala_worker.system.hardware.device import choose_compute_type, choose_threads
+from gala_worker.system.user_code import debugging
+from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 from gala_worker.training.frozen_tensors import classify_frozen_tensors

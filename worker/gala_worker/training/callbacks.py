@@ -21,7 +21,7 @@ from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.environments import Episode
 from gala_worker.model.transitions import Transitions, pop_read_fields
-from gala_worker.system.user_modules import import_object
+from gala_worker.system.user_code.user_modules import import_object
 
 log = logging.getLogger(__name__)
 

@@ -32,7 +32,7 @@ from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
-from gala_worker.flat import FlatState
+from gala_worker.model.flat import FlatState
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
 from gala_worker.observability.telemetry import Telemetry

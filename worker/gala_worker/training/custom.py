@@ -15,7 +15,7 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.trainer import Task, make_trainer, seed_rngs
 
 LARGE_MODEL_PARAMETERS: Final = 1_000_000
-"""The model size from which several compute threads pay off; see `system.device.choose_threads`."""
+"""The model size from which several compute threads pay off; see `choose_threads`."""
 
 
 class CustomAgent:

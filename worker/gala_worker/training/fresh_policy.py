@@ -24,10 +24,10 @@ from torch import Tensor
 
 from gala.errors import describe_exception
 from gala.spec import RunSpec
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.model.flat import FlatState
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
-from gala_worker.system.user_modules import import_object, import_user_module
+from gala_worker.system.user_code.user_modules import import_object, import_user_module
 from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 
 log = logging.getLogger("gala_worker.model.frozen")  # its warnings are notices

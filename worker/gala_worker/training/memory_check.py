@@ -17,7 +17,7 @@ from gala.plan import RunPlan
 from gala.support.cgroups import find_memory_limit
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model.networks.trunks import plan_trunks
-from gala_worker.system import address
+from gala_worker.system.network import address
 
 log = logging.getLogger(__name__)
 

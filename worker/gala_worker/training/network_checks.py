@@ -24,8 +24,8 @@ from torch import Tensor
 
 from gala.errors import describe_exception
 from gala_worker.evaluation.differences import compare_outputs
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
+from gala_worker.model.flat import FlatState
 from gala_worker.observability.notices import Notices
 from gala_worker.rollout import Collector
 from gala_worker.training.fresh_policy import FreshPolicy, compute_stored_outputs

@@ -14,7 +14,6 @@ from gala.formats.complaints import SIMULATOR_NOT_READY, write_complaints
 from gala.plan import RunPlan
 from gala.spec import RunSpec, Supervision
 from gala.spec.supervision import DEFAULT_START_SECONDS
-from gala_worker.config import WorkerConfig
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import Restart
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat
@@ -22,8 +21,9 @@ from gala_worker.observability.metrics import RESTART_EVENT, read_records
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.server import StatusServer
 from gala_worker.rollout import RolloutInterrupted
-from gala_worker.system.loop_thread import LoopThread
-from gala_worker.system.stop_flag import StopFlag
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.lifecycle.stop_flag import StopFlag
+from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from gala.errors import UsageError
 from gala.plan import RunPlan
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.baselines.allreduce.a2c import CHECK_EVERY_UPDATES
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
 from synchronous_ranks import (

@@ -12,7 +12,7 @@ import torch
 
 from gala.plan import RunPlan
 from gala_worker.algorithms.updates.ppo import PPO
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ports import free_ports
 from ranks import Agent
 from synchronous_ranks import (

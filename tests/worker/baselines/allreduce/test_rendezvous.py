@@ -16,7 +16,7 @@ from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.baselines.allreduce import rendezvous
 from gala_worker.baselines.allreduce.rendezvous import RendezvousClient, RendezvousHello, RendezvousServer
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from waiting import eventually
 
 SCHEMA = "a-schema"

@@ -9,8 +9,8 @@ from gymnasium import spaces
 from gala.spec import Policy
 from gala_worker.baselines.allreduce.shared_statistics import SharedStatistics
 from gala_worker.baselines.allreduce.state_sync import compute_checksum
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.model.normalisation.vectors import Moments
 
 

@@ -14,7 +14,7 @@ import torch
 
 from gala_worker.baselines.hub.framing import WIRE
 from gala_worker.baselines.hub.messages import HubChunk, HubHeader, HubHello, HubWelcome, Kind, Taken, Want
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.codec import split
 from gala_worker.transport.grpc.transport import GrpcTransport
 from gala_worker.transport.messages import CHUNK_BYTES, Reason, Refusal

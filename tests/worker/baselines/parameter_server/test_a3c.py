@@ -16,7 +16,7 @@ from gala_worker.algorithms.optimizers.rmsprop import SQUARE_AVERAGE
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.baselines.parameter_server.a3c_payload import PayloadLayout
 from gala_worker.checkpointing.state import Counters, capture, restore
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ports import hold_port
 from ranks import Agent, Rank
 from waiting import PATIENCE_SECONDS, eventually

@@ -19,7 +19,7 @@ from gala_worker.baselines.hub import HubClient, Identity, server
 from gala_worker.baselines.parameter_server.impala import ImpalaActor, ImpalaLearner
 from gala_worker.baselines.parameter_server.impala_rollouts import Batch, RolloutLayout
 from gala_worker.checkpointing.state import capture, restore
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from ports import hold_port
 from ranks import Rank
 from waiting import eventually

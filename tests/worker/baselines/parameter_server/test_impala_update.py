@@ -16,8 +16,8 @@ from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Batch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.environments import Simulators, Transition, make_simulators
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector, Rollout
 
 T, B = 12, 4

@@ -8,7 +8,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.model.cache.background import Background, supports_sparse
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 
 SIMULATORS = 5
 

@@ -13,9 +13,9 @@ from gymnasium import spaces
 from torch import Tensor
 
 from gala.spec import Policy
-from gala_worker.flat import FlatState
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
 from gala_worker.model.cache import background, dense_trunk, sparse_trunk
+from gala_worker.model.flat import FlatState
 from images_and_vectors import BOTH, observe
 
 ATARI = spaces.Box(0, 255, (4, 84, 84), np.uint8)

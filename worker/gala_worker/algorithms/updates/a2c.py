@@ -17,8 +17,8 @@ from gala_worker.algorithms.updates.gradient import Gradient
 from gala_worker.algorithms.updates.losses import A2CLoss
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Rollout
 
 

@@ -18,8 +18,8 @@ from torch import Tensor
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.gradient import Objective, Terms
 from gala_worker.algorithms.updates.losses import NORMALISATION_EPSILON, A2CLoss, compute_explained_variance
-from gala_worker.flat import FlatState
 from gala_worker.model.distributions import MASKED_LOGIT
+from gala_worker.model.flat import FlatState
 from gala_worker.model.numpy.numpy_distributions import Array
 from gala_worker.model.numpy.numpy_mlp import NumpyMlp
 from gala_worker.rollout import Rollout

@@ -29,8 +29,8 @@ from gala_worker.algorithms.updates.gradient import Gradient, Objective, Terms
 from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
+from gala_worker.model.flat import FlatState
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.rollout import Collector, Rollout
 

@@ -17,9 +17,9 @@ from gala_worker.algorithms.updates.losses import (
     ppo_loss,
 )
 from gala_worker.algorithms.updates.returns import Targets, compute_targets
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import Replay, forward_batch
+from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Rollout
 
 

@@ -18,7 +18,7 @@ from gala_worker.baselines.allreduce.rendezvous import (
     RendezvousServer,
     RendezvousWelcome,
 )
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
 

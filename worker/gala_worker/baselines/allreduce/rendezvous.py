@@ -26,8 +26,8 @@ from pydantic import Field, TypeAdapter, ValidationError
 from gala.errors import GossipError, MessageError, RefusedError
 from gala.plan import RunPlan
 from gala.support.rate_limited_log import RateLimitedLogger
-from gala_worker.system import address as addresses
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network import address as addresses
+from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
 

@@ -24,7 +24,7 @@ from gala_worker.baselines.hub.client_registry import ClientRegistry
 from gala_worker.baselines.hub.contributions import Contribution
 from gala_worker.baselines.hub.framing import WIRE
 from gala_worker.baselines.hub.settings import HubSettings
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.codec import new_buffer
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import GrpcTransport

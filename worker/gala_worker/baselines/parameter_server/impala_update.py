@@ -13,9 +13,9 @@ from gala_worker.algorithms.updates.a2c import A2C, Update, scheduled_entropy_co
 from gala_worker.algorithms.updates.losses import a2c_loss
 from gala_worker.baselines.parameter_server.impala_rollouts import Batch
 from gala_worker.baselines.parameter_server.vtrace import vtrace
-from gala_worker.flat import FlatState
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
+from gala_worker.model.flat import FlatState
 
 
 class Impala:

@@ -26,7 +26,7 @@ from gala_worker.environments.creation.native import (
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.tensors import find_device, is_tensor, list_leaves, map_leaves, to_host, upload
-from gala_worker.system.seeding import seed_global_rngs
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 FINAL_KEY: Final = "final_observations"
 """In the infos of a same-step reset: the last observations [K, ...] of the K simulators that met a time limit."""

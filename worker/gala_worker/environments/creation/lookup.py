@@ -15,8 +15,8 @@ from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
 from gala_worker.environments.atari import atari_ids
-from gala_worker.system import fork_safety
-from gala_worker.system.user_modules import import_object, import_user_module
+from gala_worker.system.user_code import fork_safety
+from gala_worker.system.user_code.user_modules import import_object, import_user_module
 
 FIELD: Final = "spec.environment.id"
 PORT_FROM_GYM: Final = (

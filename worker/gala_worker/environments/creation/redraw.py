@@ -19,7 +19,7 @@ import numpy as np
 from gala.errors import GalaError, describe_exception
 from gala_worker.environments.creation.connections import ConnectionWatch
 from gala_worker.environments.creation.readiness import wait_until_ready
-from gala_worker.system.seeding import seed_global_rngs
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
 

@@ -50,8 +50,8 @@ from gala_worker.environments.creation.single import (
 )
 from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
 from gala_worker.environments.infos import InfoTally
-from gala_worker.system import debugging, fork_safety
-from gala_worker.system.seeding import seed_global_rngs
+from gala_worker.system.user_code import debugging, fork_safety
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
 

@@ -25,7 +25,7 @@ from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accep
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, report_ignored_mask
-from gala_worker.system.seeding import seed_global_rngs
+from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
 

@@ -30,7 +30,7 @@ from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOS
 from gala_worker.environments.pool.failures import Failure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.system.keeper import Keeper
+from gala_worker.system.processes.keeper import Keeper
 
 LATE_SECONDS: Final = 3.0
 """Time after which a start that has failed is reported as a wait."""

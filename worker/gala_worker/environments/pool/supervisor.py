@@ -15,7 +15,7 @@ from gala_worker.environments.pool import worker
 from gala_worker.environments.pool.failures import Failure
 from gala_worker.environments.pool.process import Limits, Maker, SimulatorProcess
 from gala_worker.environments.pool.worker import LogLine
-from gala_worker.system.keeper import Keeper
+from gala_worker.system.processes.keeper import Keeper
 
 CHECK_SECONDS: Final = 0.1
 """Interval at which the timeouts are checked."""

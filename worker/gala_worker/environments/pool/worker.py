@@ -37,9 +37,9 @@ from gala_worker.environments.pool.failures import Failure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.system import fork_safety, user_program
-from gala_worker.system.keeper import STACK_SIGNAL
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.processes.keeper import STACK_SIGNAL
+from gala_worker.system.user_code import fork_safety, user_program
 
 log = logging.getLogger(__name__)
 

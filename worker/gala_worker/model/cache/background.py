@@ -11,7 +11,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.model.cache.sparse_trunk import SparseTrunk, find_changed_patches
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 
 MAX_CHANGED_SHARE: Final = 0.6
 """Sparse convolution is faster while less than this share of the second layer's positions change.

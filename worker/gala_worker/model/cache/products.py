@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 from torch.nn import functional
 
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 
 _GRANULE: Final = 64
 

@@ -16,12 +16,12 @@ from torch import Tensor, nn
 
 from gala.errors import SimulatorError, describe_exception
 from gala_worker.environments.spaces.packing import RawSpace
-from gala_worker.flat import UserModule
+from gala_worker.model.flat import UserModule
 from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, set_evaluation_mode
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.model.summary import describe_custom_inputs
-from gala_worker.system.user_modules import import_object
+from gala_worker.system.user_code.user_modules import import_object
 
 if TYPE_CHECKING:
     from gala.spec import Policy

@@ -25,7 +25,7 @@ from gala_worker.environments.spaces.observations import TOKENIZE_REMEDY, adapt_
 from gala_worker.environments.spaces.packing import Entry, Keys, MaskedSpace, RawSpace, list_entries
 from gala_worker.model.networks.custom import make_trial_rows, seed_like_torch
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
-from gala_worker.system.user_modules import import_object
+from gala_worker.system.user_code.user_modules import import_object
 
 if TYPE_CHECKING:
     from gala.spec import Policy

@@ -15,7 +15,7 @@ import grpc
 import grpc.aio
 
 from gala.errors import MessageError
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.transport.base import Session
 
 FLUSH_SECONDS: Final = 1.0

@@ -21,9 +21,9 @@ import grpc.aio
 
 from gala.errors import GossipError, PeerTimeoutError
 from gala.names import MAX_LEARNERS
-from gala_worker.system import address as addresses
-from gala_worker.system import open_files
-from gala_worker.system.loop_thread import LoopThread
+from gala_worker.system.network import address as addresses
+from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.processes import open_files
 from gala_worker.transport import framing
 from gala_worker.transport.base import Endpoint, Link, Session
 from gala_worker.transport.grpc import state_transfer

@@ -9,8 +9,8 @@ from multiprocessing.connection import Connection
 from typing import Any, TypeVar
 
 from gala.processes import descendants
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 T = TypeVar("T")
 

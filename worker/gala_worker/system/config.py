@@ -10,7 +10,7 @@ from pathlib import Path
 from gala import names
 from gala.errors import UsageError
 from gala.support.cores import available_cores
-from gala_worker.system.access import OPEN, Access
+from gala_worker.system.network.access import OPEN, Access
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -13,7 +13,7 @@ import torch
 
 from gala import names
 from gala.spec.pod.worker import Worker
-from gala_worker.system import processor
+from gala_worker.system.hardware import processor
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from gala.code.activation import extend_import_path
 from gala.errors import SimulatorError, describe_exception
-from gala_worker.system import fork_safety, user_program
+from gala_worker.system.user_code import fork_safety, user_program
 
 
 def disable_jax_preallocation() -> None:

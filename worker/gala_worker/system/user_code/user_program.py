@@ -16,7 +16,7 @@ import sys
 import weakref
 from typing import Any, Final
 
-from gala_worker.system import debugging
+from gala_worker.system.user_code import debugging
 
 LOG_FORMAT: Final = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 OWN_LOGGERS: Final = ("gala", "gala_worker", "grpc")

@@ -13,9 +13,12 @@ from typing import Any
 
 from gala import names
 from gala.errors import GalaError
-from gala_worker.config import WorkerConfig
-from gala_worker.system import debugging, grpc_variables, open_files, stop_signals
-from gala_worker.system.user_program import LOG_FORMAT
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.network import grpc_variables
+from gala_worker.system.processes import open_files
+from gala_worker.system.user_code import debugging
+from gala_worker.system.user_code.user_program import LOG_FORMAT
 
 
 def run_worker(
@@ -32,7 +35,7 @@ def run_worker(
     """
     grpc_variables.set_defaults()
     open_files.raise_limit()
-    from gala_worker.worker import Worker
+    from gala_worker.learner.worker import Worker
 
     config = WorkerConfig.from_environment(os.environ)
     try:

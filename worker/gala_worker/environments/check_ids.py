@@ -1,4 +1,4 @@
-"""`python -m gala_worker.check_ids ID...`: look up environment ids for `gala validate`, without making them.
+"""`python -m gala_worker.environments.check_ids ID...`: look up ids for `gala validate`, without making environments.
 
 Prints one JSON object with the error message of each id that `gala run` would refuse.
 """
@@ -11,8 +11,8 @@ from collections.abc import Iterable
 
 from gala.errors import SimulatorError
 from gala_worker.environments.creation.registry import check_id
-from gala_worker.system import user_program
-from gala_worker.system.slow_imports import exit_now
+from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.user_code import user_program
 
 
 def find_errors(environment_ids: Iterable[str]) -> dict[str, str]:

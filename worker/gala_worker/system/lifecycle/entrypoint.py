@@ -8,7 +8,8 @@ from collections.abc import Callable
 
 from gala.errors import GalaError, describe_exception
 from gala.support import streams
-from gala_worker.system import stop_signals, user_program
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.user_code import user_program
 
 
 def run_command(work: Callable[[], None]) -> int:

@@ -22,24 +22,26 @@ from gala.placement import pods
 from gala.plan import RunPlan
 from gala.processes import trackers
 from gala.spec.pod.worker import PodTemplate
-from gala_worker.config import WorkerConfig
 from gala_worker.environments.check import check_in_subprocess
 from gala_worker.environments.creation.connections import expect_other_connections
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
-from gala_worker.learner import Learner
+from gala_worker.learner.loop import Learner
 from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
 from gala_worker.rollout import RolloutInterrupted
 from gala_worker.storage.learner import LearnerStorage
 from gala_worker.storage.session import flush_storage, use_storage
-from gala_worker.system import debugging, files, stop_signals
-from gala_worker.system.device import choose_device, configure_torch
-from gala_worker.system.loop_thread import LoopThread
-from gala_worker.system.stop_flag import StopFlag
-from gala_worker.system.succession import FolderClaim, exit_on_replacement
+from gala_worker.system import files
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.hardware.device import choose_device, configure_torch
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.lifecycle.stop_flag import StopFlag
+from gala_worker.system.lifecycle.succession import FolderClaim, exit_on_replacement
+from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.user_code import debugging
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits

@@ -36,8 +36,8 @@ from gala_worker.environments.spaces.observations import is_text, remove_keys, w
 from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
-from gala_worker.flat import FlatState, ModelDescription
 from gala_worker.model import actor, make_policy
+from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.networks.inputs import list_dict_paths
 from gala_worker.trainer import Task, make_trainer
 

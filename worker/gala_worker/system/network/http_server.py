@@ -10,8 +10,8 @@ from aiohttp.typedefs import Handler
 from gala.errors import RunError
 from gala.formats.access import OPEN_PATHS
 from gala.support.http_server import HttpServer
-from gala_worker.system import address as addresses
-from gala_worker.system.access import OPEN, Access
+from gala_worker.system.network import address as addresses
+from gala_worker.system.network.access import OPEN, Access
 
 
 class WorkerServer(HttpServer):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
 from gala_worker.evaluation.spaces_probe import get_simulator_spaces
-from gala_worker.flat import FlatState
-from gala_worker.prediction import Predictor
+from gala_worker.inference.prediction import Predictor
+from gala_worker.model.flat import FlatState
 
 
 def take_snapshot(spec: RunSpec, simulators: Simulators, flat: FlatState) -> Predictor:

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NoReturn
 
-from gala_worker.system import user_program
+from gala_worker.system.user_code import user_program
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@
 
 For GALA, one `Algorithm.step` is one rollout, one update and one exchange of parameters with the peers.
 
-All of this runs on the learner thread. The network and HTTP run on an asyncio thread (`system.loop_thread`), and
+All of this runs on the learner thread. The network and HTTP run on an asyncio thread (`LoopThread`), and
 periodic evaluations on a third thread with a child process (`evaluation.background`). `CheckpointManager` decides what
 is saved, and when.
 """
@@ -34,18 +34,18 @@ from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
-from gala_worker.config import WorkerConfig
+from gala_worker.learner.startup import fetch_other_states, load_frozen_tensors
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.plan_file import PlanFile, describe_conventions
 from gala_worker.rollout import Collector, RolloutInterrupted
-from gala_worker.startup import fetch_other_states, load_frozen_tensors
 from gala_worker.storage.learner import LearnerStorage
-from gala_worker.system import stop_signals
-from gala_worker.system.loop_thread import LoopThread
-from gala_worker.system.stop_flag import StopFlag
-from gala_worker.system.succession import exit_superseded
+from gala_worker.system.config import WorkerConfig
+from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.lifecycle.stop_flag import StopFlag
+from gala_worker.system.lifecycle.succession import exit_superseded
+from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.training.agent import Agent
 from gala_worker.training.avoided_success import AvoidedSuccess
 from gala_worker.training.callbacks import Callbacks

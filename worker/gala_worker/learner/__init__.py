@@ -1,0 +1,1 @@
+"""One rank from start to exit. Read `worker.py` first, then `loop.py`."""

@@ -1,0 +1,1 @@
+"""A worker's addresses, its event loop and the base of its HTTP servers."""

@@ -1,0 +1,1 @@
+"""Child processes: forking them, and ending their descendants."""

@@ -1,0 +1,1 @@
+"""What a user's code needs of a process: imports, seeds, breakpoints and exit handlers."""
