@@ -124,9 +124,6 @@ def follow_guide(commands, environment, folder, cluster, is_whole):
 def follow_readme(block, environment, folder, namespace):
     run_block(block, environment, folder)
     assert namespace.status("cartpole")["state"] == "Succeeded"
-    if "gala fetch" not in block:
-        (fetch,) = re.findall(r"`(\S*gala fetch cartpole[^`]*)`", (PROJECT / "README.md").read_text())
-        run_block(fetch, environment, folder)
     assert list(folder.glob("*/cartpole/final/model.safetensors"))
 
 

@@ -19,9 +19,7 @@ from typing import Any
 import pytest
 import typer
 
-from gala import spec
 from gala.cli import app
-from gala.spec.parsing import loader
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = ["README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "RELEASING.md", "tests/README.md"]
@@ -170,11 +168,6 @@ def test_the_python_names_in_a_page_exist_and_are_not_deprecated(document: str) 
     for name in set(re.findall(r"`(gala(?:_worker|_operator)?\.[\w.]+\w)`", (ROOT / document).read_text())):
         if name not in {"gala.dev", "gala.wire.v1"}:  # the API group and the protobuf package
             pkgutil.resolve_name(name)  # warnings are errors
-
-
-def test_the_sample_run_is_valid() -> None:
-    (block,) = blocks(document := "README.md", "yaml")
-    assert spec.validate(loader.parse(block, document)).spec.learners == 2
 
 
 def test_the_architecture_page_shows_exactly_the_packages_that_exist() -> None:

@@ -1,4 +1,4 @@
-"""The README's charts show the scores of the results pages."""
+"""The README is short and its example learns; the charts show the scores of the results pages."""
 
 import re
 import runpy
@@ -7,7 +7,22 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
+README = (ROOT / "README.md").read_text()
 CHARTS = runpy.run_path(str(ROOT / "benchmarks/score_charts.py"))
+
+
+def test_the_readme_is_short():
+    assert len(README.split()) <= 800
+
+
+@pytest.mark.processes
+@pytest.mark.learning
+@pytest.mark.timeout(600)
+def test_the_readmes_example_learns(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (example,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
+    exec(example, names := {})
+    assert names["run"].score > 100  # random actions score 22
 
 
 @pytest.mark.parametrize("suite", CHARTS["SUITES"])
