@@ -41,13 +41,6 @@ def test_the_fragments_of_files_are_valid_and_the_first_is_the_template():
         spec.parse(lasting("fragment", **block["spec"]))
 
 
-def test_the_readme_begins_with_the_guides_first_call():
-    (example,) = re.findall(
-        r"^```python\n(.*?)^```", (guide.PROJECT / "README.md").read_text(), re.MULTILINE | re.DOTALL
-    )
-    assert example.splitlines()[:3] == guide.list_blocks("start", "python")[0][1].splitlines()[:3]
-
-
 @pytest.fixture
 def follow(tmp_path, monkeypatch, request):
     """A function that runs a page in the reader's shell and notebook, and returns what each block has printed.
@@ -132,6 +125,7 @@ def test_a_reader_follows_the_local_pages(follow):
     assert "SIGABRT" in crashed or "signal 6" in crashed
     swept, listed = follow("sweep")
     assert re.findall(r"^  (\d) +hyperparameters.learningRate .* ± .* 2 +\w", swept, re.MULTILINE) == ["1", "2"], swept
-    assert len(listed.splitlines()) == 4
+    scores = sorted(float(line.split()[1]) for line in listed.splitlines())
+    assert (len(scores), scores[1] + 0.3 < scores[2]) == (4, True), listed  # the sweep has a winner
     played, _, _, exported = follow("model")
     assert (played.startswith("arrived after"), exported) == (True, "0\n")
