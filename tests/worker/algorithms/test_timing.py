@@ -188,6 +188,37 @@ def test_a_simulator_that_is_always_slow_keeps_its_share_and_a_pause_changes_no_
     assert first + sum(others) == pytest.approx(30 * T * B * EPOCHS, rel=0.1), "the training is that of lockstep"
 
 
+@pytest.mark.parametrize(("length", "epochs", "minibatches"), [(64, 4, 16), (70, 5, 6)])
+def test_simulators_that_drift_apart_are_learned_from_as_soon_and_as_evenly_as_in_lockstep(length, epochs, minibatches):
+    """A step's age is the mean steps that the simulators have made between it and its use."""
+
+    def measure(*, independent):
+        random, made_at, ages = np.random.default_rng(1), {}, collections.defaultdict(list)
+
+        def seconds(index, steps, step):
+            made_at[index, steps - 1] = len(made_at)
+            return random.uniform(0.5, 1.5)
+
+        environments = [Random(index, (3, 200), seconds, 0) for index in range(8)]
+        sizes = {"rollout_length": length, "epochs": epochs, "minibatches": minibatches, "gae_lambda": 0.5}
+        trainer = Trainer(environments, independent=independent, policy={"normalize_observations": False}, **sizes)
+
+        def note_ages(chosen, objective):
+            for index, step in trainer.rolling._loaded.rollout.recording.observations.flatten(0, 1)[chosen].tolist():
+                ages[index, step].append((len(made_at) - made_at[index, step]) / 8)
+            return Terms(0.0, 0.0, 0.0, 0.0, 0.0, 0.0, len(chosen))
+
+        trainer.ppo.gradient.differentiate = note_ages
+        trainer.train(10)
+        found = [ages[index, step] for index in range(8) for step in range(2 * length, 7 * length)]
+        return np.concatenate(found).mean(), np.array([len(each) for each in found])
+
+    (age, uses), (age_in_lockstep, _) = measure(independent=True), measure(independent=False)
+    assert age < 1.1 * age_in_lockstep
+    assert uses.mean() == pytest.approx(epochs, rel=0.05)
+    assert uses.std() < 0.25 * epochs
+
+
 def test_a_slow_scene_in_a_first_episode_is_not_taken_for_a_slow_simulator():
     def seconds(index, steps, step):  # simulator 0 begins with the slow scene, and the others meet it next
         return 60.0 if (step.episode == 0) == (index == 0) else 1.0
@@ -210,10 +241,11 @@ def test_old_steps_do_not_drive_the_kl(tasks, policy):
     assert measure_kl(slowness=20) < 1.5 * measure_kl(slowness=1)
 
 
-def test_the_size_of_a_scenes_rewards_counts_although_its_steps_come_in_bursts(tasks):
+@pytest.mark.parametrize("minibatches", [2, 4], ids=["whole segments", "split segments"])
+def test_the_size_of_a_scenes_rewards_counts_although_its_steps_come_in_bursts(tasks, minibatches):
     """The fast scene is the rarer one, but pays five times as much. Minibatches of one scene each would outvote it."""
     environments = [tasks.Lights(rush_share=0.7, pay=(5, 1), is_virtual=True) for _ in range(8)]
-    settings = {"rollout_length": 32, "epochs": 4, "minibatches": 2, "discount": 0.5, "gae_lambda": 0.95}
+    settings = {"rollout_length": 32, "epochs": 4, "minibatches": minibatches, "discount": 0.5, "gae_lambda": 0.95}
     trainer = Trainer(environments, independent=True, learning_rate=1e-3, clip_range=0.2, **settings).train(50)
     assert trainer.policy(torch.zeros(1, 2)).parameters.softmax(-1)[0, 0] > 0.4, (
         "with the scale of each minibatch it is 0"

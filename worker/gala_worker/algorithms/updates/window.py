@@ -7,6 +7,7 @@ decides when a view is learned from, but neither what it holds nor how often it 
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -26,6 +27,10 @@ MIN_SEGMENTS: Final = 4
 """A rollout has a segment for each epoch, but at least this many, because new steps wait for the end of theirs."""
 MIN_SEGMENT_STEPS: Final = 4
 """Further segments must have this length, because each costs about as much as three optimiser steps."""
+UNALIGNED_SEGMENTS: Final = 16
+"""While simulators differ in their steps, segments are split into at most this many for a rollout. A view then waits
+half a segment on average before it is learned from, and an eighth of a rollout slows learning clearly."""
+GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 
 
 def split_rollout(hyperparameters: Hyperparameters) -> list[int]:
@@ -55,7 +60,7 @@ class _Views(NamedTuple):
     """The steps from `start` to here are learned from."""
     end: Counts
     parts: Counts
-    """A slow simulator's view is spread over this many segments, so that each has some steps of all simulators."""
+    """A view is spread over this many segments, so that each has some steps of all simulators, slow ones included."""
     parts_left: Counts
 
 
@@ -70,6 +75,9 @@ class Window:
         self._capacity = 3 * self._length + max(segments)
         self._to_move = np.concatenate([np.arange(length, 0, -1) for length in segments])
         """[T], the steps until a window next moves on, by its simulator's steps modulo T."""
+        limits = UNALIGNED_SEGMENTS // len(segments), min(segments) // MIN_SEGMENT_STEPS, hyper.minibatches // 2
+        self._max_splits = max(1, min(limits))
+        self._longest_segment = max(segments)
         trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
         self._guard, self._shares = CreditGuard(self._length, num_simulators, trace), Shares(num_simulators)
         self._buffers: list[Tensor] = []
@@ -89,7 +97,13 @@ class Window:
     def next_rows(self) -> int:
         """The steps of all simulators that the next segment should have."""
         steps, surplus = divmod(int(self._end.sum()), len(self._end))
-        return int(self._to_move[steps % self._length]) * len(self._end) - surplus
+        rows = int(self._to_move[steps % self._length]) * len(self._end) - surplus
+        return (rows - 1) % math.ceil(self._longest_segment * len(self._end) / self._splits) + 1
+
+    @property
+    def _splits(self) -> int:
+        """The segments from one move of a typical simulator's window to the next; 1 in lockstep."""
+        return self._max_splits if np.ptp(self._end) else 1
 
     def clear(self) -> None:
         """Forget all steps."""
@@ -108,7 +122,7 @@ class Window:
         parts = np.where(views.end == self._moved[views.simulator], 1, views.parts_left)
         views.parts_left[:] -= parts
         self._unfinished = stacked[:, views.parts_left > 0]
-        return self._gather(views, parts / views.parts, segment.rollout) if len(parts) else None
+        return self._gather(views, parts, segment.rollout) if len(parts) else None
 
     def _store(self, segment: Segment) -> None:
         new, lengths = segment.rollout, segment.lengths
@@ -145,11 +159,12 @@ class Window:
         is_filling = self._moved - self._first < self._length  # nothing waits then, so that every update learns
         ready = np.where(is_filling, end, np.maximum(self._ready, self._guard.count_ready(end)))
         self._ready, self._moved = np.where(end > self._moved, ready, self._ready), end
-        parts = np.maximum(1, self._weights[self._locate(end - 1, self._columns)].round().astype(np.intp))
+        weights = self._weights[self._locate(end - 1, self._columns)]
+        parts = np.maximum(1, (self._splits * weights).round().astype(np.intp))
         return np.stack([self._columns, np.maximum(self._first, ready - self._length), ready, end, parts, parts])
 
-    def _gather(self, views: _Views, fractions: npt.NDArray[np.float64], like: Rollout) -> Contents:
-        """Copy the views, of whose uses these `fractions` [V] are due."""
+    def _gather(self, views: _Views, parts: Counts, like: Rollout) -> Contents | None:
+        """Copy the views, of which this many `parts` [V] are due. Return None if those hold no step."""
         height, width = int((views.end - views.start).max()), len(views.end)
         steps = views.end - height + np.arange(height + 1)[:, None]
         at = self._locate(np.maximum(steps, views.start), views.simulator)
@@ -173,10 +188,22 @@ class Window:
             recording=Recording(observations, starts, parameters, None, self._gather_outcomes(at)),
             recent=None if is_recent.all() else self._upload(is_recent),
         )
+        fractions = self._divide_uses(views, parts, steps)
         # In lockstep a view lasts until the next, and a step is in the views of one rollout.
         uses = self._weights[at] * (fractions * self._to_move[views.end % self._length] * self._epochs / self._length)
-        samples = np.flatnonzero(is_held & (steps < views.ready))
-        return Contents(rollout, self._upload(samples), uses.ravel()[samples])
+        samples = np.flatnonzero(is_held & (steps < views.ready) & (fractions > 0))
+        return Contents(rollout, self._upload(samples), uses.ravel()[samples]) if len(samples) else None
+
+    def _divide_uses(self, views: _Views, parts: Counts, steps: Counts) -> npt.NDArray[np.float64]:
+        """Return the fractions [H, V] of the uses of these `steps` that fall into the due `parts` [V].
+
+        The parts of a split segment have different steps, as the minibatches of an epoch do. Independent draws would
+        leave a third of them out. The golden ratio assigns them evenly, whatever the period of the episodes.
+        """
+        groups = np.gcd(views.parts, self._max_splits)
+        left = views.parts_left + (steps * GOLDEN_RATIO % 1 * groups).astype(np.intp)
+        fractions: npt.NDArray[np.float64] = ((left + parts) // groups - left // groups) * groups / views.parts
+        return fractions
 
     def _gather_outcomes(self, at: Counts) -> Outcomes | None:
         if not self._keeps_outcomes:
