@@ -19,11 +19,11 @@ def test_a_rise_is_told_from_chance(first, last, least, most):
 
 @pytest.mark.parametrize(
     ("cut", "interrupted", "earned", "expected"),
-    [(30, 1, 0, 1.4), (30, 10, 1, 1.5), (9, 10, 0, None), (30, 1, 3, None), (30, None, None, None)],
+    [(30, 1, 0, 1.4), (30, 10, 1, 1.5), (9, 10, 0, None), (30, 1, 3, None), (30, None, None, 1.4)],
 )
-def test_min_return_counts_cut_episodes_only_if_they_are_many(cut, interrupted, earned, expected):
+def test_min_return_counts_cut_episodes_only_if_they_are_many_and_their_share_rose(cut, interrupted, earned, expected):
     greedy = {"meanReturn": 2, "episodes": 10, "interruptedEpisodes": interrupted, "interruptedReturn": earned}
     card = {"evaluation": {"greedy": greedy}, "simulatorFailures": {"lateCutShare": cut / 100}}
-    assert find_checked_return(card) == pytest.approx(expected)
+    assert find_checked_return(card) is None
     card |= {"notices": ["it rose"], "noticeKinds": ["CutEpisodesRise"]}
-    assert find_checked_return(card) == pytest.approx(expected if interrupted else 1.4)
+    assert find_checked_return(card) == pytest.approx(expected)

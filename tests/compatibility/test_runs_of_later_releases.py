@@ -8,6 +8,7 @@ from pathlib import Path
 
 import gymnasium
 import pytest
+import torch
 from safetensors.torch import load_file
 
 import gala
@@ -199,3 +200,14 @@ def test_the_stored_faults_of_a_simulator_a_learner_and_the_run_are_read(run):
     assert (crash.rank, "signal 9" in crash.cause) == (0, True)
     assert any("simulator 0 was killed" in line for line in crash.lines)
     assert "simulator-restart" in {record["event"] for record in read_run(run).learners[0].events}
+
+
+@pytest.mark.parametrize(("release", "name"), [("517683ff", "crashed")])
+@pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore:the model takes the raw observations")
+def test_a_pickled_policy_acts_like_its_model(release, run):
+    from brittle import Pole
+
+    pickled = torch.load(HERE / f"runs-{release}/policy.pt", weights_only=False)
+    found, expected = (each(torch.ones(1, 6)) for each in (pickled, gala.load(run, Pole()).policy))
+    torch.testing.assert_close(found[:2], expected[:2])
+    assert pickled.actions.to_space(torch.tensor([1])).tolist() == [1]

@@ -98,16 +98,15 @@ def describe_rise(histories: Sequence[Sequence[RestartTally]], min_errors: float
 
 
 def find_checked_return(card: Mapping[str, Any]) -> float | None:
-    """Return the lower score that `evaluation.minReturn` applies to if many episodes were cut off; else None.
+    """Return the lower score that `evaluation.minReturn` applies to if a large, rising share was cut off; else None.
 
-    They count with what they had earned, at the higher of their shares in the late training and in the final
-    evaluation. If that evaluation's few episodes have missed a share that rose, they count as 0.
+    Such episodes count with what they had earned in the final evaluation, or 0, at the higher of their shares there
+    and in the late training. A steady share is what a server gives that dies by itself, which is no fault of the model.
     """
     keys = "meanReturn", "episodes", "interruptedReturn", "interruptedEpisodes"
     score, ended, earned, cut = (number(card, "evaluation", "greedy", key) for key in keys)
     share = number(card, KEY, LATE_SHARE) or 0.0
-    if earned is None and RISE_KIND in dict(read_notices(card, MAX_KEPT_NOTICES)):
-        earned = 0.0
-    if share < LARGE_SHARE or score is None or earned is None or earned >= score:
+    earned, has_risen = earned or 0.0, RISE_KIND in dict(read_notices(card, MAX_KEPT_NOTICES))
+    if share < LARGE_SHARE or not has_risen or score is None or earned >= score:
         return None
     return score + max(share, cut / (cut + ended) if cut and ended else 0.0) * (earned - score)

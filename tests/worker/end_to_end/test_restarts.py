@@ -33,7 +33,7 @@ def test_episodes_that_are_cut_off_stand_beside_the_score_and_count_against_it(l
     assert (greedy["meanReturn"], greedy["successRate"]) == (2, 20 / (20 + greedy["interruptedEpisodes"]))
     assert (run.process.returncode, "minReturn: with the episodes that failures cut off" in output) == (1, True)
     assert failures["cutEpisodes"] == len(run.events(0, "simulator-restart")) > 20
-    assert {"CutEpisodesRise", "ManyEpisodesCut"} & {*card["noticeKinds"]}
+    assert "CutEpisodesRise" in card["noticeKinds"]
     for page in (output, report):
         assert f"{failures['restarts']} simulator restarts" in page
         assert f"{failures['cutShare']:.1%}" in page

@@ -34,6 +34,7 @@ CAUSES = {
     "exit": "code 9",
     "timeout": "stepTimeoutSeconds",
     "exception": "RuntimeError: wheel",
+    "bug": "KeyError",
     "outage": "ConnectionResetError",
 }
 
@@ -91,7 +92,7 @@ def test_a_failed_simulator_is_restarted_alone_with_its_settings_and_its_episode
     assert [each.return_ for each in simulators.pop_episodes() if each.simulator == 1] == [5]
     [(name, _, failure, *_)] = simulators.restarts
     assert (name, failure.kind, CAUSES[fault] in failure.cause) == ("simulator 1", fault, True)
-    assert ("fragile.py" in failure.traceback) == (fault in ("exception", "outage"))
+    assert ("fragile.py" in failure.traceback) == (fault in ("exception", "bug", "outage"))
 
 
 @pytest.mark.slow
@@ -146,7 +147,7 @@ def test_the_rate_of_restarts_is_limited_by_the_progress_between_them(kind, step
 
 
 @pytest.mark.parametrize("has_penalty", [False, True])
-@pytest.mark.parametrize(("kind", "restarts"), [("exception", 10), ("outage", 30), ("signal", 30)])
+@pytest.mark.parametrize(("kind", "restarts"), [("exception", 10), ("bug", 10), ("outage", 30), ("signal", 30)])
 def test_an_exception_at_the_end_of_every_long_episode_is_not_tolerated_for_ever(kind, restarts, has_penalty):
     budget, delays = RestartBudget(10), []
     for _ in range(30):

@@ -108,6 +108,8 @@ class Categorical(ActionDistribution):
 
     event_shape = ()
     action_dtype = torch.int64
+    _dtype = torch.int64
+    """The dtype of the environment's actions. Pickles of 0.5.0 have none."""
 
     def __init__(self, space: gymnasium.spaces.Discrete) -> None:
         self.num_outputs = self.num_parameters = int(space.n)

@@ -144,6 +144,11 @@ class ActorCritic(nn.Module):
         self.thawed_tensors: frozenset[str] = frozenset()
         """The parameters that are frozen for now but no `frozen_tensors`, because the run's code may unfreeze them."""
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Also accept a policy that `torch.save` has stored in 0.5.0, which lacks the newer optional modules."""
+        absent = {"encoders", "policy_layers", "value_layers"} - state["_modules"].keys()
+        super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call]
+
     def encode(self, observations: Any) -> Tensor:
         """Return the simulators' observations [B, ...] as a tensor on the device, after the frozen encoders if any."""
         device = self.device

@@ -9,8 +9,10 @@ from typing import Final, Literal, NamedTuple
 from gala.errors import GalaError, describe_exception
 from gala_worker.environments.creation.readiness import is_outage
 
-Kind = Literal["signal", "exit", "timeout", "outage", "exception"]
-"""An outage is an exception that `is_outage`."""
+Kind = Literal["signal", "exit", "timeout", "outage", "exception", "bug"]
+"""An outage is an exception that `is_outage`, and a bug one of `BUGS`."""
+BUGS: Final = (ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, NameError, TypeError)
+"""They have their own kind in the metrics, and are treated like any other exception."""
 HEALTHY_STEPS: Final = 200
 UNPROVEN_RESTARTS: Final = 2
 """The limit for a process that has never made a step."""
@@ -31,7 +33,7 @@ class Failure(NamedTuple):
     @classmethod
     def from_exception(cls, error: BaseException) -> Failure:
         """Describe an exception as text, since a custom one may not be picklable."""
-        kind: Kind = "outage" if is_outage(error) else "exception"
+        kind: Kind = "outage" if is_outage(error) else "bug" if isinstance(error, BUGS) else "exception"
         known = error if isinstance(error, GalaError) else None
         trace = "".join(traceback.format_exception(error))[-MAX_TRACEBACK:]
         return cls(kind, f"raised {describe_exception((known and error.__cause__) or error)}", trace, known)
@@ -73,6 +75,6 @@ class RestartBudget:
         if self.owed >= (self._limit if self._has_stepped else min(self._limit, UNPROVEN_RESTARTS)):
             return None
         earlier, self._failures_in_a_row = self._failures_in_a_row, self._failures_in_a_row + 1
-        self._needs_episode = kind == "exception" and not self._has_ended
+        self._needs_episode = kind in ("exception", "bug") and not self._has_ended
         self.owed += bool(earlier) or self._needs_episode or not ends_episode
         return min(MAX_DELAY_SECONDS, 0.05 * 2.0 ** min(earlier, 10)) if earlier else 0.0

@@ -188,7 +188,7 @@ class MaskChecker:
             if is_binary and (array.dtype == np.int8 or (array == 2).any()) and ((array >= 0) & (array <= 2)).all():
                 self._forces_on |= bool((array == 2).any())
                 if not self._forces_on and array.any():
-                    report_ignored_mask(self._id, "where it is 1, until it has a 2; give 1 for on and 2 for either")
+                    report_ignored_mask(self._id, "where it is 1, until it has a 2; 0 forces off, 1 on and 2 neither")
                 array = np.stack(((array != 1) | (not self._forces_on), array != 0), -1).reshape(*batch, -1)
             has_length = len(columns) and array.shape[-1] in (len(columns), sum(sizes))
             if not has_length or not (sizes or (array == array.astype(np.bool_)).all()):
