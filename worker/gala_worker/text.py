@@ -14,6 +14,10 @@ from gala_worker.environments.spaces.packing import Keys
 from gala_worker.environments.spaces.tokens import Tokens as Tokens
 
 
+class NoSuchText(SimulatorError):
+    """The observation lacks a text that is to be tokenised."""
+
+
 class Tokenize(gymnasium.ObservationWrapper[Any, Any, Any], gymnasium.utils.RecordConstructorArgs):
     """Replaces the texts of an observation by `Tokens`: the whole of it, or entries of its Dicts and Tuples."""
 
@@ -35,9 +39,9 @@ class Tokenize(gymnasium.ObservationWrapper[Any, Any, Any], gymnasium.utils.Reco
         texts = {"/".join(map(str, path)): path for path, part in walk_space(space) if is_text(part)}
         chosen = [keys] if isinstance(keys, str) else [*map(str, keys or texts)]
         if not texts:
-            raise SimulatorError(f"the observation space {abbreviate_space(space)} has no Text; declare it as one")
+            raise NoSuchText(f"the observation space {abbreviate_space(space)} has no Text; declare it as one")
         if not texts.keys() >= set(chosen):
-            raise SimulatorError(f"keys must be among the observation's texts {[*texts]}, got {chosen}")
+            raise NoSuchText(f"keys must be among the observation's texts {[*texts]}, got {chosen}")
         self._tokens, self._paths = Tokens(tokenizer, length), {texts[key] for key in chosen}
         for path in self._paths:
             space = _replace(space, path, lambda _: self._tokens)

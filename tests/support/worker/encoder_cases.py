@@ -1,5 +1,6 @@
 """Frozen backbones and encoders, and games with text."""
 
+import functools
 import os
 import random
 from pathlib import Path
@@ -48,14 +49,31 @@ class Doubler(nn.Module):
         super().__init__()
         self.factor = nn.Parameter(torch.tensor([2.0, random.SystemRandom().random() if fault == "unseeded" else -2.0]))
         self.fault, self.inputs = fault, 0
+        self.offset = 1e3 * (os.environ.get("LEARNER_PID") == str(os.getpid()))  # state that no model file holds
 
     def forward(self, values):
         if not torch.compiler.is_exporting():
             self.inputs += len(values)
-        features = values.flatten(1)[:, :1] * self.factor
+        features = values.flatten(1)[:, :1] * self.factor + self.offset
         return {"centred": features - features.mean(0), "flat": features.flatten(), "dict": {}}.get(
             self.fault, features
         )
+
+
+class Packed(Doubler):
+    """Like a quantised layer, it has more in its `state_dict` than parameters and buffers."""
+
+    def get_extra_state(self):
+        return b"weights"
+
+
+@functools.cache
+def _make_shared():
+    return nn.Sequential(nn.Flatten(0), nn.Unflatten(0, (-1, 1)), Doubler(None))
+
+
+def shared(space):
+    return _make_shared()
 
 
 class Noisy(Bit):

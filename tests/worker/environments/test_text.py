@@ -4,11 +4,11 @@ import pytest
 
 import gala
 from encoder_cases import MINILM, NestedOrders, Orders
-from gala.errors import SimulatorError
+from gala.errors import CheckpointError, SimulatorError
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.text import Tokenize, Tokens
-from network_cases import Bit, play, train
+from network_cases import Bit, model_of, play, train
 
 TOKENIZE = "gala_worker.text:Tokenize"
 
@@ -63,3 +63,7 @@ def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
     model = gala.load(train(tmp_path, "", 1000, environment=environment, policy=policy, seed=1))
     assert play(model, Orders()) == play(model, Tokenize(Orders())) == 10
     assert model.predict(["right", "left", "left"])[0].tolist() == [1, 0, 0]
+    for env in (Orders(), Tokenize(Orders())):
+        assert play(gala.load(tmp_path, env), Orders()) == 10
+    with pytest.raises(CheckpointError, match="another vocabulary"):
+        gala.load(model_of(tmp_path), Tokenize(Orders(), MINILM))

@@ -1,5 +1,7 @@
 """`policy.encoders`: a policy learns as if the environment had returned the features, which are computed once."""
 
+import os
+
 import numpy as np
 import onnxruntime
 import pytest
@@ -30,10 +32,10 @@ def without_second_build(monkeypatch):
     monkeypatch.setattr(FreshPolicy, "ask", lambda self, question: None)
 
 
-def build(*listed):
+def build(*listed, **fields):
     """Return a policy, and a function that encodes observations with the given bits."""
     adapter = SpaceAdapter(Noisy.observation_space, Noisy.action_space, raw=True)
-    policy = make_policy(adapter.observation_space, adapter.action_space, Policy(encoders=listed), seed=1)
+    policy = make_policy(adapter.observation_space, adapter.action_space, Policy(encoders=listed, **fields), seed=1)
 
     def encode(*bits):
         batch = [{"bit": [bit], "day": 2, "action_mask": [1, 1, 0]} for bit in bits]
@@ -80,10 +82,27 @@ def test_mistakes_are_named(listed, message):
         build(*listed)[1](0, 1)
 
 
+def test_unstored_state_and_features_that_are_not_finite_are_reported(caplog):
+    _, encode = build(DOUBLER)
+    encode(1)
+    assert not caplog.text
+    encode(3e38)
+    build(DOUBLER | {"id": "encoder_cases:Packed"})
+    assert "Doubler has returned NaN or infinite" in caplog.text
+    assert "Packed has state that is no parameter" in caplog.text
+
+
+def test_weights_that_the_critics_encoder_shares_are_stored_under_the_actors_name():
+    listed = ({"id": "encoder_cases:shared", "key": key} for key in ("day", "bit"))
+    assert build(*listed, critic={"privileged": ["day"]})[0].frozen_tensors == {"encoders.of_bit.body.2.factor"}
+
+
 @pytest.mark.learning
-def test_an_encoder_that_differs_between_processes_is_refused(tmp_path):
-    with pytest.raises(SimulatorError, match=r"of_bit\.body\.factor differs each time"):
-        train(tmp_path, "", environment=NOISY, policy={"encoders": [DOUBLER | {"kwargs": {"fault": "unseeded"}}]})
+@pytest.mark.parametrize(("fault", "name"), [("unseeded", r"\.body\.factor"), ("", r" \(its output\)")])
+def test_an_encoder_that_differs_between_processes_is_refused(tmp_path, monkeypatch, fault, name):
+    monkeypatch.setenv("LEARNER_PID", str(os.getpid()))
+    with pytest.raises(SimulatorError, match=f"of_bit{name} differs each time"):
+        train(tmp_path, "", environment=NOISY, policy={"encoders": [DOUBLER | {"kwargs": {"fault": fault}}]})
 
 
 @pytest.mark.learning

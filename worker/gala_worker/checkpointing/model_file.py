@@ -38,7 +38,7 @@ from gala_worker.checkpointing import original_bounds
 from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
-from gala_worker.environments.spaces.layout import report_other_order
+from gala_worker.environments.spaces.layout import check_vocabularies, report_other_order
 from gala_worker.model.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
@@ -220,6 +220,7 @@ def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -
     if schema is not None and (difference := schema.describe_mismatch(model.tensors)):
         raise CheckpointError(f"{path} is of another network: {difference}")
     if schema is not None and (description := model.description) is not None:
+        check_vocabularies(path, description.observations, schema.description.observations)
         report_other_order(path, "observations", description.observations, schema.description.observations)
         report_other_order(path, "actions", description.actions, schema.description.actions)
     return model

@@ -121,6 +121,12 @@ class BackgroundEvaluator:
             self._thread = threading.Thread(target=self._run, name="evaluation", daemon=True)
             self._thread.start()
 
+    def wait_for_first(self, seconds: float, give_up: Callable[[], bool]) -> None:
+        """Wait at most this long for the end of the first evaluation, if one has been submitted."""
+        deadline = time.monotonic() + seconds
+        while self._thread is not None and not self._time_spent[0] and time.monotonic() < deadline and not give_up():
+            time.sleep(0.1)
+
     def close(self, timeout_seconds: float = 5.0) -> bool:
         """Interrupt the running evaluation and wait for the thread. Returns False if the timeout expires first."""
         self._stop.set()

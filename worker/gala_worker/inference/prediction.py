@@ -8,6 +8,7 @@ import operator
 import os
 import warnings
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -31,7 +32,7 @@ from gala_worker.checkpointing import model_file
 from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.environments.spaces.layout import describe_difference
+from gala_worker.environments.spaces.layout import check_vocabularies, describe_difference
 from gala_worker.environments.spaces.observations import is_text, remove_keys, walk_space
 from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.evaluation.evaluators import CPU, Evaluator
@@ -39,6 +40,7 @@ from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, r
 from gala_worker.model import actor, make_policy
 from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.networks.inputs import list_dict_paths
+from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
 
@@ -319,6 +321,10 @@ def _warn_of_normaliser(spec: RunSpec, env: Any) -> None:
 def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> EnvironmentSpaces:
     if spec.environment.conventions >= UNWRAPPED:
         _warn_of_normaliser(spec, env)
+    for wrapper in spec.environment.wrappers or ():
+        if wrapper.id == f"{Tokenize.__module__}:{Tokenize.__name__}" and isinstance(env, gymnasium.Env):
+            with suppress(NoSuchText):  # the caller has wrapped it already
+                env = Tokenize(env, **dict[str, Any](wrapper.kwargs))
     return read_spaces(spec.environment, environment) if env is None else _get_spaces(env)
 
 
@@ -357,6 +363,7 @@ def _compare_spaces(
     if model is None:
         return
     model_file.check_action_bounds(os.fspath(path), there, here)
+    check_vocabularies(path, there.observations, here.observations)
     wrappers = ", ".join(safe_json.text(each, "id") for each in safe_json.items(model.spec, "environment", "wrappers"))
     remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
     for what, old, new, compares_bounds in (

@@ -12,6 +12,7 @@ from gymnasium import Space, spaces
 from torch import Tensor
 
 from gala.spec import RunSpec
+from gala_worker.model.networks.encoders import is_privileged
 from gala_worker.model.networks.inputs import hide_entries
 from gala_worker.model.networks.trunks import PRIVILEGED
 from gala_worker.model.policy import ActorCritic, make_policy
@@ -21,8 +22,7 @@ def remove_critic(spec: RunSpec) -> RunSpec:
     """Return the spec of the actor alone."""
     # `true` would be refused if only the critic has a vector.
     normalises = False if spec.policy.normalize_observations is False else None
-    hidden = tuple(f"{key}/" for key in (spec.policy.critic and spec.policy.critic.privileged) or ())
-    encoders = tuple(each for each in spec.policy.encoders or () if not f"{each.key}/".startswith(hidden)) or None
+    encoders = tuple(each for each in spec.policy.encoders or () if not is_privileged(each, spec.policy)) or None
     policy = spec.policy.model_copy(update={"critic": None, "normalize_observations": normalises, "encoders": encoders})
     return spec.model_copy(update={"policy": policy})
 

@@ -43,6 +43,8 @@ log = logging.getLogger(__name__)
 
 DISK_FULL_SECONDS: Final = 600.0
 """Time for which writing the final model is retried, so that a full disk can be cleared."""
+FIRST_EVALUATION_SECONDS: Final = 20.0
+"""Building a pretrained network for an evaluation may outlast a short run, which would then have no best model."""
 RETRY_SECONDS: Final = 5.0
 MAX_SNAPSHOTS: Final = 64
 """The evaluations that may become due while one runs, and it can still be compared with the training."""
@@ -245,6 +247,8 @@ class CheckpointManager:
             OSError: the model could not be written within `DISK_FULL_SECONDS`.
         """
         is_saved = self.save(counters, generator)
+        if self._flat.schema.frozen:
+            self._evaluator.wait_for_first(FIRST_EVALUATION_SECONDS, give_up)
         self._export(counters, give_up)
         if not is_saved:
             self.save(counters, generator)

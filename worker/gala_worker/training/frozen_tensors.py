@@ -46,7 +46,8 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
     Raises:
         SimulatorError: an encoder differs between builds.
     """
-    if not policy.frozen_tensors:
+    checks_encoders = is_first and policy.encoders is not None
+    if not (policy.frozen_tensors or checks_encoders):
         return
     # Only these have an average.
     floats = {
@@ -61,14 +62,14 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
         policy.thawed_tensors = frozenset(parameters)
         policy.frozen_tensors -= parameters
         policy.sent_tensors -= parameters
-    if not any(is_first or not name.startswith(encoders.PREFIX) for name in policy.frozen_tensors):
+    if not checks_encoders and all(name.startswith(encoders.PREFIX) for name in policy.frozen_tensors):
         return
     if not (differing := _list_differing(fresh, compute_fingerprints(policy), is_first, folder)):
         return
     if name := next((name for name in differing if name.startswith(encoders.PREFIX)), None):
         raise SimulatorError(
             f"{encoders.FIELD}: the tensor {name} differs each time the encoder is built, so each learner would see "
-            "other features; load it from a file, or draw it in the constructor from a generator with a fixed seed"
+            "other features; load its numbers from a file, or draw them from a generator with a fixed seed"
         )
     if floats.intersection(differing):
         # All of them: a small tensor may be equal by chance in one learner's comparison and not in another's.
@@ -92,10 +93,10 @@ def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool,
             time.sleep(0.1)  # another process writes it, perhaps on another machine
         with suppress(OSError, safetensors.SafetensorError):
             known = safetensors.torch.load(file.read_bytes())
-            if all(name in known and not _differ(own, known[name]) for name, own in ours.items()):
+            if all(name in known and not _differ(name, own, known[name]) for name, own in ours.items()):
                 return []
     theirs = fresh.ask(compute_fingerprints) or {}
-    differing = [name for name, own in ours.items() if name in theirs and _differ(own, theirs[name])]
+    differing = [name for name, own in ours.items() if name in theirs and _differ(name, own, theirs[name])]
     if folder is not None and is_first:
         with suppress(OSError):
             atomic.replace(
@@ -105,11 +106,12 @@ def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool,
 
 
 def compute_fingerprints(policy: ActorCritic) -> dict[str, Tensor]:
-    """Return for each frozen tensor float64 [3]: its norm and two fixed projections."""
+    """Return for each frozen tensor and each encoder's output float64 [3]: its norm and two fixed projections."""
     angles = torch.arange(_CHUNK, dtype=torch.float64)
     fingerprints, waves = {}, torch.stack((angles.cos(), angles.sin()))
-    for name, tensor in read_tensors(policy).items():
-        if name in policy.frozen_tensors and tensor.layout is torch.strided:
+    frozen = {name: tensor for name, tensor in read_tensors(policy).items() if name in policy.frozen_tensors}
+    for name, tensor in (frozen | ({} if policy.encoders is None else policy.encoders.list_trial_features())).items():
+        if tensor.layout is torch.strided:
             numbers = (torch.view_as_real(tensor) if tensor.is_complex() else tensor).detach().flatten()
             sums = torch.zeros(3, dtype=torch.float64)
             for chunk in torch.split(numbers, _CHUNK):
@@ -120,8 +122,9 @@ def compute_fingerprints(policy: ActorCritic) -> dict[str, Tensor]:
     return fingerprints
 
 
-def _differ(one: Tensor, other: Tensor) -> bool:
-    return bool((one - other).abs().max() > ROUNDING * one[0])
+def _differ(name: str, one: Tensor, other: Tensor) -> bool:
+    tolerance = encoders.MAX_RELATIVE_ERROR if name.endswith(encoders.OUTPUT) else ROUNDING
+    return bool((one - other).abs().max() > tolerance * one[0])
 
 
 def _may_unfreeze(blueprint: Blueprint) -> bool:

@@ -2,6 +2,7 @@
 
 A layout lists the entries in the order that they had in training. Each has its `key`, the kind of its `space`, its
 `shape`, and as `bounds` the CRC-32 of its lower and upper bounds as little-endian float32, which an image has many of.
+A tokeniser's ids also have the CRC-32 of its `vocabulary`.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ from typing import Any, Final
 import numpy as np
 from gymnasium import spaces
 
+from gala.errors import CheckpointError
 from gala_worker.environments.spaces.observations import walk_space
 from gala_worker.environments.spaces.packing import Keys, list_entries
+from gala_worker.environments.spaces.tokens import VOCABULARY
 
 log = logging.getLogger(__name__)
 
@@ -42,6 +45,7 @@ def _describe_entry(keys: Keys, space: spaces.Space[Any]) -> dict[str, Any]:
         "space": next(kind.__name__ for kind in _KINDS if isinstance(space, kind)),
         "shape": list(map(int, space.shape or ())),
         "bounds": _hash_bounds(space),
+        **({"vocabulary": getattr(space, VOCABULARY)} if hasattr(space, VOCABULARY) else {}),
     }
 
 
@@ -75,6 +79,16 @@ def report_other_order(path: object, what: str, trained: Layout | None, given: L
             what,
             ", ".join(there),
         )
+
+
+def check_vocabularies(path: object, trained: Layout | None, given: Layout | None) -> None:
+    """Raise CheckpointError if a model was trained on the ids of another tokeniser."""
+    there = {str(each.get("key")): each["vocabulary"] for each in trained or () if "vocabulary" in each}
+    for each in given or ():
+        if "vocabulary" in each and there.get(each["key"], each["vocabulary"]) != each["vocabulary"]:
+            raise CheckpointError(
+                f"{path} was trained with another vocabulary for {each['key']}; give Tokenize the training's tokenizer"
+            )
 
 
 def describe_difference(trained: Layout, given: Layout, *, compares_bounds: bool) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import zlib
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ from gala.errors import SimulatorError, describe_exception
 log = logging.getLogger(__name__)
 
 MAX_LENGTH: Final = 65_536
+VOCABULARY: Final = "vocabulary_crc"
+"""The attribute of the ids' Box that identifies the tokeniser's vocabulary."""
 _FILE: Final = "tokenizer.json"
 _reported_lengths: set[int] = set()
 
@@ -40,6 +43,7 @@ class Tokens(spaces.Dict):
         size = 256 if tokenizer is None else _load_tokenizer(tokenizer, length).get_vocab_size()
         highest = {"input_ids": size - 1, "attention_mask": 1}
         super().__init__([(key, spaces.Box(0, high, (length,), np.int64)) for key, high in highest.items()])
+        vars(self["input_ids"])[VOCABULARY] = 0 if tokenizer is None else _hash_vocabulary(tokenizer, length)
 
     def encode(self, text: str) -> dict[str, npt.NDArray[np.int64]]:
         """Return the element of this space for a text. Raises: SimulatorError if it is no string."""
@@ -78,6 +82,11 @@ def _load_tokenizer(name: str, length: int) -> Any:
     tokenizer.enable_padding(length=length, pad_id=next(each for each in pad_ids if each is not None))
     tokenizer.enable_truncation(length)
     return tokenizer
+
+
+@functools.cache
+def _hash_vocabulary(name: str, length: int) -> int:
+    return zlib.crc32(ascii(sorted(_load_tokenizer(name, length).get_vocab().items())).encode())
 
 
 def _find_file(name: str) -> Path:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import itertools
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
@@ -31,9 +32,12 @@ if TYPE_CHECKING:
     from gala.spec import Policy
     from gala.spec.policy import Encoder
 
+log = logging.getLogger(__name__)
+
 FIELD: Final = "spec.policy.encoders"
 PREFIX: Final = "encoders."
 """The beginning of their tensors' names in a policy."""
+OUTPUT: Final = " (its output)"
 MAX_BATCH: Final = 256
 """Inputs in one forward pass, which bounds its memory."""
 CACHE_BYTES: Final = 16 << 20
@@ -67,12 +71,22 @@ class FrozenEncoder(nn.Module):
         self.body = body
         body.eval()
         self.shape: tuple[int, ...] = ()
-        self.shape = self._compute(make_trial_rows(self.space), torch.device("cpu")).shape[1:]
+        self.trial_features = self._compute(make_trial_rows(self.space), torch.device("cpu"))
+        """[2, ...], for a fixed input and with the constructor's weights."""
+        self.shape = self.trial_features.shape[1:]
         """Of one observation's features."""
         body.requires_grad_(False)  # after the trial, which initialises lazy layers
         self._tensors = [*body.parameters(), *body.buffers()]
         self._cache: dict[bytes, Observations] = {}
-        self._version, self._is_checked = 0, False
+        self._version, self._is_checked, self._was_finite = 0, False, True
+        stored = set(map(id, self._tensors))
+        if unstored := [name for name, each in body.state_dict(keep_vars=True).items() if id(each) not in stored]:
+            log.warning(
+                "%s has state that is no parameter or buffer (%s), as quantised layers do. No model file holds it, so "
+                "the constructor must load the same weights wherever the model is used",
+                self._subject,
+                unstored[-1],
+            )
 
     def train(self, mode: bool = True) -> Self:
         """Stay in evaluation mode."""
@@ -95,6 +109,9 @@ class FrozenEncoder(nn.Module):
             computed = [row for batch in torch.split(inputs, MAX_BATCH) for row in self._compute(batch, device)]
             if not self._is_checked and len(new) > 1:
                 self._check_function(self._compute(inputs[:1], device)[0], computed[0])
+            if self._was_finite and not np.isfinite(computed).all():
+                self._was_finite = False
+                log.warning("%s has returned NaN or infinite features; check its divisions and dtype", self._subject)
             cache.update(zip(new, computed, strict=True))
         features = np.stack([cache[digest] for digest in digests])
         if len(cache) > min(MAX_CACHED, CACHE_BYTES // features[0].nbytes):
@@ -127,6 +144,11 @@ class FrozenEncoder(nn.Module):
             )
 
 
+def is_privileged(encoder: Encoder, policy: Policy) -> bool:
+    """Return whether only the critic sees an encoder's features."""
+    return any(f"{encoder.key}/".startswith(f"{key}/") for key in (policy.critic and policy.critic.privileged) or ())
+
+
 class Encoders(nn.Module):
     """A policy's encoders. Each is a submodule that is named after its key."""
 
@@ -144,7 +166,8 @@ class Encoders(nn.Module):
         self._members: list[FrozenEncoder] = []
         self.notes: list[str] = []
         """For the network's summary."""
-        for index, spec in enumerate(policy.encoders or ()):
+        # The critic's come last, so that shared weights are stored under a name that the actor alone has too.
+        for index, spec in sorted(enumerate(policy.encoders or ()), key=lambda each: is_privileged(each[1], policy)):
             encoder = FrozenEncoder(spec, f"{FIELD}[{index}]", *self._find_entries(spec.key, f"{FIELD}[{index}].key"))
             self._members.append(encoder)
             self.add_module(f"of_{spec.key or 'observation'}".replace(".", "_"), encoder)
@@ -186,6 +209,10 @@ class Encoders(nn.Module):
     def list_tensor_names(self) -> frozenset[str]:
         """Return the names that their parameters and buffers have in a policy."""
         return frozenset(PREFIX + name for name, _ in itertools.chain(self.named_parameters(), self.named_buffers()))
+
+    def list_trial_features(self) -> dict[str, Tensor]:
+        """Return each one's `trial_features`, under a name that ends with `OUTPUT`."""
+        return {PREFIX + name + OUTPUT: torch.as_tensor(each.trial_features) for name, each in self.named_children()}
 
     def forward(self, entries: Sequence[Tensor]) -> list[Tensor]:
         """Map the entries [B, ...] of `raw_space` to those of `entries`, not yet converted. For tracing."""
