@@ -1,6 +1,6 @@
 """Make the missing runs of pong-study.yaml, seed by seed, until the budget is spent.
 
-    python benchmarks/paper/pong_study.py [--rows FILE] [--output FOLDER] [--cpu-hours 24] [--core 0]
+    python benchmarks/paper/pong_study.py [--rows FILE] [--output FOLDER] [--cpu-hours 32] [--core 0]
 
 Each run appends a row when it ends, so the study can go on wherever the file is. An interrupted run starts over. The
 program needs Linux and uses one core; copies with the same FOLDER and other cores divide the runs among them.
@@ -43,7 +43,7 @@ SIZES: Final = 2
 SCALED_CONTENDER: Final = "paper"
 """Its rates at both sizes follow from one choice."""
 FIRST_POINTS: Final = {(contender, 128) for contender in ("a2c", "paper", "a3c", "impala")}
-"""They test every claim on learning. Their counted runs come first, because the budget does not cover all points."""
+"""They test every claim on learning. Their counted runs come first, since a budget may not cover all points."""
 
 
 def identify(planned: PlannedRun) -> dict[str, Any]:
@@ -201,7 +201,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
     parser.add_argument("--output", type=Path, default=Path("runs/pong-study"))
-    parser.add_argument("--cpu-hours", type=float, default=24.0, help="no run starts once the rows have spent this")
+    parser.add_argument("--cpu-hours", type=float, default=32.0, help="no run starts once the rows have spent this")
     parser.add_argument("--core", type=int, default=min(os.sched_getaffinity(0)))
     options = parser.parse_args()
     # On one core, no CPU time is lost to threads that spin, and other work does not change the learners' timing.

@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 DECAY: Final = 0.97
 """The average covers about 33 updates."""
 DAMPING: Final = 2 / 3
-"""Halves each learner's own step in a ring of eight. benchmarks/results/scaling.md compares it with 0 and 1."""
+"""Halves each learner's own step in a ring of eight. See benchmarks/results/scaling.md."""
 WARM_UP_UPDATES: Final = 100
 """Directions enter the average with a factor that grows to 1 over this many updates. RMSprop's first directions are up
 to ten times too long, and repeating them delays or prevents learning."""
