@@ -66,7 +66,7 @@ def take_picture_of_comparison(folder: Path) -> None:
     """Write the picture of the sweep in the dashboard."""
     with serve_dashboard("--no-cluster", cwd=folder) as url, open_page(url, width=1180) as page:
         page.get_by_label("Select experiment rates").check()
-        page.get_by_role("button", name="Compare 4 runs").click()
+        page.get_by_role("button", name="Compare 8 runs").click()
         page.locator("#plot canvas").wait_for()
         page.locator("#comparison").screenshot(path=ROOT / "docs/images/comparison.png")
 

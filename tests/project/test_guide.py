@@ -126,6 +126,6 @@ def test_a_reader_follows_the_local_pages(follow):
     swept, listed = follow("sweep")
     assert re.findall(r"^  (\d) +hyperparameters.learningRate .* ± .* 2 +\w", swept, re.MULTILINE) == ["1", "2"], swept
     scores = sorted(float(line.split()[1]) for line in listed.splitlines())
-    assert (len(scores), scores[1] + 0.3 < scores[2]) == (4, True), listed  # the sweep has a winner
+    assert (len(scores), scores[3] + 0.3 < scores[4]) == (8, True), listed  # the sweep has a winner
     played, _, _, exported = follow("model")
     assert (played.startswith("arrived after"), exported) == (True, "0\n")

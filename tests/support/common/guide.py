@@ -27,6 +27,7 @@ def shorten(text: str) -> str:
     text = re.sub(r"(total_steps=|totalSteps[:=] ?)[\d_]+", r"\g<1>2000", text)
     text = re.sub(r"minReturn: [-\d.]+", "minReturn: -1000000", text)
     text = text.replace("gala run galarun.yaml", "gala run galarun.yaml --set spec.totalSteps=2000")
+    text = text.replace("seed: [1..4]", "seed: [1..2]")
     return text.replace("self.steps == 1000:", "self.steps == 200:")  # the simulator that crashes
 
 

@@ -61,9 +61,9 @@ def test_a_checkpoint_replaced_during_a_read_yields_the_newer_one(
     checkpoint.save(tmp_path, make(80))
     load = checkpoint.load
 
-    def late(path: Path, schema: str | None) -> LearnerCheckpoint:
+    def late(path: Path, *rest) -> LearnerCheckpoint:
         checkpoint.save(tmp_path, make(160), keep=1)
-        return load(path, schema)
+        return load(path, *rest)
 
     monkeypatch.setattr(checkpoint, "load", late)
     loaded = checkpoint.load_latest(tmp_path, SCHEMA)

@@ -132,7 +132,7 @@ def test_discrete_actions_are_offset_by_the_spaces_start(
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        ({"observation_space": spaces.Text(2)}, "observation space Text.*ObservationWrapper"),
+        ({"observation_space": spaces.Text(2)}, "observation space Text.*Tokenize"),
         ({"observation_space": spaces.Dict(x=spaces.Sequence(spaces.Discrete(2)))}, "observation space Sequence"),
         ({"observation_space": spaces.Dict({"x": spaces.Dict()})}, "observation space Dict"),
         ({"observation_space": spaces.Graph(spaces.Discrete(2), None)}, "observation space Graph.*ObservationWrapper"),

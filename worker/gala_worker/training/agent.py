@@ -138,7 +138,7 @@ class Agent:
         try:
             if not self._spec.policy.encoders:
                 memory.add_rollout(spaces[0], self._simulators.num_simulators)
-            elif is_first:  # the other learners do not wait for this one's check
+            elif is_first:  # its check is certain, so both copies are built at once
                 fresh.start()
             policy = fresh.blueprint.build(partial(classify_frozen_tensors, fresh, is_first=is_first, folder=folder))
             if not is_first:

@@ -46,8 +46,8 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
     Raises:
         SimulatorError: an encoder differs between builds.
     """
-    checks_encoders = is_first and policy.encoders is not None
-    if not (policy.frozen_tensors or checks_encoders):
+    has_encoders = policy.encoders is not None
+    if not (policy.frozen_tensors or has_encoders):
         return
     # Only these have an average.
     floats = {
@@ -62,7 +62,9 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
         policy.thawed_tensors = frozenset(parameters)
         policy.frozen_tensors -= parameters
         policy.sent_tensors -= parameters
-    if not checks_encoders and all(name.startswith(encoders.PREFIX) for name in policy.frozen_tensors):
+    if (policy.frozen_tensors or has_encoders) and not is_first and folder is not None and folder.is_dir():
+        _wait_for(folder / FINGERPRINTS_FILE)  # also so that a short run does not end before the first rank begins
+    if not (is_first and has_encoders) and all(name.startswith(encoders.PREFIX) for name in policy.frozen_tensors):
         return
     if not (differing := _list_differing(fresh, compute_fingerprints(policy), is_first, folder)):
         return
@@ -85,14 +87,17 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
     )
 
 
+def _wait_for(file: Path) -> None:
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not file.exists() and time.monotonic() < deadline:
+        time.sleep(0.1)  # another process writes it, perhaps on another machine
+
+
 def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool, folder: Path | None) -> list[str]:
     """Return the tensors that have other fingerprints in a new process. One such process can vouch for all learners."""
-    if folder is not None and not is_first and folder.is_dir():
-        file, deadline = folder / FINGERPRINTS_FILE, time.monotonic() + WAIT_SECONDS
-        while not file.exists() and time.monotonic() < deadline:
-            time.sleep(0.1)  # another process writes it, perhaps on another machine
+    if folder is not None and not is_first:
         with suppress(OSError, safetensors.SafetensorError):
-            known = safetensors.torch.load(file.read_bytes())
+            known = safetensors.torch.load((folder / FINGERPRINTS_FILE).read_bytes())
             if all(name in known and not _differ(name, own, known[name]) for name, own in ours.items()):
                 return []
     theirs = fresh.ask(compute_fingerprints) or {}
