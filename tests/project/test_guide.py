@@ -124,7 +124,7 @@ def test_a_reader_follows_the_local_pages(follow):
     (crashed,) = follow("simulators")
     assert "SIGABRT" in crashed or "signal 6" in crashed
     swept, listed = follow("sweep")
-    assert re.findall(r"^  (\d) +hyperparameters.learningRate .* ± .* 2 +\w", swept, re.MULTILINE) == ["1", "2"], swept
+    assert re.findall(r"^  (\d) +hyperparameters.learningRate .* ± .* 4 +\w", swept, re.MULTILINE) == ["1", "2"], swept
     scores = sorted(float(line.split()[1]) for line in listed.splitlines())
     assert (len(scores), scores[3] + 0.3 < scores[4]) == (8, True), listed  # the sweep has a winner
     played, _, _, exported = follow("model")
