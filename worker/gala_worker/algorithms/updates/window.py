@@ -200,7 +200,7 @@ class Window:
         The parts of a split segment have different steps, as the minibatches of an epoch do. Independent draws would
         leave a third of them out. The golden ratio assigns them evenly, whatever the period of the episodes.
         """
-        groups = np.gcd(views.parts, self._max_splits)
+        groups = np.where(views.parts < self._max_splits, views.parts, np.gcd(views.parts, self._max_splits))
         left = views.parts_left + (steps * GOLDEN_RATIO % 1 * groups).astype(np.intp)
         fractions: npt.NDArray[np.float64] = ((left + parts) // groups - left // groups) * groups / views.parts
         return fractions
