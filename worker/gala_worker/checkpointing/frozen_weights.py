@@ -39,7 +39,7 @@ class Reference(NamedTuple):
     """The tensors that a file leaves out."""
 
     sha256: str
-    """Of their names, shapes and float32 values, in the order of `spans`."""
+    """The checksum of their names, shapes and float32 values, in the order of `spans`."""
     spans: Mapping[str, tuple[int, int]]
     """The start and the end of each in the stored vector, ascending."""
 

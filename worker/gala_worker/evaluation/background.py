@@ -125,7 +125,7 @@ class BackgroundEvaluator:
         """Wait at most this long for the end of the first evaluation, if one has been submitted."""
         deadline = time.monotonic() + seconds
         while self._thread is not None and not self._time_spent[0] and time.monotonic() < deadline and not give_up():
-            time.sleep(0.1)
+            time.sleep(0.1)  # `give_up` can only be polled
 
     def close(self, timeout_seconds: float = 5.0) -> bool:
         """Interrupt the running evaluation and wait for the thread. Returns False if the timeout expires first."""

@@ -41,7 +41,7 @@ OUTPUT: Final = " (its output)"
 MAX_BATCH: Final = 256
 """Inputs in one forward pass, which bounds its memory."""
 CACHE_BYTES: Final = 16 << 20
-"""Of features, for each encoder. An instruction usually stays the same for a whole episode, and then recurs."""
+"""The size of each encoder's cache of features. An instruction usually lasts for an episode, and then recurs."""
 MAX_CACHED: Final = 16_384
 MAX_RELATIVE_ERROR: Final = 0.05
 """Between two outputs for one input. bfloat16 rounds differently in batches of different sizes."""
@@ -74,7 +74,7 @@ class FrozenEncoder(nn.Module):
         self.trial_features = self._compute(make_trial_rows(self.space), torch.device("cpu"))
         """[2, ...], for a fixed input and with the constructor's weights."""
         self.shape = self.trial_features.shape[1:]
-        """Of one observation's features."""
+        """The shape of one observation's features."""
         body.requires_grad_(False)  # after the trial, which initialises lazy layers
         self._tensors = [*body.parameters(), *body.buffers()]
         self._cache: dict[bytes, Observations] = {}

@@ -1,1 +1,1 @@
-"""What a user's code needs of a process: imports, seeds, breakpoints and exit handlers."""
+"""The process setup for a user's code: imports, seeds, breakpoints and exit handlers."""
