@@ -298,7 +298,6 @@ class RemoteCluster:
         self._login.renew()
         # Use a separate client, because the port-forward replaces the client's transport while it connects.
         core = client.CoreV1Api(client.ApiClient(self._configuration))
-        threads_before = set(threading.enumerate())
         with self._translate_errors():
             forward = stream.portforward(
                 core.connect_get_namespaced_pod_portforward, pod, self.namespace, ports=str(port)
@@ -313,8 +312,9 @@ class RemoteCluster:
             _drain(forward.socket(port))
             forward.close()
             # The client's thread exits now, but leaves its websocket open if the remote side closed first.
-            for thread in set(threading.enumerate()) - threads_before:
-                if thread.name.startswith("Kubernetes port forward"):
+            # Only its target identifies it: the client keeps no handle, and names all threads for one port alike.
+            for thread in threading.enumerate():
+                if getattr(getattr(thread, "_target", None), "__self__", None) is forward:
                     thread.join(CLOSE_TIMEOUT_SECONDS)
             forward.websocket.shutdown()
 

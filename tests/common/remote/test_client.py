@@ -9,7 +9,9 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +21,7 @@ import pytest
 import urllib3
 import yaml
 from kubernetes.client import ApiException
+from kubernetes.stream import ws_client
 from websocket import WebSocketBadStatusException
 
 from certificates import NAME, Authority, mount
@@ -219,6 +222,44 @@ def test_port_forwarding_trusts_the_system_trust_store(
     assert connected.list_runs() == []
     with connected.forward_port("pong-results", 7071) as channel:
         assert channel.fileno() > 0
+
+
+def test_a_port_forward_closes_while_another_starts_and_waits_only_for_its_own_thread(tmp_path, monkeypatch, cluster):
+    """The dashboard asks several learners at once. A thread that is starting is listed, but cannot be joined."""
+    connected = RemoteCluster.connect(kubeconfig=cluster.kubeconfig(tmp_path / "config"))
+    starting, may_start, joined, proxies = threading.Event(), threading.Event(), threading.Event(), []
+
+    class Proxy(threading.Thread):
+        def _bootstrap(self):
+            proxies.append(self)
+            if len(proxies) == 2:
+                starting.set()
+                may_start.wait(60)
+            super()._bootstrap()
+
+        def join(self, timeout=None):
+            joined.set()
+            super().join(timeout)
+
+    def relay_and_linger(forward, relay=ws_client.PortForward._proxy):
+        relay(forward)
+        joined.wait(60)
+
+    def connect_again():
+        with connected.forward_port("pong-results", 7071):
+            pass
+
+    monkeypatch.setattr(ws_client, "threading", SimpleNamespace(Thread=Proxy))
+    monkeypatch.setattr(ws_client.PortForward, "_proxy", relay_and_linger)
+    with ThreadPoolExecutor() as pool:
+        try:
+            with connected.forward_port("pong-results", 7071):
+                second = pool.submit(connect_again)
+                assert starting.wait(60)
+            assert not proxies[0].is_alive()
+        finally:
+            may_start.set()
+        second.result()
 
 
 def test_a_forbidden_port_forward_is_not_reported_as_unreachable(tmp_path: Path, cluster: Any) -> None:
