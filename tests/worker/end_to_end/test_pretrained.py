@@ -1,15 +1,20 @@
 """Rings with the real MiniLM from the Hugging Face Hub: what a frozen model costs, and the template `instructions`."""
 
 import runpy
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+import safetensors.torch
+import torch
 import yaml
 
 import gala
 from encoder_cases import MINILM, MiniLm, Orders
 from gala_worker.text import Tokenize
 from gala_worker.training import frozen_cost
+from guide import list_blocks, shorten
 from network_cases import events
 
 ROOT = Path(__file__).parents[3]
@@ -49,6 +54,21 @@ def test_the_template_follows_unseen_wordings_only_with_pretraining(tmp_path, mo
     document = yaml.safe_load((ROOT / "examples/instructions.yaml").read_text())
     document["spec"]["policy"]["encoders"][0]["kwargs"]["pretrained"] = pretrained
     assert lowest <= gala.train(document, output=tmp_path, progress=False).score <= highest
+
+
+def test_the_guides_lora_variant_saves_the_trained_adapter_for_peft(tmp_path, monkeypatch):
+    import peft
+    from transformers import AutoModel
+
+    (program,) = (text for _, text in list_blocks("network", "py") if "LoraConfig" in text)
+    (tmp_path / "tune.py").write_text(shorten(program))
+    monkeypatch.delenv("PYTHONSAFEPATH", raising=False)
+    for arguments in (["-m", "gala", "init", "instructions"], ["tune.py"]):
+        subprocess.run([sys.executable, *arguments], cwd=tmp_path, check=True)
+    trained = safetensors.torch.load_file(tmp_path / "runs/tuned/final/model.safetensors")
+    loaded = dict(peft.PeftModel.from_pretrained(AutoModel.from_pretrained(MINILM), tmp_path / "adapter").state_dict())
+    assert [bool(tensor.any()) for name, tensor in loaded.items() if "lora_B" in name] == [True, True]  # initially 0
+    assert all(torch.equal(tensor, trained[f"trunk.body.model.{name}"]) for name, tensor in loaded.items())
 
 
 def test_the_templates_unseen_wordings_share_only_an_article_with_the_others():
