@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from gala import code, names
-from gala.errors import RunError, UsageError, translate_read_errors
+from gala.errors import CheckpointError, RunError, UsageError, translate_read_errors
 from gala.pickled import code_file
 from gala.plan import SEEDS_PER_LEARNER, RunPlan
 from gala.run_folder.rundir import read_last_train_record
@@ -91,7 +91,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
     the final model.
 
     Raises:
-        RunError: the run has neither a final model nor a checkpoint.
+        RunError: the run has neither a final model nor a usable checkpoint.
         UsageError: the final model's folder is not readable.
         CheckpointError: the final model is unusable.
     """
@@ -99,12 +99,12 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
     with translate_read_errors(final):
         finished = final.exists()
     model = model_file.load_model(final, evaluator.schema) if finished else None
-    newest = {}
-    for rank in plan.ranks:
-        directory = run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY
+    directories = [run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY for rank in plan.ranks]
+    newest = []
+    for directory in directories:
         if (found := checkpoint.load_latest(directory, evaluator.schema.hash, evaluator.read_tensors)) is not None:
-            newest[rank] = found
-    steps = max((found.global_steps for found in newest.values()), default=0)
+            newest.append(found)
+    steps = max((found.global_steps for found in newest), default=0)
     of_model = steps if model is None else safe_json.count(model.record.get("globalSteps")) or steps
     # A straggler that was stopped after the run had completed may have a later checkpoint; the final model wins.
     if model is not None and of_model >= min(steps, plan.total_steps):
@@ -112,13 +112,18 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
         return ModelSource("final model", of_model)
     due = plan.spec.checkpoint
     if not newest:
+        if path := next((path for each in directories for path in checkpoint.list_checkpoints(each)), None):
+            try:
+                checkpoint.load(path, evaluator.schema.hash, evaluator.read_tensors)
+            except CheckpointError as error:
+                raise RunError(f"{run_dir} has no final model and no usable checkpoint: {error}") from error
         or_seconds = "" if due.every_seconds is None else f" or {due.every_seconds:,} s"
         raise RunError(
             f"{run_dir} has nothing to evaluate yet: no final model and no checkpoint; the learners write one every "
             f"{due.every_steps:,} steps{or_seconds}, and when they are stopped"
         )
     oldest = steps - MAX_CHECKPOINTS_BEHIND * due.every_steps
-    kept = [found for found in newest.values() if found.global_steps >= oldest]
+    kept = [found for found in newest if found.global_steps >= oldest]
     models = [{checkpoint.VECTOR: found.tensors[checkpoint.VECTOR]} for found in kept]
     mean = model_file.average(models, [model_file.averaging_weight(found.counters) for found in kept])
     evaluator.load_vector(mean[checkpoint.VECTOR])

@@ -9,14 +9,14 @@ from gymnasium import spaces
 
 import gala
 from gala import storage
-from gala.errors import CheckpointError
+from gala.errors import CheckpointError, RunError
 from gala.spec import Policy
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
-from network_cases import BIT, Bit, model_of, play
+from network_cases import BIT, Bit, model_of, play, train
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
@@ -65,10 +65,27 @@ def test_changed_or_small_ones_stay_in_the_checkpoint(tmp_path, network):
 
 @pytest.mark.slow
 @pytest.mark.processes
+def test_a_learners_model_keeps_the_weights_that_its_constructor_does_not_give(tmp_path):
+    body, weights = build(seed=2)[0].trunk.body, tmp_path / "weights.safetensors"
+    safetensors.torch.save_file(body.state_dict(), weights)
+    policy = {"network": BACKBONE, "pretrained": str(weights), "normalizeObservations": False}
+    run, evaluation = tmp_path / "run", {"everySteps": 128, "episodes": 1}
+    callbacks = [{"id": "encoder_cases:AwaitBest", "kwargs": {"run_dir": str(run)}}]
+    train(run, "Bit", 256, policy=policy, seed=1, evaluation=evaluation, callbacks=callbacks)
+    shutil.rmtree(run / "frozen")
+    for folder in ("final", "best"):
+        alone = (run / "learner-0" / folder / "model.safetensors").replace(tmp_path / "model.safetensors")
+        assert torch.equal(gala.load(alone, Bit()).policy.trunk.body[2].weight, body[2].weight)
+    with pytest.raises(RunError, match=r"no usable checkpoint: .* needs its run's frozen/"):
+        gala.load(run, Bit())
+
+
+@pytest.mark.slow
+@pytest.mark.processes
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("is_declared", [True, False])
 def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_path, monkeypatch, s3, is_declared):
-    def train(steps):
+    def train_until(steps):
         return gala.train(
             name="a",
             algorithm="IMPALA" if is_declared else "GALA-PPO",
@@ -86,7 +103,7 @@ def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_pa
             progress=False,
         )
 
-    run, copies = train(4000), ["final", "frozen"] if is_declared else ["best", "final", "frozen"]
+    run, copies = train_until(4000), ["final", "frozen"] if is_declared else ["best", "final", "frozen"]
     assert (run.score, list_large(run.path)) == (10, copies)
     alone = shutil.copy(model_of(run.path), tmp_path)
     assert play(gala.load(alone, Bit()), Bit()) == 10
@@ -97,7 +114,7 @@ def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_pa
     assert play(gala.load(shutil.copy(run.path / "final/model.safetensors", tmp_path), Bit()), Bit()) == 10
     assert play(gala.load(f"{s3.uri}/a/learner-0/final", Bit()), Bit()) == 10
     shutil.rmtree(run.path)
-    run = train(6000)
+    run = train_until(6000)
     assert run.score == 10
     assert [each["meanReturn"] for each in run.metrics if each.get("meanReturn") is not None][-1] > 8
     assert (

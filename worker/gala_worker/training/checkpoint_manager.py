@@ -68,7 +68,7 @@ class CheckpointManager:
         on_saved: Callable[[], None] = lambda: None,
         further_tensors: Callable[[], Mapping[str, Tensor]] = dict,
     ) -> None:
-        """Create the manager. Call `set_plan` to schedule checkpoints and evaluations by steps.
+        """Create the manager, before `flat` is restored. `set_plan` schedules checkpoints and evaluations.
 
         Args:
             directory: the working directory of evaluations; by default the current one.
@@ -88,6 +88,9 @@ class CheckpointManager:
         self._next_checkpoint = self._next_evaluation = math.inf
         self._frozen: FrozenWeights | None = None
         """None until the first `set_plan`, before which the parameters are restored."""
+        keeps_pretrained = plan.spec.policy.pretrained is not None and not plan.spec.policy.encoders
+        self._constructed = FrozenWeights(flat, learner_dir.parent) if keeps_pretrained else None
+        """The constructor's frozen weights. If set, a model leaves out no others, so that it loads without its run."""
         self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
@@ -255,8 +258,9 @@ class CheckpointManager:
 
     def _export(self, counters: Counters, give_up: Callable[[], bool]) -> None:
         weight, deadline = self._algorithm.stats().weight, time.monotonic() + DISK_FULL_SECONDS
+        omitted = self._constructed or self._frozen
         while True:
-            frozen = self._frozen.store(self._flat.gather()) if self._frozen else None
+            frozen = omitted.store(self._flat.gather()) if omitted else None
             try:
                 export_model(
                     self._learner_dir, self._flat, self._plan, self._rank, counters, weight=weight, frozen=frozen
@@ -320,8 +324,9 @@ class CheckpointManager:
             "globalSteps": global_steps,
             "evaluation": result.document(),
         }
+        omitted = self._constructed or self._frozen
         try:
-            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record, self._frozen)
+            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record, omitted)
             self._clear_error(complaints.BEST_MODEL_NOT_SAVED)
             self._on_saved()
         except OSError as error:
