@@ -63,6 +63,8 @@ def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
     model = gala.load(train(tmp_path, "", 1000, environment=environment, policy=policy, seed=1))
     assert play(model, Orders()) == play(model, Tokenize(Orders())) == 10
     assert model.predict(["right", "left", "left"])[0].tolist() == [1, 0, 0]
+    with pytest.raises(ValueError, match=r"must be a str, a list of them.*got \['left', None\]"):
+        model.predict(["left", None])
     for env in (Orders(), Tokenize(Orders())):
         assert play(gala.load(tmp_path, env), Orders()) == 10
     with pytest.raises(CheckpointError, match="another vocabulary"):

@@ -205,6 +205,8 @@ def _to_batch(space: gymnasium.Space[Any], value: Any, name: str, sizes: set[int
         is_list = isinstance(value, list | tuple) and len(value) > 0
         for each in value if is_list else [value]:
             if not isinstance(each, Mapping) or not each.keys() >= set(keys):
+                if isinstance(space, Tokens) and not isinstance(each, Mapping):
+                    raise ValueError(f"{name} must be a str, a list of them, or their tokens, got {value!r:.80}")
                 found = f"the keys {list(each)}" if isinstance(each, Mapping) else type(each).__name__
                 raise ValueError(f"{name} must be a dictionary with the keys {keys}, got {found}")
         parts = {key: [each[key] for each in value] if is_list else value[key] for key in keys}
