@@ -80,7 +80,7 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
 def _import_worker() -> None:
     grpc_variables.set_defaults()
     with without_garbage_collection():  # it also freezes the objects, so that a fork's collections do not copy them
-        import gala_worker.learner.worker  # noqa: F401
+        import gala_worker.learner.worker  # noqa: F401 only to load it
 
 
 if __name__ == "__main__" and sys.argv[1:] == [names.FORK_SERVER_OPTION]:

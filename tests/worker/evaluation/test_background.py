@@ -99,6 +99,18 @@ def test_only_the_newest_queued_snapshot_is_evaluated(make_background) -> None:
     eventually(lambda: steps_seen == [1, 1, 3, 3])  # greedy and sampled
 
 
+def test_the_wait_for_the_first_evaluation_ends_with_it_a_stop_or_the_deadline(make_background) -> None:
+    modes, go_on = [], threading.Event()
+    evaluator = make_background(on_result=lambda result, *_: go_on.wait(60) and modes.append(result.mode))
+    evaluator.wait_for_first(60, lambda: pytest.fail("there is nothing to wait for"))
+    evaluator.submit(flat().vector, global_steps=1)
+    evaluator.wait_for_first(120, lambda: True)
+    evaluator.wait_for_first(0.01, lambda: False)
+    assert modes == []
+    evaluator.wait_for_first(float("inf"), go_on.set)  # so the evaluation cannot end before the wait begins
+    assert modes == ["greedy", "sampled"]
+
+
 def test_a_hung_evaluation_blocks_neither_submit_nor_close(make_background, monkeypatch) -> None:
     release, hanging = threading.Event(), threading.Event()
 

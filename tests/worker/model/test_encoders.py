@@ -1,6 +1,8 @@
 """`policy.encoders`: a policy learns as if the environment had returned the features, which are computed once."""
 
 import os
+import time
+from types import SimpleNamespace
 
 import numpy as np
 import onnxruntime
@@ -17,6 +19,7 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
+from gala_worker.training import frozen_tensors
 from gala_worker.training.fresh_policy import FreshPolicy
 from network_cases import model_of, play, train
 
@@ -54,6 +57,25 @@ def test_features_replace_their_entry_and_are_computed_once_until_weights_are_lo
     assert flat.schema.frozen == {"encoders.of_bit.body.factor"}
     flat.load(flat.tensors() | {"encoders.of_bit.body.factor": torch.tensor([3.0, 0.0])})
     assert encode(1)[0][:2] == [3, 0]
+
+
+def test_a_learner_waits_until_the_first_has_checked_the_encoders(tmp_path, monkeypatch):
+    """Otherwise the others could finish a short run alone."""
+    checked = []
+
+    def ask(question):
+        checked.append(question(build(DOUBLER)[0]))
+        return checked[-1]
+
+    def classify(is_first):
+        fresh, policy = SimpleNamespace(ask=ask), build(DOUBLER)[0]
+        frozen_tensors.classify_frozen_tensors(fresh, policy, is_first=is_first, folder=tmp_path)
+        return len(checked)
+
+    waits = []
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: waits.append(classify(is_first=True)))
+    monkeypatch.setattr(frozen_tensors, "time", clock)
+    assert (classify(is_first=False), waits) == (1, [1])
 
 
 def test_a_full_cache_keeps_the_last_batch(monkeypatch):

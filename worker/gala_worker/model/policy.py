@@ -147,7 +147,7 @@ class ActorCritic(nn.Module):
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Also accept a policy that `torch.save` has stored in 0.5.0, which lacks the newer optional modules."""
         absent = {"encoders", "policy_layers", "value_layers"} - state["_modules"].keys()
-        super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call]
+        super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call] # untyped in torch
 
     def encode(self, observations: Any) -> Tensor:
         """Return the simulators' observations [B, ...] as a tensor on the device, after the frozen encoders if any."""

@@ -93,7 +93,7 @@ class FreshPolicy:
     def _open_child(self) -> subprocess.Popen[bytes]:
         if self._child is None or self._child.poll() is not None:
             blueprint = pickle.dumps(sys.path) + pickle.dumps(self.blueprint)
-            self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+            self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 the stack closes it
             child = subprocess.Popen(
                 [sys.executable, "-P", "-c", f"from {__name__} import serve; serve()"],
                 stdin=subprocess.PIPE,
