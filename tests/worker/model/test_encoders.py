@@ -76,6 +76,7 @@ def test_a_learner_waits_until_the_first_has_checked_the_encoders(tmp_path, monk
     clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: waits.append(classify(is_first=True)))
     monkeypatch.setattr(frozen_tensors, "time", clock)
     assert (classify(is_first=False), waits) == (1, [1])
+    assert classify(is_first=True) == 1, "after a resume nobody waits, so the first must not check again"
 
 
 def test_a_full_cache_keeps_the_last_batch(monkeypatch):

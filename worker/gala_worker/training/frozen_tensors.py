@@ -94,8 +94,8 @@ def _wait_for(file: Path) -> None:
 
 
 def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool, folder: Path | None) -> list[str]:
-    """Return the tensors that have other fingerprints in a new process. One such process can vouch for all learners."""
-    if folder is not None and not is_first:
+    """Return the tensors that have other fingerprints in a new process. One such process serves the whole run."""
+    if folder is not None:  # a resumed first rank too, because the others find the file and do not wait for it
         with suppress(OSError, safetensors.SafetensorError):
             known = safetensors.torch.load((folder / FINGERPRINTS_FILE).read_bytes())
             if all(name in known and not _differ(name, own, known[name]) for name, own in ours.items()):
