@@ -4,11 +4,11 @@ import pytest
 
 import gala
 from encoder_cases import MINILM, NestedOrders, Orders
-from gala.errors import CheckpointError, SimulatorError
+from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.text import Tokenize, Tokens
-from network_cases import Bit, model_of, play, train
+from network_cases import Bit, events, model_of, play, train
 
 TOKENIZE = "gala_worker.text:Tokenize"
 
@@ -69,3 +69,22 @@ def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
         assert play(gala.load(tmp_path, env), Orders()) == 10
     with pytest.raises(CheckpointError, match="another vocabulary"):
         gala.load(model_of(tmp_path), Tokenize(Orders(), MINILM))
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.usefixtures("one_compute_thread")
+def test_a_run_resumes_only_with_its_vocabulary(tmp_path):
+    from tokenizers import Tokenizer, models
+
+    def resume(steps, *words):
+        file = str(tmp_path / f"{steps}.json")
+        Tokenizer(models.WordLevel({word: index for index, word in enumerate(words)})).save(file)
+        environment = {"id": "encoder_cases:Orders", "wrappers": [{"id": TOKENIZE, "kwargs": {"tokenizer": file}}]}
+        policy = {"network": "encoder_cases:FirstLetter", "rawObservations": True}
+        return train(tmp_path / "run", "", steps, environment=environment, policy=policy)
+
+    resume(500, "left", "right")
+    with pytest.raises(UsageError, match=r"tokeniser.* changed; undo that"):
+        resume(1000, "right", "left")
+    assert len(events(resume(1001, "left", "right"), "resumed")) == 1

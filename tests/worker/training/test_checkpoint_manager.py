@@ -76,7 +76,7 @@ def test_a_rank_with_mismatching_checkpoints_refuses_to_start_over(harness):
     assert harness.run(over_after(1))
     harness.write_plan(environment={"id": "Acrobot-v1", "simulators": 2})
     with pytest.raises(
-        UsageError, match=r"of another network.* environment, policy or trainer .*another name to start over"
+        UsageError, match=r"of another network.* environment, .*policy or trainer .*another name to start over"
     ):
         harness.run(over_after(1))
     harness.write_plan()

@@ -308,7 +308,7 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
     if schema_hash is not None and record["schema"] != schema_hash:
         raise CheckpointError(
             f"it is of another network (schema {record['schema'][:12]}, ours is {schema_hash[:12]}): "
-            "environment, policy or trainer have changed since"
+            "environment, tokeniser, policy or trainer have changed since"
         )
     return record
 

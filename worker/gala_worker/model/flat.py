@@ -44,14 +44,15 @@ class Schema:
     names: tuple[str, ...]
     shapes: tuple[tuple[int, ...], ...]
     description: ModelDescription = field(default_factory=ModelDescription, compare=False)
-    """Written to model files; not part of the hash."""
+    """Written to model files. Only its vocabularies are part of the hash."""
     frozen: frozenset[str] = field(default=frozenset(), compare=False, kw_only=True)
     """The tensors that are outside `FlatState.vector`. Those that are not among `names` are not stored either."""
 
     @cached_property
     def hash(self) -> str:
-        """SHA-256, in hex, over every name and shape."""
-        lines = (f"{name} {shape} float32" for name, shape in zip(self.names, self.shapes, strict=True))
+        """SHA-256, in hex, over every name and shape, and the vocabulary of each tokenised observation."""
+        lines = [f"{name} {shape} float32" for name, shape in zip(self.names, self.shapes, strict=True)]
+        lines += (f"vocabulary {it['vocabulary']}" for it in self.description.observations or () if "vocabulary" in it)
         return hashlib.sha256("\n".join(lines).encode()).hexdigest()
 
     def describe_mismatch(self, tensors: Mapping[str, Tensor]) -> str:

@@ -166,7 +166,7 @@ class CheckpointManager:
             reason = f"{error}; restore an intact checkpoint"
         else:
             starts_over = self._rank == self._plan.stateful_ranks[0]
-            changed = "environment, policy or trainer have changed"
+            changed = "environment, tokeniser, policy or trainer have changed"
             reason = f"the checkpoint {existing[0]} is of another network: {changed}; undo that"
         if starts_over:
             self._algorithm.on_state_lost(UsageError(f"{reason}, or train under another name to start over"))
