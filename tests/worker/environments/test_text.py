@@ -1,5 +1,7 @@
 """Text observations: `Tokenize`, and the messages that name it."""
 
+import json
+
 import pytest
 
 import gala
@@ -88,3 +90,7 @@ def test_a_run_resumes_only_with_its_vocabulary(tmp_path):
     with pytest.raises(UsageError, match=r"tokeniser.* changed; undo that"):
         resume(1000, "right", "left")
     assert len(events(resume(1001, "left", "right"), "resumed")) == 1
+    for file in tmp_path.rglob("state.json"):  # a checkpoint need not name its vocabulary
+        record = json.loads(file.read_text())
+        file.write_text(json.dumps(record | {"schema": record["schema"][:64]}))
+    assert len(events(resume(2000, "left", "right"), "resumed")) == 2

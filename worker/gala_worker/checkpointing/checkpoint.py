@@ -305,12 +305,21 @@ def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
         raise CheckpointError("its record is incomplete")
     if unknown := [name for name in map(str, features) if name not in FEATURES]:
         raise CheckpointError(f"it uses {', '.join(unknown):.200}, which this GALA does not know; upgrade it")
-    if schema_hash is not None and record["schema"] != schema_hash:
-        raise CheckpointError(
-            f"it is of another network (schema {record['schema'][:12]}, ours is {schema_hash[:12]}): "
-            "environment, tokeniser, policy or trainer have changed since"
-        )
+    if schema_hash is not None:
+        _check_schema(record["schema"], schema_hash)
     return record
+
+
+def _check_schema(stored: str, ours: str) -> None:
+    """Raise CheckpointError if two `Schema.hash` differ. As in model files, vocabularies count if both have them."""
+    (tensors, *vocabularies), (our_tensors, *our_vocabularies) = stored.split(":"), ours.split(":")
+    if tensors != our_tensors:
+        raise CheckpointError(
+            f"it is of another network (schema {stored[:12]}, ours is {ours[:12]}): "
+            "environment, policy or trainer have changed since"
+        )
+    if vocabularies and our_vocabularies and vocabularies != our_vocabularies:
+        raise CheckpointError("it was trained with another vocabulary; give Tokenize the training's tokenizer")
 
 
 def _make_checkpoint(record: dict[str, Any], tensors: dict[str, Tensor]) -> LearnerCheckpoint:

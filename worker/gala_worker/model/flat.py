@@ -50,10 +50,10 @@ class Schema:
 
     @cached_property
     def hash(self) -> str:
-        """SHA-256, in hex, over every name and shape, and the vocabulary of each tokenised observation."""
-        lines = [f"{name} {shape} float32" for name, shape in zip(self.names, self.shapes, strict=True)]
-        lines += (f"vocabulary {it['vocabulary']}" for it in self.description.observations or () if "vocabulary" in it)
-        return hashlib.sha256("\n".join(lines).encode()).hexdigest()
+        """SHA-256, in hex, over every name and shape; then `:CRC` for each distinct vocabulary of the observations."""
+        lines = (f"{name} {shape} float32" for name, shape in zip(self.names, self.shapes, strict=True))
+        vocabularies = {f":{it['vocabulary']}" for it in self.description.observations or () if "vocabulary" in it}
+        return hashlib.sha256("\n".join(lines).encode()).hexdigest() + "".join(sorted(vocabularies))
 
     def describe_mismatch(self, tensors: Mapping[str, Tensor]) -> str:
         """Describe the first mismatch between `tensors`, in any order, and this schema; return "" if there is none."""
