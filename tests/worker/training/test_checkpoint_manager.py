@@ -18,9 +18,10 @@ from gala import names
 from gala.errors import CheckpointError, RunError, UsageError
 from gala.formats import complaints, worker_status
 from gala_worker.checkpointing import best_model, checkpoint, model_file
-from gala_worker.checkpointing.state import Counters
+from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation import background
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
+from gala_worker.learner import startup
 from gala_worker.players import evaluation_seed
 from gala_worker.training import checkpoint_manager
 from waiting import eventually
@@ -81,6 +82,23 @@ def test_a_rank_with_mismatching_checkpoints_refuses_to_start_over(harness):
         harness.run(over_after(1))
     harness.write_plan()
     assert harness.run(over_after(2))
+
+
+def test_a_peers_state_replaces_a_damaged_checkpoint_but_not_one_of_another_network(harness, monkeypatch):
+    """After a change of the network, a peer that starts sooner offers its new parameters."""
+    harness.write_plan(learners=2)
+    assert harness.run(over_after(1))
+    monkeypatch.setattr(
+        startup, "_fetch_peer_state", lambda ours, **_: capture(ours.setup.flat, ours.optimizer_state, Counters())
+    )
+    harness.write_plan(learners=2, epoch=1, environment={"id": "Acrobot-v1", "simulators": 2})
+    with pytest.raises(UsageError, match="of another network"):
+        harness.run(over_after(1))
+    for file in harness.learner().rglob("state.safetensors"):
+        file.write_bytes(b"half")
+    harness.write_plan(learners=2, epoch=1)
+    assert harness.run(over_after(1))
+    assert [event["event"] for event in harness.events()].count("joined") == 1
 
 
 @pytest.mark.parametrize(

@@ -217,7 +217,7 @@ class Learner:
 
         Returns: the state of the action RNG, if this rank resumes from its own checkpoint.
         Raises:
-            UsageError: initialising would discard existing checkpoints, or the pretrained model is unusable.
+            UsageError: starting would discard existing checkpoints, or the pretrained model is unusable.
             RolloutInterrupted: a stop was requested during calibration, or while waiting for the storage.
         """
         algorithm, checkpoints, flat = self._algorithm, self._checkpoints, self._agent.flat
@@ -226,6 +226,8 @@ class Learner:
         training.callback(algorithm.close)
         storage = self._storage if checkpoints else None
         of_peer, stored = fetch_other_states(algorithm, local, storage, self.monitor.heartbeat, self._between_steps)
+        if checkpoints and local is None and of_peer is not None:
+            checkpoints.check_no_progress_is_lost(has_peer_state=True)
         found, event = None, "seeded"
         if start := restore((local, of_peer, stored), self._me.rank, flat, algorithm.optimizer_state):
             found, self._counters = start

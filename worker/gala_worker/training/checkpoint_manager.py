@@ -130,7 +130,7 @@ class CheckpointManager:
         Returns: the name of the event to log, `pretrained` or `seeded`.
         Raises: UsageError if this would discard the run's progress, or the pretrained model is unusable.
         """
-        self._check_no_progress_is_lost()
+        self.check_no_progress_is_lost(has_peer_state=False)
         policy = self._plan.spec.policy
         if policy.pretrained is not None:
             try:
@@ -148,13 +148,14 @@ class CheckpointManager:
         if (read_conventions(model) or version) < version:
             raise RunError("spec.policy.pretrained: the model was unreadable when this learner started; restarting")
 
-    def _check_no_progress_is_lost(self) -> None:
-        """Refuse to initialise if unusable checkpoints exist and no other rank can supply the parameters.
+    def check_no_progress_is_lost(self, *, has_peer_state: bool) -> None:
+        """Refuse to start if the run's progress is in unusable checkpoints. Call it if none could be loaded.
 
-        A schema mismatch affects every rank, so only the first stateful rank reports it. Damaged checkpoints are
-        harmless if other ranks have parameters, which is not the case when a run resumes and no peer sent a state.
+        A schema mismatch affects every rank, so only the first stateful rank reports it. It does so even with a peer's
+        state, since that peer has started over. Damaged checkpoints are harmless if other ranks have parameters, which
+        is not the case when a run resumes and no peer sent a state.
 
-        Raises: UsageError if initialising would start the run over.
+        Raises: UsageError if the run would start over.
         """
         existing = checkpoint.list_checkpoints(self._checkpoints)
         if not existing:
@@ -162,7 +163,7 @@ class CheckpointManager:
         try:
             checkpoint.load(existing[0])
         except CheckpointError as error:
-            starts_over = len(self._plan.stateful_ranks) == 1 or self._plan.epoch > 0
+            starts_over = not has_peer_state and (len(self._plan.stateful_ranks) == 1 or self._plan.epoch > 0)
             reason = f"{error}; restore an intact checkpoint"
         else:
             starts_over = self._rank == self._plan.stateful_ranks[0]
