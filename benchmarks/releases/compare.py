@@ -56,6 +56,7 @@ CASES: Final = {
     "custom-sharded-async": ("custom", *TWO_CORRIDORS, ASYNC),
     "lander-async-longer": ("lander", "totalSteps=400000", ASYNC),
     "lander-async-precise": ("lander", "totalSteps=150000", ASYNC, "evaluation.episodes=80"),
+    "reviews-seeded": ("reviews", "totalSteps=160", "trainer.id=seeded_reviews:SeededReviews"),
     "spirals-full": ("spirals",),
     "spirals-slow": ("spirals", "trainer.id=sharded:SlowSpirals", "totalSteps=200000"),
     **{name: (name, *ATARI, SHORT_EPISODES) for name in ("atari", "breakout", "pong", "quickstart")},
@@ -125,7 +126,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         extract(options.examples, folder / "work", "examples")
-        shutil.copy(HERE / "sharded.py", folder / "work")
+        for module in ("sharded.py", "seeded_reviews.py"):
+            shutil.copy(HERE / module, folder / "work")
         for commit in commits:
             extract(commit, folder / commit, "common", "worker", "examples")
         for seed, case, commit in itertools.product(options.seeds, options.only, commits):
