@@ -52,6 +52,7 @@ from gala.run_folder.rundir import read_last_train_record
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
+from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, ROUNDING
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels
 from gala_worker.environments import hash_order
@@ -107,7 +108,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
     files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
-    of_training = related.list_notices()
+    of_training = [*related.list_notices(), *_check_frozen_weights(models, tensors)]
     of_training += [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
@@ -137,6 +138,21 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
+
+
+def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Tensor]) -> list[Notice]:
+    """Return a notice if weights that a learner has kept frozen are not those of the average."""
+    if len({model.frozen and model.frozen.sha256 for model in models.values()}) == 1:
+        return []
+    for model in models.values():
+        for name in model.frozen.spans if model.frozen else ():
+            if (model.tensors[name] - average[name]).norm() > ROUNDING * model.tensors[name].norm():
+                message = (
+                    f"the learners had different frozen weights, such as {name}, so their average is wrong; repeat the "
+                    "run, and keep the constructor's weights and spec.policy.pretrained unchanged until it has ended"
+                )
+                return [Notice(FROZEN_TENSORS_DIFFER, message)]
+    return []
 
 
 def _add_restarts(card: dict[str, Any], files: Sequence[Path]) -> list[Notice]:

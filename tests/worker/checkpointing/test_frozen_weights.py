@@ -8,12 +8,15 @@ import torch
 from gymnasium import spaces
 
 import gala
-from gala import storage
+from gala import names, storage
 from gala.errors import CheckpointError, RunError
-from gala.spec import Policy
+from gala.plan import Address, plan
+from gala.spec import Policy, parse
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.frozen_weights import FrozenWeights
+from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, FrozenWeights
+from gala_worker.checkpointing.model_file import export_model
 from gala_worker.checkpointing.state import Counters, capture
+from gala_worker.finalize import finalize
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from network_cases import BIT, Bit, model_of, play, train
@@ -124,3 +127,51 @@ def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_pa
     )
     objects = storage.open_store(f"{s3.uri}/a").list("")
     assert sorted(key.partition("/")[0] for key, each in objects.items() if each.size > 1_900_000) == copies
+
+
+@pytest.mark.slow
+@pytest.mark.processes
+@pytest.mark.timeout(900)
+def test_a_rank_that_is_added_to_a_synchronous_run_takes_the_runs_weights(tmp_path, monkeypatch):
+    def train_until(steps, learners):
+        run = gala.train(
+            name="a",
+            algorithm="PPO",
+            environment={"id": Bit, "simulators": 4},
+            policy={"encoders": [BACKBONE]},
+            learners=learners,
+            total_steps=steps,
+            seed=1,
+            hyperparameters={"rollout_length": 8, "epochs": 1},
+            evaluation={"episodes": 1},
+            worker={"gpus": 0},
+            output=tmp_path,
+            progress=False,
+        )
+        return safetensors.torch.load_file(run.path / "final/model.safetensors")[
+            "encoders.of_observation.body.2.weight"
+        ]
+
+    first = train_until(64, learners=1)
+    monkeypatch.setenv("NO_HUB", "1")
+    assert torch.equal(train_until(256, learners=2), first)
+    assert list_large(tmp_path / "a") == ["final", "frozen"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("factor", "is_reported"), [(1 + 1e-6, False), (0.0, True)])
+def test_an_average_of_different_ones_is_reported(tmp_path, factor, is_reported):
+    spec = {"environment": {"id": "network_cases:Bit"}, "learners": 2, "totalSteps": 1, "evaluation": {"episodes": 1}}
+    spec["policy"] = {"network": BACKBONE, "critic": {}}
+    made = plan(
+        parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}),
+        uid="uid",
+        address=lambda rank: Address(gossip="unused:1", http="unused:2"),
+    )
+    (tmp_path / names.PLAN_FILE).write_text(made.to_json())
+    policy, flat = build()
+    for rank in made.ranks:
+        frozen = FrozenWeights(flat, tmp_path).store(flat.gather())
+        export_model(tmp_path / names.learner_directory(rank), flat, made, rank, Counters(), frozen=frozen)
+        policy.trunk.body[2].weight.data *= factor
+    assert (FROZEN_TENSORS_DIFFER in finalize(tmp_path).get("noticeKinds", [])) == is_reported

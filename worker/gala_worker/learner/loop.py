@@ -34,7 +34,7 @@ from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
-from gala_worker.learner.startup import fetch_other_states, load_frozen_tensors
+from gala_worker.learner.startup import copy_frozen_tensors, fetch_other_states, load_frozen_tensors
 from gala_worker.observability.monitor import Monitor
 from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
@@ -238,8 +238,11 @@ class Learner:
             event = "joined" if found is of_peer else "resumed"
         elif checkpoints is None:
             load_frozen_tensors(algorithm.setup, self._storage)
-        elif (event := checkpoints.initialize_parameters()) == "seeded":
-            self._agent.calibrate(self._between_steps)
+        else:
+            event = checkpoints.initialize_parameters()
+            copy_frozen_tensors(algorithm.setup)
+            if event == "seeded":
+                self._agent.calibrate(self._between_steps)
         steps, local_steps = self._counters.global_steps - self._counters.missed, self._counters.steps
         origin: worker_status.Origin = "checkpoint" if found is local else "peer" if found is of_peer else "storage"
         self.monitor.telemetry.start = worker_status.Start("none" if found is None else origin, steps)

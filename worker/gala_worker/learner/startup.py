@@ -68,19 +68,30 @@ def load_frozen_tensors(setup: Setup, storage: LearnerStorage | None) -> None:
     Raises: UsageError if the model is unusable; StorageError.
     """
     flat, spec = setup.flat, setup.plan.spec
+    if flat.schema.frozen and not copy_frozen_tensors(setup, storage) and spec.policy.pretrained is not None:
+        with pretrained.open_locally(spec.policy.pretrained) as path:
+            load_pretrained(path, flat, spec.policy.activation, spec=spec)
+
+
+def copy_frozen_tensors(setup: Setup, storage: LearnerStorage | None = None) -> bool:
+    """Take the frozen tensors of another rank's checkpoint, on this disk or in `storage`. Return whether there is one.
+
+    No algorithm's messages hold them, and the constructor may no longer give those that the run has trained with.
+    """
+    flat = setup.flat
     if not flat.schema.frozen:
-        return
-    hub = setup.learner_dir.with_name(names.learner_directory(setup.plan.stateful_ranks[0]))
-    state = checkpoint.load_latest(hub / names.CHECKPOINTS_DIRECTORY, flat.schema.hash, flat.tensors)
+        return False
+    others = (rank for rank in setup.plan.stateful_ranks if rank != setup.me.rank)
+    folders = (setup.learner_dir.with_name(names.learner_directory(rank)) for rank in others)
+    found = (checkpoint.load_latest(it / names.CHECKPOINTS_DIRECTORY, flat.schema.hash, flat.tensors) for it in folders)
+    state = next(filter(None, found), None)
     if state is None and storage is not None:
         with suppress(StorageError):
             state = storage.fetch_checkpoint(flat.schema.hash, above_steps=-1)
     if state is not None:
         stored = flat.tensors(state.tensors[checkpoint.VECTOR])
         flat.load(flat.tensors() | {name: each for name, each in stored.items() if name in flat.schema.frozen})
-    elif spec.policy.pretrained is not None:
-        with pretrained.open_locally(spec.policy.pretrained) as path:
-            load_pretrained(path, flat, spec.policy.activation, spec=spec)
+    return state is not None
 
 
 def _fetch_peer_state(algorithm: Algorithm, *, is_behind: bool) -> LearnerCheckpoint | None:

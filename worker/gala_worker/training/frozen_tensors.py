@@ -18,6 +18,7 @@ from torch import Tensor
 
 from gala.errors import SimulatorError
 from gala.support import atomic
+from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, ROUNDING
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
@@ -27,10 +28,6 @@ from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 
 log = logging.getLogger("gala_worker.model.frozen")  # its warnings are notices
 
-FROZEN_TENSORS_DIFFER: Final = "FrozenTensorsDiffer"
-"""The kind of the notice that the network's constructor gives other frozen tensors in each process."""
-ROUNDING: Final = 1e-4
-"""The relative difference up to which two tensors are equal. Results may depend on the number of threads."""
 FINGERPRINTS_FILE: Final = ".fingerprints"
 """In the folder of the first rank that acts: those of its second build. A cache for the learners on the same disk."""
 WAIT_SECONDS: Final = 60.0
