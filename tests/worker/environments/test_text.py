@@ -9,6 +9,7 @@ from encoder_cases import MINILM, NestedOrders, Orders
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
+from gala_worker.environments.spaces.tokens import VOCABULARY
 from gala_worker.text import Tokenize, Tokens
 from network_cases import Bit, events, model_of, play, train
 
@@ -57,6 +58,30 @@ def test_the_ids_are_those_of_transformers():
         assert {key: ids.tolist() for key, ids in ours.encode(text).items()} == dict(expected)
 
 
+def test_tokenisers_have_the_same_checksum_if_they_give_the_same_ids(tmp_path):
+    from tokenizers import Tokenizer, models, normalizers, pre_tokenizers
+
+    def checksum(length=32, **parts):
+        tokenizer = Tokenizer(models.WordLevel({"left": 0, "Left": 1, "right": 2}))
+        for name, part in parts.items():
+            setattr(tokenizer, name, part)
+        tokenizer.save(file := str(tmp_path / f"{len([*tmp_path.iterdir()])}.json"))
+        return getattr(Tokens(file, length)["input_ids"], VOCABULARY)
+
+    lower, split = normalizers.Lowercase(), pre_tokenizers.Whitespace()
+    assert len({checksum(), checksum(normalizer=lower), checksum(pre_tokenizer=split)}) == 3
+    assert checksum(normalizer=lower) == checksum(normalizer=normalizers.Sequence([lower]))
+    assert checksum(pre_tokenizer=split) == checksum(1, pre_tokenizer=split)
+
+
+@pytest.mark.slow
+def test_a_tokeniser_that_transformers_has_saved_again_is_the_same(tmp_path):
+    from transformers import AutoTokenizer
+
+    AutoTokenizer.from_pretrained(MINILM).save_pretrained(tmp_path)
+    assert len({getattr(Tokens(name)["input_ids"], VOCABULARY) for name in (MINILM, str(tmp_path))}) == 1
+
+
 @pytest.mark.learning
 @pytest.mark.usefixtures("one_compute_thread")
 def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
@@ -69,7 +94,7 @@ def test_a_text_is_learned_and_predict_takes_strings(tmp_path):
         model.predict(["left", None])
     for env in (Orders(), Tokenize(Orders())):
         assert play(gala.load(tmp_path, env), Orders()) == 10
-    with pytest.raises(CheckpointError, match="another vocabulary"):
+    with pytest.raises(CheckpointError, match="another tokeniser"):
         gala.load(model_of(tmp_path), Tokenize(Orders(), MINILM))
 
 

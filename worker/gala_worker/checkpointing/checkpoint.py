@@ -319,7 +319,7 @@ def _check_schema(stored: str, ours: str) -> None:
             "environment, policy or trainer have changed since"
         )
     if vocabularies and our_vocabularies and vocabularies != our_vocabularies:
-        raise CheckpointError("it was trained with another vocabulary; give Tokenize the training's tokenizer")
+        raise CheckpointError("it was trained with another tokeniser; give Tokenize the training's tokenizer")
 
 
 def _make_checkpoint(record: dict[str, Any], tensors: dict[str, Tensor]) -> LearnerCheckpoint:

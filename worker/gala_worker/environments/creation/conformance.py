@@ -183,9 +183,8 @@ def report_text_entries(environment_id: str, checker: ObservationChecker) -> Non
     """Log the entries of the observations that the policy does not see."""
     if checker.text_entries:
         entries = ", ".join(checker.text_entries)
-        log.warning(
-            "%s: the policy does not see the text in %s; if it should, %s", environment_id, entries, TOKENIZE_REMEDY
-        )
+        remedy = f"{TOKENIZE_REMEDY}, with no `keys` that leave it out"
+        log.warning("%s: the policy does not see the text in %s; if it should, %s", environment_id, entries, remedy)
 
 
 def conform_last(checker: ObservationChecker, observation: Any, previous: Any, terminated: bool) -> Any:

@@ -2,7 +2,7 @@
 
 A layout lists the entries in the order that they had in training. Each has its `key`, the kind of its `space`, its
 `shape`, and as `bounds` the CRC-32 of its lower and upper bounds as little-endian float32, which an image has many of.
-A tokeniser's ids also have the CRC-32 of its `vocabulary`.
+A tokeniser's ids also have a checksum of its `vocabulary` and its way of splitting text.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def check_vocabularies(path: object, trained: Layout | None, given: Layout | Non
     for each in given or ():
         if "vocabulary" in each and there.get(each["key"], each["vocabulary"]) != each["vocabulary"]:
             raise CheckpointError(
-                f"{path} was trained with another vocabulary for {each['key']}; give Tokenize the training's tokenizer"
+                f"{path} was trained with another tokeniser for {each['key']}; give Tokenize the training's tokenizer"
             )
 
 

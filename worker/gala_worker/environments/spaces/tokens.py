@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import zlib
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,8 +19,9 @@ log = logging.getLogger(__name__)
 
 MAX_LENGTH: Final = 65_536
 VOCABULARY: Final = "vocabulary_crc"
-"""The attribute of the ids' Box that identifies the tokeniser's vocabulary."""
+"""The attribute of the ids' Box that identifies the tokeniser; see `_hash_vocabulary`."""
 _FILE: Final = "tokenizer.json"
+_SAMPLED_WORDS: Final = 64
 _reported_lengths: set[int] = set()
 
 
@@ -40,10 +42,10 @@ class Tokens(spaces.Dict):
         if tokenizer is not None and Path(tokenizer).exists():  # another process may have another working directory
             tokenizer = str(Path(tokenizer).absolute())
         self.tokenizer, self.length = tokenizer, length
-        size = 256 if tokenizer is None else _load_tokenizer(tokenizer, length).get_vocab_size()
-        highest = {"input_ids": size - 1, "attention_mask": 1}
+        loaded, checksum = (None, 0) if tokenizer is None else _load_tokenizer(tokenizer, length)
+        highest = {"input_ids": 255 if loaded is None else loaded.get_vocab_size() - 1, "attention_mask": 1}
         super().__init__([(key, spaces.Box(0, high, (length,), np.int64)) for key, high in highest.items()])
-        vars(self["input_ids"])[VOCABULARY] = 0 if tokenizer is None else _hash_vocabulary(tokenizer, length)
+        vars(self["input_ids"])[VOCABULARY] = checksum
 
     def encode(self, text: str) -> dict[str, npt.NDArray[np.int64]]:
         """Return the element of this space for a text. Raises: SimulatorError if it is no string."""
@@ -54,7 +56,7 @@ class Tokens(spaces.Dict):
             ids, is_cut = [*content[: self.length].ljust(self.length, b"\0")], len(content) > self.length
             mask = np.arange(self.length) < len(content)
         else:
-            found = _load_tokenizer(self.tokenizer, self.length).encode(content.decode())
+            found = _load_tokenizer(self.tokenizer, self.length)[0].encode(content.decode())
             ids, mask, is_cut = found.ids, found.attention_mask, bool(found.overflowing)
         if is_cut and self.length not in _reported_lengths:
             _reported_lengths.add(self.length)
@@ -63,8 +65,8 @@ class Tokens(spaces.Dict):
 
 
 @functools.cache
-def _load_tokenizer(name: str, length: int) -> Any:
-    """Return a `tokenizers.Tokenizer` that cuts and pads to `length`. Unlike transformers, it imports no torch."""
+def _load_tokenizer(name: str, length: int) -> tuple[Any, int]:
+    """Return a `tokenizers.Tokenizer` that cuts and pads to `length`, and its checksum. It imports no torch."""
     try:
         import tokenizers
 
@@ -79,14 +81,27 @@ def _load_tokenizer(name: str, length: int) -> Any:
     if length <= (special := tokenizer.num_special_tokens_to_add(False)):
         raise SimulatorError(f"length must exceed the {special} special tokens of {name}, got {length}")
     pad_ids = (tokenizer.padding or {}).get("pad_id"), *map(tokenizer.token_to_id, ("[PAD]", "<pad>")), 0
+    tokenizer.no_padding()
+    tokenizer.no_truncation()
+    checksum = _hash_vocabulary(tokenizer)
     tokenizer.enable_padding(length=length, pad_id=next(each for each in pad_ids if each is not None))
     tokenizer.enable_truncation(length)
-    return tokenizer
+    return tokenizer, checksum
 
 
-@functools.cache
-def _hash_vocabulary(name: str, length: int) -> int:
-    return zlib.crc32(ascii(sorted(_load_tokenizer(name, length).get_vocab().items())).encode())
+def _hash_vocabulary(tokenizer: Any) -> int:
+    """Return the CRC-32 of the vocabulary and of the ids of some texts, which show how text is normalised and split.
+
+    The tokeniser's file would not do: libraries write equal tokenisers in different ways.
+    """
+    vocabulary = sorted(tokenizer.get_vocab().items())
+    words = [word for word, _ in vocabulary[:: len(vocabulary) // _SAMPLED_WORDS + 1]]
+    texts = [*words, *map(str.upper, words), " ".join(words), "A café,  2 doors.\n"]
+    ids = {}
+    for text in () if getattr(tokenizer.model, "dropout", None) else texts:  # with dropout the ids are random
+        with suppress(Exception):  # a vocabulary without a token for unknown words
+            ids[text] = tokenizer.encode(text).ids
+    return zlib.crc32(ascii((vocabulary, ids)).encode())
 
 
 def _find_file(name: str) -> Path:
