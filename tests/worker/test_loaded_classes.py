@@ -12,7 +12,12 @@ import numpy as np
 import pytest
 import torch
 
+from gala import names
 from gala.pickled import code_file
+from gala.spec import parse
+from gala_worker.evaluation.spaces_probe import get_spaces
+from gala_worker.inference.prediction import Predictor, TrainerPredictor
+from network_cases import Bit
 
 SCRIPT = """
 import enum, json
@@ -91,3 +96,37 @@ def test_a_local_class_is_not_kept_alive(store):
     del Local
     gc.collect()
     assert (reference(), code_file.find_object("Local").width) == (None, 3)
+
+
+NETWORK = """
+import torch
+SIGN = 1.0
+def signed(values): return SIGN * values
+class Net(torch.nn.Linear):
+    def __init__(self, space): super().__init__(1, 8)
+    def forward(self, values): return signed(super().forward(values))
+class Trainer:
+    def __init__(self, task): self.model = Net(None)
+    def update(self, progress): return 1
+    def evaluate(self): return 0
+    def act(self, observation, deterministic): return SIGN + self.model(torch.as_tensor(observation)).sum().item()
+"""
+
+
+@pytest.mark.parametrize("has_trainer", [False, True])
+def test_a_model_predicts_as_before_when_the_caller_assigns_a_global(script, store, has_trainer):
+    exec(NETWORK, vars(script))
+    store(Net=script.Net, Trainer=script.Trainer)
+    spec = {"environment": {"id": "network_cases:Bit"}}
+    trainer = {"algorithm": "GALA", "trainer": {"id": "gala.pickled:Trainer"}}
+    spec |= trainer if has_trainer else {"policy": {"network": "gala.pickled:Net"}}
+    spec = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}).spec
+    model = TrainerPredictor(spec, Bit()) if has_trainer else Predictor(spec, get_spaces(Bit()))
+    network = model.trainer.model if has_trainer else model.policy.trunk.body
+    observation = np.ones(1, np.float32)
+    before = model.predict(observation)[0]
+    script.SIGN = float("1")  # another object with the same value
+    assert (model.predict(observation)[0], type(network)) == (before, script.Net)
+    script.SIGN = -1.0
+    assert model.predict(observation)[0] == before
+    assert torch.equal((own := script.Net(None))(torch.zeros(1)), -own.bias)

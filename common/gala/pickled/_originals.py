@@ -52,6 +52,28 @@ class Originals:
         return functools.partial(inner, *copy.args, **copy.keywords)
 
 
+def watch_globals(code: object) -> Callable[[], bool]:
+    """Return a quick test of whether a global that `code` uses has been assigned another value since this call."""
+    bindings = [(function, name, function.__globals__[name]) for function, name in _Fingerprint(code).globals]
+
+    def has_changed() -> bool:
+        for index, (function, name, value) in enumerate(bindings):
+            if (now := function.__globals__.get(name)) is not value:
+                if not _are_equal(now, value):
+                    return True
+                bindings[index] = function, name, now
+        return False
+
+    return has_changed
+
+
+def _are_equal(one: object, other: object) -> bool:
+    try:
+        return _Fingerprint(one).digest == _Fingerprint(other).digest
+    except Exception:  # a global may have become anything
+        return False
+
+
 def _unwrap(target: object) -> object:
     return _unwrap(target.func) if isinstance(target, functools.partial) else target
 
@@ -69,6 +91,8 @@ class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(SimpleNamespace(write=lambda data: digest.update(pickle.PickleBuffer(data).raw())))
         self.classes: list[type] = []
         """The classes that are pickled by value."""
+        self.globals: list[tuple[FunctionType, str]] = []
+        """The functions that are pickled by value, with the name of each global that they use."""
         self.has_weights = False
         self.dump(target)
         self.digest = digest.digest()
@@ -80,6 +104,8 @@ class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is not NotImplemented and len(reduced) > 2:
             attributes, slots = reduced[2]
             slots.pop("_cloudpickle_submodules", None)
+            if isinstance(target, FunctionType):
+                self.globals += ((target, name) for name in slots["__globals__"])
             if isinstance(target, type):
                 self.classes.append(target)
                 for cached in ("__slotnames__", "__annotations__"):

@@ -14,7 +14,7 @@ import json
 import os
 import pickle
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
@@ -145,6 +145,38 @@ def find_object(name: str) -> object | None:
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
+
+
+def guard_classes(objects: Iterable[object]) -> Callable[[Iterable[object]], None] | None:
+    """Keep a loaded model's `objects` as they were trained. Return None if none is of one of the caller's own classes.
+
+    Call the result with them before each use. Once the caller has assigned another value to a global of those classes,
+    it gives the objects copies of the classes as they are now.
+    """
+    types = dict.fromkeys(map(type, objects))
+    sources = {each: modules for originals, modules in _packed.values() for each in types if originals.has_class(each)}
+    if not (classes := [*sources]):
+        return None
+    import cloudpickle
+
+    from gala.pickled._originals import watch_globals
+
+    try:
+        with _pickle_by_value({module for modules in sources.values() for module in modules}):
+            content, has_changed = cloudpickle.dumps(classes), watch_globals(classes)
+    except Exception:  # a constructor may have assigned anything to a global
+        return None
+    copies: dict[type, type] = {}
+
+    def guard(used: Iterable[object]) -> None:
+        if not copies and has_changed():
+            made = _Unpickler(io.BytesIO(content), hashlib.sha256(content).hexdigest(), None).load()
+            copies.update(zip(classes, made, strict=True))
+        for each in used if copies else ():
+            if type(each) in copies:
+                object.__setattr__(each, "__class__", copies[type(each)])
+
+    return guard
 
 
 def _find_originals(group: bytes) -> Originals | None:

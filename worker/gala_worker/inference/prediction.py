@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import operator
 import os
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
@@ -43,9 +44,13 @@ from gala_worker.model.networks.inputs import list_dict_paths
 from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
+_Guard = Callable[[Iterable[object]], None]
+
 
 class Predictor:
     """A policy on the CPU. Implements `gala.Model`."""
+
+    _guard: _Guard | None = None
 
     def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces, trained: ModelDescription | None = None) -> None:
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
@@ -69,6 +74,7 @@ class Predictor:
             conventions=conventions,
             rollout_length=spec.hyperparameters.rollout_length,
         ).eval()
+        self._guard = code_file.guard_classes(self.policy.modules())
 
     def __repr__(self) -> str:
         return f"<GALA model for {self._id}: {self.observation_space} -> {self.action_space}>"
@@ -83,6 +89,8 @@ class Predictor:
         action_masks: Any = None,
     ) -> tuple[Any, npt.NDArray[np.float32] | None]:
         """Return the action or actions, and the next recurrent state `[B, H]`. See `gala.Model.predict`."""
+        if self._guard is not None:
+            self._guard(self.policy.modules())
         if action_masks is None and self._adapter.masked and not self._adapter.has_mask_entry:
             action_masks = self._allow_all_actions()
         try:
@@ -132,18 +140,20 @@ class Predictor:
 class TrainerPredictor:
     """A custom trainer that has the method `act`, on the CPU. Implements `gala.Model`."""
 
+    _guard: _Guard | None = None
+
     def __init__(self, spec: RunSpec, env: Any) -> None:
         """Construct the trainer. Raises: GalaError if that fails, or it cannot act."""
         assert spec.trainer is not None
         self._id = spec.trainer.id
         task = Task(rank=0, device=CPU, environment=spec.environment)
         self.trainer, self.flat = make_trainer(spec, task)
-        if not callable(act := getattr(self.trainer, "act", None)):
+        if not callable(getattr(self.trainer, "act", None)):
             raise UsageError(
                 f"gala.load: the custom trainer {self._id} cannot act; give it a method "
                 f"act(observation, deterministic), or read its {names.MODEL_FILE} with safetensors.torch.load_file"
             )
-        self._act = act
+        self._guard = code_file.guard_classes((self.trainer, *self.trainer.model.modules()))
         self.trainer.model.eval()
         with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
             self.observation_space, self.action_space, _ = _get_spaces(instance)
@@ -168,8 +178,11 @@ class TrainerPredictor:
         elif (num := self._count(observation)) is not None:
             batch = [*batching.iterate(batching.batch_space(self.observation_space, num), observation)]
         else:
+            trainer: Any = self.trainer
+            if self._guard is not None:
+                self._guard(itertools.chain([trainer], trainer.model.modules()))
             with torch.no_grad():
-                return self._act(observation, deterministic), None
+                return trainer.act(observation, deterministic), None
         actions = [self.predict(each, None, deterministic)[0] for each in batch]
         out: Any = batching.create_empty_array(self.action_space, len(actions))
         return batching.concatenate(self.action_space, actions, out), None
