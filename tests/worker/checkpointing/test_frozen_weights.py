@@ -84,6 +84,15 @@ def test_a_learners_model_keeps_the_weights_that_its_constructor_does_not_give(t
 
 
 @pytest.mark.slow
+def test_a_learners_model_without_its_run_starts_a_run_with_another_seed(tmp_path):
+    first = train(tmp_path / "first", "Bit", 128, policy={"network": BACKBONE}, seed=1)
+    alone = shutil.copy(model_of(first), tmp_path)
+    second = train(tmp_path / "second", "Bit", 128, policy={"network": BACKBONE, "pretrained": alone}, seed=7)
+    one, other = (gala.load(run, Bit()).policy.trunk.body[2].weight for run in (first, second))
+    assert torch.equal(one, other)
+
+
+@pytest.mark.slow
 @pytest.mark.processes
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("is_declared", [True, False])

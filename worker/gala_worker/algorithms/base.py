@@ -61,6 +61,8 @@ class Setup:
     """Restores all of a neighbour's `make_state()` except the parameters, during training."""
     on_superseded: Callable[[str], object] = lambda evidence: None
     """Ends the process because a newer one of its rank exists. Called on any thread."""
+    build_tensors: Callable[[int], Mapping[str, Tensor]] = lambda seed: {}
+    """Returns the tensors of a new policy with that seed."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -18,7 +18,7 @@ import hashlib
 import json
 import math
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -307,11 +307,19 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
     )
 
 
-def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spec: RunSpec | None = None) -> None:
+def load_pretrained(
+    path: str,
+    flat: FlatState,
+    activation: str = "tanh",
+    *,
+    spec: RunSpec | None = None,
+    build: Callable[[int], Mapping[str, Tensor]] = lambda seed: {},
+) -> None:
     """Load the parameters and observation statistics of a trained model, or a user's own weights, into `flat`.
 
     Args:
         spec: the new run's spec, with which the action bounds of a gala-model/1 are checked too.
+        build: returns a new policy's tensors for a seed. The model's seed may give frozen weights that it leaves out.
 
     Raises:
         UsageError: the model is unreadable or belongs to a different network, or has other action bounds.
@@ -327,7 +335,11 @@ def load_pretrained(path: str, flat: FlatState, activation: str = "tanh", *, spe
             # `activation` is a plain string in this released signature; `Policy` validates it.
             _load_own_weights(path, flat, Policy(activation=activation) if spec is None else spec.policy)  # type: ignore[arg-type]
             return
-        model = load_model(Path(path), flat.schema, flat.tensors)
+        try:
+            model = load_model(Path(path), flat.schema, flat.tensors)
+        except CheckpointError:
+            seed = safe_json.count(read_model(Path(path)).spec, "seed") or 0
+            model = load_model(Path(path), flat.schema, lambda: build(seed))
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:
             raise CheckpointError(f"{path} is of another network: activation is {other} there and {activation} here")

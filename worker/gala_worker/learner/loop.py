@@ -131,6 +131,7 @@ class Learner:
                 on_superseded=partial(exit_superseded, config.rank),
                 traits=agent.traits,
                 tls=tls,
+                build_tensors=agent.build_tensors if isinstance(agent, Agent) else lambda seed: {},
             )
         )
         monitor = self.monitor = Monitor(

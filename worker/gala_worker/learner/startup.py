@@ -70,7 +70,7 @@ def load_frozen_tensors(setup: Setup, storage: LearnerStorage | None) -> None:
     flat, spec = setup.flat, setup.plan.spec
     if flat.schema.frozen and not copy_frozen_tensors(setup, storage) and spec.policy.pretrained is not None:
         with pretrained.open_locally(spec.policy.pretrained) as path:
-            load_pretrained(path, flat, spec.policy.activation, spec=spec)
+            load_pretrained(path, flat, spec.policy.activation, spec=spec, build=setup.build_tensors)
 
 
 def copy_frozen_tensors(setup: Setup, storage: LearnerStorage | None = None) -> bool:

@@ -37,6 +37,7 @@ from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.model import ActorCritic
+from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
@@ -199,6 +200,10 @@ class Agent:
 
     def _measure_gpu_memory(self) -> int:
         return torch.cuda.memory_allocated(self._device) if self._device.type == "cuda" else 0
+
+    def build_tensors(self, seed: int) -> dict[str, Tensor]:
+        """Build the policy again with another seed, and return its tensors by name."""
+        return read_tensors(self._fresh.blueprint._replace(seed=seed).build())
 
     def make_algorithm(self, setup: Setup) -> Algorithm:
         """Create this rank's part of the run's algorithm."""

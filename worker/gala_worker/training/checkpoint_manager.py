@@ -136,7 +136,8 @@ class CheckpointManager:
             try:
                 with pretrained.open_locally(policy.pretrained) as path:
                     self._check_conventions(Path(path))
-                    load_pretrained(path, self._flat, policy.activation, spec=self._plan.spec)
+                    build = self._algorithm.setup.build_tensors
+                    load_pretrained(path, self._flat, policy.activation, spec=self._plan.spec, build=build)
                 return "pretrained"
             except UsageError as error:
                 self._algorithm.on_state_lost(error)
