@@ -1,5 +1,6 @@
 """The classes of a model that is loaded in the process that has trained it."""
 
+import copy
 import gc
 import io
 import sys
@@ -8,6 +9,7 @@ import weakref
 from functools import partial
 from types import ModuleType
 
+import gymnasium
 import numpy as np
 import pytest
 import torch
@@ -17,7 +19,6 @@ from gala.pickled import code_file
 from gala.spec import parse
 from gala_worker.evaluation.spaces_probe import get_spaces
 from gala_worker.inference.prediction import Predictor, TrainerPredictor
-from network_cases import Bit
 
 SCRIPT = """
 import enum, json
@@ -100,33 +101,58 @@ def test_a_local_class_is_not_kept_alive(store):
 
 NETWORK = """
 import torch
-SIGN = 1.0
+SIGN, CALLS = 1.0, 0
 def signed(values): return SIGN * values
 class Net(torch.nn.Linear):
-    def __init__(self, space): super().__init__(1, 8)
-    def forward(self, values): return signed(super().forward(values))
+    def __init__(self, space):
+        super().__init__(3, 8)
+        self.kind, self.function = Kind.A, signed
+        self.register_forward_hook(lambda module, inputs, output: output + SIGN)
+    def forward(self, values): return self.function(super().forward(values)) * (2 if self.kind is Kind.A else 3)
 class Trainer:
     def __init__(self, task): self.model = Net(None)
     def update(self, progress): return 1
     def evaluate(self): return 0
-    def act(self, observation, deterministic): return SIGN + self.model(torch.as_tensor(observation)).sum().item()
+    def act(self, observation, deterministic): return self.model(torch.as_tensor(observation)).sum().item()
+class Counter(Trainer):
+    def act(self, observation, deterministic):
+        global CALLS
+        return (CALLS := CALLS + 1)
 """
+OBSERVATION = np.ones(3, np.float32)
 
 
-@pytest.mark.parametrize("has_trainer", [False, True])
-def test_a_model_predicts_as_before_when_the_caller_assigns_a_global(script, store, has_trainer):
+@pytest.fixture
+def build(script, store):
+    def build(name):
+        store(**{name: getattr(script, name)})
+        named, env = f"gala.pickled:{name}", gymnasium.make("Pendulum-v1")
+        spec = {"policy": {"network": named}} if name == "Net" else {"algorithm": "GALA", "trainer": {"id": named}}
+        spec["environment"] = {"id": "Pendulum-v1"}
+        spec = parse(
+            {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}
+        ).spec
+        return Predictor(spec, get_spaces(env)) if name == "Net" else TrainerPredictor(spec, env)
+
     exec(NETWORK, vars(script))
-    store(Net=script.Net, Trainer=script.Trainer)
-    spec = {"environment": {"id": "network_cases:Bit"}}
-    trainer = {"algorithm": "GALA", "trainer": {"id": "gala.pickled:Trainer"}}
-    spec |= trainer if has_trainer else {"policy": {"network": "gala.pickled:Net"}}
-    spec = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}).spec
-    model = TrainerPredictor(spec, Bit()) if has_trainer else Predictor(spec, get_spaces(Bit()))
-    network = model.trainer.model if has_trainer else model.policy.trunk.body
-    observation = np.ones(1, np.float32)
-    before = model.predict(observation)[0]
-    script.SIGN = float("1")  # another object with the same value
-    assert (model.predict(observation)[0], type(network)) == (before, script.Net)
-    script.SIGN = -1.0
-    assert model.predict(observation)[0] == before
-    assert torch.equal((own := script.Net(None))(torch.zeros(1)), -own.bias)
+    return build
+
+
+@pytest.mark.parametrize("name", ["Net", "Trainer"])
+def test_a_model_predicts_as_before_when_the_caller_assigns_a_global(script, build, name):
+    model = build(name)
+    network = model.policy.trunk.body if name == "Net" else model.trainer.model
+    network.bias.data += 1  # weights are loaded after the build
+    before, twin = model.predict(OBSERVATION)[0], copy.deepcopy(model)
+    script.SIGN = 0.0
+    assert model.predict(OBSERVATION)[0] == twin.predict(OBSERVATION)[0] == before
+    assert (type(network), network(torch.ones(3)).any()) == (script.Net, False)
+    network.bias.data += 1
+    assert model.predict(OBSERVATION)[0] != twin.predict(OBSERVATION)[0] == before
+
+
+def test_a_model_may_assign_a_global_itself_and_the_caller_an_equal_value(script, build):
+    model = build("Counter")
+    assert [model.predict(OBSERVATION)[0] for _ in range(3)] == [1, 2, 3]
+    script.SIGN = float("1")
+    assert model.predict(OBSERVATION)[0] == script.CALLS == 4

@@ -25,14 +25,14 @@ class Originals:
         targets = {name: _unwrap(each) for name, each in group.items()}
         functions = {name: each for name, each in targets.items() if isinstance(each, FunctionType)}
         self._functions = {name: _refer(each) for name, each in functions.items()}
-        code = [*_Fingerprint(dict(group)).classes, *functions.values()]
-        self._digests = [(_refer(each), _Fingerprint(each).digest) for each in code]
+        code = [*Fingerprint(dict(group)).classes, *functions.values()]
+        self._digests = [(_refer(each), Fingerprint(each).digest) for each in code]
 
     def are_usable(self) -> bool:
         """Return whether those that still exist are unchanged, and hold no weights, which loading would overwrite."""
         try:
             found = [
-                (_Fingerprint(reference()), digest) for reference, digest in self._digests if reference() is not None
+                (Fingerprint(reference()), digest) for reference, digest in self._digests if reference() is not None
             ]
         except Exception:  # a global may have become anything
             return False
@@ -52,28 +52,6 @@ class Originals:
         return functools.partial(inner, *copy.args, **copy.keywords)
 
 
-def watch_globals(code: object) -> Callable[[], bool]:
-    """Return a quick test of whether a global that `code` uses has been assigned another value since this call."""
-    bindings = [(function, name, function.__globals__[name]) for function, name in _Fingerprint(code).globals]
-
-    def has_changed() -> bool:
-        for index, (function, name, value) in enumerate(bindings):
-            if (now := function.__globals__.get(name)) is not value:
-                if not _are_equal(now, value):
-                    return True
-                bindings[index] = function, name, now
-        return False
-
-    return has_changed
-
-
-def _are_equal(one: object, other: object) -> bool:
-    try:
-        return _Fingerprint(one).digest == _Fingerprint(other).digest
-    except Exception:  # a global may have become anything
-        return False
-
-
 def _unwrap(target: object) -> object:
     return _unwrap(target.func) if isinstance(target, functools.partial) else target
 
@@ -83,7 +61,7 @@ def _refer(code: Any) -> Callable[[], object]:
     return weakref.ref(code) if "<locals>" in code.__qualname__ else lambda: code
 
 
-class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
+class Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
     """The digest of an object's pickle, without the parts that Python changes when the object is merely used."""
 
     def __init__(self, target: object) -> None:
@@ -91,8 +69,6 @@ class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
         super().__init__(SimpleNamespace(write=lambda data: digest.update(pickle.PickleBuffer(data).raw())))
         self.classes: list[type] = []
         """The classes that are pickled by value."""
-        self.globals: list[tuple[FunctionType, str]] = []
-        """The functions that are pickled by value, with the name of each global that they use."""
         self.has_weights = False
         self.dump(target)
         self.digest = digest.digest()
@@ -104,8 +80,6 @@ class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is not NotImplemented and len(reduced) > 2:
             attributes, slots = reduced[2]
             slots.pop("_cloudpickle_submodules", None)
-            if isinstance(target, FunctionType):
-                self.globals += ((target, name) for name in slots["__globals__"])
             if isinstance(target, type):
                 self.classes.append(target)
                 for cached in ("__slotnames__", "__annotations__"):

@@ -14,7 +14,7 @@ import json
 import os
 import pickle
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
@@ -50,15 +50,21 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
     from gala.pickled._originals import Originals
 
     pickled = []
-    with _pickle_by_value(by_value):
+    with pickle_by_value(by_value):
         for group in filter(None, groups):
             pickled.append((list(group), content := cloudpickle.dumps(dict(group))))
             _packed[hashlib.sha256(content).digest()] = Originals(group), by_value
     return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
 
 
+def list_packed_modules() -> set[ModuleType]:
+    """Return the modules that this process has given to `pack` as `by_value`."""
+    return {module for _, by_value in _packed.values() for module in by_value}
+
+
 @contextlib.contextmanager
-def _pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
+def pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
+    """Make cloudpickle store the code of these modules, inside the context."""
     import cloudpickle
 
     added = [
@@ -147,54 +153,22 @@ def find_object(name: str) -> object | None:
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
-def guard_classes(objects: Iterable[object]) -> Callable[[Iterable[object]], None] | None:
-    """Keep a loaded model's `objects` as they were trained. Return None if none is of one of the caller's own classes.
-
-    Call the result with them before each use. Once the caller has assigned another value to a global of those classes,
-    it gives the objects copies of the classes as they are now.
-    """
-    types = dict.fromkeys(map(type, objects))
-    sources = {each: modules for originals, modules in _packed.values() for each in types if originals.has_class(each)}
-    if not (classes := [*sources]):
-        return None
-    import cloudpickle
-
-    from gala.pickled._originals import watch_globals
-
-    try:
-        with _pickle_by_value({module for modules in sources.values() for module in modules}):
-            content, has_changed = cloudpickle.dumps(classes), watch_globals(classes)
-    except Exception:  # a constructor may have assigned anything to a global
-        return None
-    copies: dict[type, type] = {}
-
-    def guard(used: Iterable[object]) -> None:
-        if not copies and has_changed():
-            made = _Unpickler(io.BytesIO(content), hashlib.sha256(content).hexdigest(), None).load()
-            copies.update(zip(classes, made, strict=True))
-        for each in used if copies else ():
-            if type(each) in copies:
-                object.__setattr__(each, "__class__", copies[type(each)])
-
-    return guard
-
-
 def _find_originals(group: bytes) -> Originals | None:
     if not _packed or (found := _packed.get(hashlib.sha256(group).digest())) is None:
         return None
     originals, by_value = found
-    with _pickle_by_value(by_value):
+    with pickle_by_value(by_value):
         return originals if originals.are_usable() else None
 
 
 @functools.lru_cache(maxsize=4)
 def _unpickle(group: bytes, digest: str, originals: Originals | None) -> dict[str, object]:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest, originals).load()
+    objects: dict[str, object] = Unpickler(io.BytesIO(group), digest, originals).load()
     return {name: originals.replace_function(name, each) if originals else each for name, each in objects.items()}
 
 
-class _Unpickler(pickle.Unpickler):
+class Unpickler(pickle.Unpickler):
     """Leaves the classes that a file was made from as they are.
 
     cloudpickle gives a class an id. In the process that pickled it, it finds the original by that id, and replaces its
