@@ -61,15 +61,16 @@ def test_the_ids_are_those_of_transformers():
 def test_tokenisers_have_the_same_checksum_if_they_give_the_same_ids(tmp_path):
     from tokenizers import Tokenizer, models, normalizers, pre_tokenizers
 
-    def checksum(length=32, **parts):
+    def checksum(length=32, pad_id=0, **parts):
         tokenizer = Tokenizer(models.WordLevel({"left": 0, "Left": 1, "right": 2}))
+        tokenizer.enable_padding(pad_id=pad_id)
         for name, part in parts.items():
             setattr(tokenizer, name, part)
         tokenizer.save(file := str(tmp_path / f"{len([*tmp_path.iterdir()])}.json"))
         return getattr(Tokens(file, length)["input_ids"], VOCABULARY)
 
     lower, split = normalizers.Lowercase(), pre_tokenizers.Whitespace()
-    assert len({checksum(), checksum(normalizer=lower), checksum(pre_tokenizer=split)}) == 3
+    assert len({checksum(), checksum(normalizer=lower), checksum(pre_tokenizer=split), checksum(pad_id=2)}) == 4
     assert checksum(normalizer=lower) == checksum(normalizer=normalizers.Sequence([lower]))
     assert checksum(pre_tokenizer=split) == checksum(1, pre_tokenizer=split)
 

@@ -81,27 +81,28 @@ def _load_tokenizer(name: str, length: int) -> tuple[Any, int]:
     if length <= (special := tokenizer.num_special_tokens_to_add(False)):
         raise SimulatorError(f"length must exceed the {special} special tokens of {name}, got {length}")
     pad_ids = (tokenizer.padding or {}).get("pad_id"), *map(tokenizer.token_to_id, ("[PAD]", "<pad>")), 0
+    pad_id = next(each for each in pad_ids if each is not None)
     tokenizer.no_padding()
     tokenizer.no_truncation()
-    checksum = _hash_vocabulary(tokenizer)
-    tokenizer.enable_padding(length=length, pad_id=next(each for each in pad_ids if each is not None))
+    checksum = _hash_vocabulary(tokenizer, pad_id)
+    tokenizer.enable_padding(length=length, pad_id=pad_id)
     tokenizer.enable_truncation(length)
     return tokenizer, checksum
 
 
-def _hash_vocabulary(tokenizer: Any) -> int:
+def _hash_vocabulary(tokenizer: Any, pad_id: int) -> int:
     """Return the CRC-32 of the vocabulary and of the ids of some texts, which show how text is normalised and split.
 
     The tokeniser's file would not do: libraries write equal tokenisers in different ways.
     """
     vocabulary = sorted(tokenizer.get_vocab().items())
     words = [word for word, _ in vocabulary[:: len(vocabulary) // _SAMPLED_WORDS + 1]]
-    texts = [*words, *map(str.upper, words), " ".join(words), "A café,  2 doors.\n"]
+    texts = [*words, *map(str.upper, words), " ".join(words), "A café,  2 doors 你好.\n"]
     ids = {}
     for text in () if getattr(tokenizer.model, "dropout", None) else texts:  # with dropout the ids are random
         with suppress(Exception):  # a vocabulary without a token for unknown words
             ids[text] = tokenizer.encode(text).ids
-    return zlib.crc32(ascii((vocabulary, ids)).encode())
+    return zlib.crc32(ascii((vocabulary, pad_id, ids)).encode())
 
 
 def _find_file(name: str) -> Path:
