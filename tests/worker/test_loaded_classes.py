@@ -151,6 +151,16 @@ def test_a_model_predicts_as_before_when_the_caller_assigns_a_global(script, bui
     assert model.predict(OBSERVATION)[0] != twin.predict(OBSERVATION)[0] == before
 
 
+def test_a_model_that_cannot_be_pickled_keeps_its_globals_and_the_callers_edits(script, build):
+    script.threading = threading
+    exec("class Net(Net):\n def __init__(s, x): super().__init__(x); s.lock = threading.Lock()", vars(script))
+    model = build("Trainer")
+    model.trainer.model.bias = torch.nn.Parameter(torch.full((8,), 5.0))
+    before = model.predict(OBSERVATION)[0]
+    del script.SIGN
+    assert (model.predict(OBSERVATION)[0], hasattr(script, "SIGN")) == (before, False)
+
+
 def test_a_model_may_assign_a_global_itself_and_the_caller_an_equal_value(script, build):
     model = build("Counter")
     assert [model.predict(OBSERVATION)[0] for _ in range(3)] == [1, 2, 3]

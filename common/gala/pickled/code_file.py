@@ -13,6 +13,7 @@ import io
 import json
 import os
 import pickle
+import re
 import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,7 +25,7 @@ from gala.errors import SimulatorError, describe_exception
 from gala.support.safe_json import at
 
 if TYPE_CHECKING:
-    from gala.pickled._originals import Originals
+    from gala.pickled._originals import Originals, PinnedGlobals
 
 FILE: Final = "code.pkl"
 MODULE: Final = "gala.pickled"
@@ -50,21 +51,15 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
     from gala.pickled._originals import Originals
 
     pickled = []
-    with pickle_by_value(by_value):
+    with _pickle_by_value(by_value):
         for group in filter(None, groups):
             pickled.append((list(group), content := cloudpickle.dumps(dict(group))))
             _packed[hashlib.sha256(content).digest()] = Originals(group), by_value
     return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
 
 
-def list_packed_modules() -> set[ModuleType]:
-    """Return the modules that this process has given to `pack` as `by_value`."""
-    return {module for _, by_value in _packed.values() for module in by_value}
-
-
 @contextlib.contextmanager
-def pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
-    """Make cloudpickle store the code of these modules, inside the context."""
+def _pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
     import cloudpickle
 
     added = [
@@ -153,22 +148,34 @@ def find_object(name: str) -> object | None:
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
+def pin_globals(section: Mapping[str, Any]) -> PinnedGlobals | None:
+    """Pin the globals of the objects that a section of a spec names. Return None if none can be the caller's own."""
+    if not (_packed and (named := re.findall(f'"{MODULE}:([^"]+)"', json.dumps(section, ensure_ascii=False)))):
+        return None
+    from gala.pickled._originals import PinnedGlobals
+
+    modules = {each for _, by_value in _packed.values() for each in by_value if sys.modules.get(each.__name__) is each}
+    with contextlib.suppress(Exception), _pickle_by_value(modules):  # a constructor may assign anything to a global
+        return PinnedGlobals([*map(find_object, named)])
+    return None
+
+
 def _find_originals(group: bytes) -> Originals | None:
     if not _packed or (found := _packed.get(hashlib.sha256(group).digest())) is None:
         return None
     originals, by_value = found
-    with pickle_by_value(by_value):
+    with _pickle_by_value(by_value):
         return originals if originals.are_usable() else None
 
 
 @functools.lru_cache(maxsize=4)
 def _unpickle(group: bytes, digest: str, originals: Originals | None) -> dict[str, object]:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    objects: dict[str, object] = Unpickler(io.BytesIO(group), digest, originals).load()
+    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest, originals).load()
     return {name: originals.replace_function(name, each) if originals else each for name, each in objects.items()}
 
 
-class Unpickler(pickle.Unpickler):
+class _Unpickler(pickle.Unpickler):
     """Leaves the classes that a file was made from as they are.
 
     cloudpickle gives a class an id. In the process that pickled it, it finds the original by that id, and replaces its

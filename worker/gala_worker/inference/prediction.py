@@ -7,17 +7,16 @@ import functools
 import operator
 import os
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import gymnasium
 import numpy as np
 import numpy.typing as npt
 import torch
 from gymnasium.vector import utils as batching
-from pydantic import BaseModel
 from torch import Tensor
 
 from gala import code, names
@@ -25,7 +24,7 @@ from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import UNWRAPPED
 from gala.pickled import code_file
-from gala.pickled._snapshot import Snapshot
+from gala.pickled._originals import PinnedGlobals
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import safe_json
@@ -39,19 +38,17 @@ from gala_worker.environments.spaces.observations import is_text, remove_keys, w
 from gala_worker.environments.spaces.tensors import select_action
 from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
-from gala_worker.model import ActorCritic, actor, make_policy
+from gala_worker.model import actor, make_policy
 from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.networks.inputs import list_dict_paths
 from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
-_Model = TypeVar("_Model")
-
 
 class Predictor:
     """A policy on the CPU. Implements `gala.Model`."""
 
-    _snapshot: Snapshot[ActorCritic] | None = None
+    _globals: PinnedGlobals | None = None
 
     def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces, trained: ModelDescription | None = None) -> None:
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
@@ -75,7 +72,7 @@ class Predictor:
             conventions=conventions,
             rollout_length=spec.hyperparameters.rollout_length,
         ).eval()
-        self._snapshot = _take_snapshot(self.policy, spec.policy)
+        self._globals = code_file.pin_globals(spec.policy.model_dump(mode="json"))
 
     def __repr__(self) -> str:
         return f"<GALA model for {self._id}: {self.observation_space} -> {self.action_space}>"
@@ -97,8 +94,8 @@ class Predictor:
             previous, starts = self._convert_state(state, episode_start, len(rows))
         except (ValueError, TypeError) as error:
             raise PredictionInputError(f"predict: {error}{self._explain(observation)}") from error
-        with torch.no_grad(), _use(self._snapshot, self.policy) as policy:
-            output = policy(policy.encode(rows), previous, starts)
+        with torch.no_grad(), self._globals.apply() if self._globals else contextlib.nullcontext():
+            output = self.policy(self.policy.encode(rows), previous, starts)
             if output.parameters.isnan().any():
                 raise PredictionInputError("predict: the policy's output is NaN; check the observation for NaN and inf")
             distribution = self.policy.actions
@@ -139,7 +136,7 @@ class Predictor:
 class TrainerPredictor:
     """A custom trainer that has the method `act`, on the CPU. Implements `gala.Model`."""
 
-    _snapshot: Snapshot[Callable[..., Any]] | None = None
+    _globals: PinnedGlobals | None = None
 
     def __init__(self, spec: RunSpec, env: Any) -> None:
         """Construct the trainer. Raises: GalaError if that fails, or it cannot act."""
@@ -154,7 +151,7 @@ class TrainerPredictor:
             )
         self._act = act
         self.trainer.model.eval()
-        self._snapshot = _take_snapshot(act, spec.trainer)
+        self._globals = code_file.pin_globals(spec.trainer.model_dump(mode="json"))
         with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
             self.observation_space, self.action_space, _ = _get_spaces(instance)
 
@@ -178,8 +175,8 @@ class TrainerPredictor:
         elif (num := self._count(observation)) is not None:
             batch = [*batching.iterate(batching.batch_space(self.observation_space, num), observation)]
         else:
-            with torch.no_grad(), _use(self._snapshot, self._act) as act:
-                return act(observation, deterministic), None
+            with torch.no_grad(), self._globals.apply() if self._globals else contextlib.nullcontext():
+                return self._act(observation, deterministic), None
         actions = [self.predict(each, None, deterministic)[0] for each in batch]
         out: Any = batching.create_empty_array(self.action_space, len(actions))
         return batching.concatenate(self.action_space, actions, out), None
@@ -202,16 +199,6 @@ class TrainerPredictor:
         if len(sizes) > 1 or 0 in sizes:
             raise PredictionInputError("predict: the entries of a batch must have the same length of at least 1")
         return sizes.pop() if sizes else None
-
-
-def _take_snapshot(model: _Model, section: BaseModel) -> Snapshot[_Model] | None:
-    """Return a snapshot if this section of the spec names a script's code, which may then be the caller's own."""
-    shared = Tensor, np.ndarray, gymnasium.Env, gymnasium.vector.VectorEnv
-    return Snapshot(model, shared) if code_file.is_needed(section.model_dump(mode="json")) else None
-
-
-def _use(snapshot: Snapshot[_Model] | None, model: _Model) -> contextlib.AbstractContextManager[_Model]:
-    return contextlib.nullcontext(model) if snapshot is None else snapshot.use(model)
 
 
 class PredictionInputError(UsageError, ValueError):
