@@ -1,8 +1,11 @@
 """A pytest plugin that splits the tests into quick, slow and long ones, prints failures at once, and logs times."""
 
+import contextlib
 import os
+import time
 from pathlib import Path
 
+import psutil
 import pytest
 
 from long_tests import GROUPS
@@ -65,22 +68,48 @@ class FailurePrinter:
             self._terminal.write(f"\nfailure in {report.nodeid} ({report.when}): {cause[:2000]}\n", flush=True)
 
 
+def measure_cpu_seconds():
+    """Return the CPU seconds of this process and its descendants, without orphans and a Kubernetes node."""
+    seconds, this = 0.0, psutil.Process()
+    for process in [this, *this.children(recursive=True)]:
+        with contextlib.suppress(psutil.Error):
+            seconds += sum(process.cpu_times()[:4])  # with the children that it has waited for
+    return seconds
+
+
 class TimeLog:
-    """Appends a line for each test to a file: its wall seconds with set-up and teardown, a tab, and its id."""
+    """Appends a line for each test to a file: its CPU seconds, its wall seconds and its id, with tabs between them.
+
+    Set-up and teardown count. Listing the processes takes milliseconds, so the CPU time of the quickest tests is added
+    to that of a later test of their file.
+    """
 
     def __init__(self, path):
-        self._path, self._seconds = path, {}
+        self._path, self._cpu_seconds = path, 0.0
 
-    def pytest_runtest_logreport(self, report):
-        self._seconds[report.nodeid] = self._seconds.get(report.nodeid, 0) + report.duration
-        if report.when == "teardown":
-            with self._path.open("a") as file:
-                file.write(f"{self._seconds.pop(report.nodeid):.3f}\t{report.nodeid[:300]}\n")
+    def _append(self, name, wall_seconds, measures):
+        before = self._cpu_seconds
+        if measures:
+            self._cpu_seconds = measure_cpu_seconds()
+        with self._path.open("a") as file:
+            file.write(f"{max(self._cpu_seconds - before, 0):.2f}\t{wall_seconds:.2f}\t{name[:300]}\n")
+
+    def pytest_collection_finish(self):
+        self._append("collection", time.time() - psutil.Process().create_time(), measures=True)
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_protocol(self, item, nextitem):
+        start = time.monotonic()
+        try:
+            return (yield)
+        finally:
+            seconds = time.monotonic() - start
+            self._append(item.nodeid, seconds, seconds > 0.2 or nextitem is None or nextitem.path != item.path)
 
 
 def pytest_sessionstart(session):
     plugins = session.config.pluginmanager
-    if (path := os.environ.get("GALA_TEST_TIMES")) and not hasattr(session.config, "workerinput"):
-        plugins.register(TimeLog(Path(path).absolute()))
     if plugins.has_plugin("dsession"):  # the controller of xdist's workers
         plugins.register(FailurePrinter(plugins.get_plugin("terminalreporter")))
+    elif path := os.environ.get("GALA_TEST_TIMES"):
+        plugins.register(TimeLog(Path(path).absolute()))
