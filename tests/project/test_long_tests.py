@@ -24,21 +24,45 @@ def test_only_whole_names_match():
     assert not any(map(group.has, ["ab/b.py::one", "c.py::one_more", "d.py::one[y]"]))
 
 
-@pytest.mark.slow
-def test_a_group_runs_until_it_has_passed_with_its_present_files(tmp_path, monkeypatch):
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    """A function that runs the groups a, b and c, which take 30, 10 and 20 CPU seconds, and returns those that ran."""
     subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
     (passed := tmp_path / "passed.json").write_text("{}")
     monkeypatch.setattr(long_tests, "PROJECT", tmp_path)
     monkeypatch.setattr(long_tests, "PASSED", passed)
-    monkeypatch.setattr(long_tests, "GROUPS", [Group(name, [f"{name}.py::test"], [f"{name}.md"]) for name in "ab"])
+    monkeypatch.setattr(long_tests, "GROUPS", [Group(name, [f"{name}.py::test"], [f"{name}.md"]) for name in "abc"])
 
     def run(*arguments, passes=True):
         ran = []
-        monkeypatch.setattr(long_tests, "run_tests", lambda groups, jobs: ran.extend(groups) or passes)
+
+        def run_tests(groups, jobs, times):
+            ran.extend(groups)
+            tests = ("30\t1\ta.py::test", "4\t1\tb.py::test[x]", "6\t1\tb.py::test[y]", "20\t1\tc.py::test@node")
+            times.write_text("\n".join(("40\t1\tcollection", *tests)))
+            return passes
+
+        monkeypatch.setattr(long_tests, "run_tests", run_tests)
         assert long_tests.main(list(arguments)) == (0 if passes else 1)
         return "".join(group.name for group in ran)
 
-    assert [run("--changed"), run("--changed"), run(), run("b")] == ["ab", "", "ab", "b"]
+    return run
+
+
+@pytest.mark.slow
+def test_a_group_runs_until_it_has_passed_with_its_present_files(run, tmp_path):
+    assert [run("--changed"), run("--changed"), run(), run("b")] == ["abc", "", "abc", "b"]
     for file, text in (("a.md", "new"), ("a.md", "edited"), ("a.py", "new")):
         (tmp_path / file).write_text(text)
         assert [run("--changed", passes=False), run("--changed"), run("--changed")] == ["a", "a", ""]
+
+
+@pytest.mark.slow
+def test_a_cap_takes_the_cheapest_measured_groups_and_the_others_stay_due(run, tmp_path, capsys):
+    assert run("--changed", "--max-cpu-seconds=1000") == ""
+    assert run() == "abc"
+    for name in "abc":
+        (tmp_path / f"{name}.md").write_text("new")
+    assert run("--changed", "--max-cpu-seconds=59") == "bc"
+    assert "left for the release: a\n" in capsys.readouterr().out
+    assert run("--changed") == "a"

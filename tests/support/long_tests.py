@@ -1,11 +1,13 @@
-"""Runs the groups of tests/long-tests.toml, and records the content of the subjects with which each has passed."""
+"""Runs the groups of tests/long-tests.toml. Records the subjects with which each has passed, and its CPU seconds."""
 
 import argparse
 import hashlib
 import json
+import math
 import os
 import subprocess
 import sys
+import tempfile
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
@@ -46,9 +48,28 @@ def list_files(*pathspecs: str) -> list[str]:
     return sorted({name for name in names if (PROJECT / name).is_file()})
 
 
-def run_tests(groups: list[Group], jobs: int) -> bool:
+def choose_within(groups: list[Group], passed: dict[str, dict], cpu_seconds: float) -> list[Group]:
+    """Return the cheapest groups that took at most `cpu_seconds` together, and none that was never measured."""
+    costs = {group.name: passed.get(group.name, {}).get("cpuSeconds", math.inf) for group in groups}
+    chosen = []
+    for group in sorted(groups, key=lambda group: costs[group.name]):
+        cpu_seconds -= costs[group.name]
+        if cpu_seconds >= 0:
+            chosen.append(group)
+    return chosen
+
+
+def sum_cpu_seconds(group: Group, times: str) -> int:
+    """Return the CPU seconds of the group's tests in the lines of `suite_parts.TimeLog`."""
+    rows = [line.split("\t", 2) for line in times.splitlines()]
+    # xdist appends "@" and its own group to an id.
+    return math.ceil(sum(float(cpu) for cpu, _, test_id in rows if group.has(test_id.partition("@")[0])))
+
+
+def run_tests(groups: list[Group], jobs: int, times: Path) -> bool:
     """Run the groups' tests, and return whether they passed. No option of the caller's can leave a test out."""
     variables = {
+        "GALA_TEST_TIMES": str(times),
         "PYTEST_ADDOPTS": "",
         "GALA_REQUIRE_KUBERNETES": "1",
         "GALA_REQUIRE_BROWSER": "1",
@@ -68,6 +89,7 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="the groups; by default all")
     parser.add_argument("--changed", action="store_true", help="only those that have not passed with these subjects")
+    parser.add_argument("--max-cpu-seconds", type=float, help="only the cheapest that took at most this long together")
     parser.add_argument("--list", action="store_true", help="print their names and run nothing")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--cluster-jobs", type=int, default=2)
@@ -75,19 +97,26 @@ def main(arguments: list[str]) -> int:
     digests = {group.name: group.compute_digest() for group in GROUPS}
     if unknown := set(options.names) - digests.keys():
         parser.error(f"there is no group {min(unknown)}; choose from {', '.join(digests)}")
-    passed = {name: digest for name, digest in json.loads(PASSED.read_text()).items() if name in digests}
+    passed = {name: record for name, record in json.loads(PASSED.read_text()).items() if name in digests}
     chosen = [group for group in GROUPS if group.name in (options.names or digests)]
     if options.changed:
-        chosen = [group for group in chosen if passed.get(group.name) != digests[group.name]]
-    print("long tests:", " ".join(group.name for group in chosen) or "no subject has changed", flush=True)  # noqa: T201
+        chosen = [group for group in chosen if passed.get(group.name, {}).get("digest") != digests[group.name]]
+    if options.max_cpu_seconds is not None:
+        due, chosen = chosen, choose_within(chosen, passed, options.max_cpu_seconds)
+        if left := [group.name for group in due if group not in chosen]:
+            print("long tests: left for the release:", *left)  # noqa: T201
+    print("long tests:", " ".join(group.name for group in chosen) or "none", flush=True)  # noqa: T201
     if options.list:
         return 0
     code = 0
     for needs_node, jobs in ((False, options.jobs), (True, options.cluster_jobs)):
         if not (groups := [group for group in chosen if group.needs_node == needs_node]):
             continue
-        if run_tests(groups, jobs):
-            passed |= {group.name: digests[group.name] for group in groups}
+        with tempfile.NamedTemporaryFile("r") as file:
+            has_passed, times = run_tests(groups, jobs, Path(file.name)), file.read()
+        if has_passed:
+            for group in groups:
+                passed[group.name] = {"digest": digests[group.name], "cpuSeconds": sum_cpu_seconds(group, times)}
             PASSED.write_text(json.dumps(passed, indent=2, sort_keys=True) + "\n")
         else:
             code = 1
