@@ -39,8 +39,8 @@ BACKOFF: Final = "backoff"
 FINISHED: Final = "finished"
 """The process has exited with 0, after its release."""
 FAILED: Final = "failed"
-"""It exited with `EXIT_MISCONFIGURED` before any learner had trained, or has more failures than `backoffLimit`. Raising
-the limit restarts the latter."""
+"""It is misconfigured (`gala.processes.restarts`), or has more failures than `backoffLimit`. Raising the limit restarts
+the latter."""
 STOPPED: Final = "stopped"
 """The process has exited after `STOP`, or after a signal to the supervisor."""
 STATES: Final = (STARTING, RUNNING, BACKOFF, FINISHED, FAILED, STOPPED)

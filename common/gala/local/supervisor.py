@@ -8,7 +8,7 @@ A learner's phases:
 
     running --EXIT_COMPLETE--> finished      (running again if totalSteps is raised)
        |  '--exit 2 before any learner has trained--> the run fails with the worker's message
-       '--any other exit--> backing off --> running again, or given up at the backoff limit
+       '--any other exit--> backing off --> running again, or given up (`gala.processes.restarts`)
     running --rank removed from the plan--> leaving --exit--> removed
 
 `Supervisor` adds the decisions about a whole run to `gala.processes.supervisor`, which `gala_worker.pod` shares.
@@ -110,7 +110,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             # A process that is stopped while it starts has no signal handler yet.
             if learner.terminated_at is None or code != -signal.SIGTERM:
                 self.record_crash(rank, self.unsaved_exits[rank], process.log_tail())
-        if self._count_failure(learner, code, now).is_misconfigured and self.usage_error is None and not is_over:
+        if code == EXIT_USAGE_ERROR and not self.has_trained and self.usage_error is None and not is_over:
             self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"
             self.stop(now)

@@ -8,6 +8,10 @@ EXIT_USAGE_ERROR: Final = 2
 """A worker's exit code for a configuration error."""
 REFUSAL: Final = "; a restart would not help"
 """The end of the message of a configuration error that shows only in training. Every launcher reads that line."""
+EARLY: Final = "; training had just begun"
+"""The end of the message of an error that may be a glitch or a configuration error. Only restarts can tell."""
+EARLY_RESTARTS: Final = 2
+"""The restarts after which an `EARLY` error counts as a configuration error."""
 
 
 class Failures(NamedTuple):
@@ -30,10 +34,12 @@ def count_failure(
     Args:
         earlier: their number so far.
         exit_code: None if it is unknown, or the process could not be started.
-        was_healthy: the process ran for `names.HEALTHY_SECONDS`, which clears the earlier failures.
+        was_healthy: the process ran for `names.HEALTHY_SECONDS`, which clears the earlier failures unless it ended
+            `EARLY`.
         has_trained: a learner of the run has trained, so the configuration works. Exit code 2 may then come from a
             passing outage, say of a data server or a package index, and counts like any other.
         message: the process's last line.
     """
-    is_misconfigured = exit_code == EXIT_USAGE_ERROR and (not has_trained or REFUSAL in message)
-    return Failures(1 if was_healthy else earlier + 1, is_misconfigured)
+    is_early = EARLY in message
+    is_lasting = not has_trained or REFUSAL in message or (is_early and earlier >= EARLY_RESTARTS)
+    return Failures(1 if was_healthy and not is_early else earlier + 1, exit_code == EXIT_USAGE_ERROR and is_lasting)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from gala.processes.restarts import REFUSAL
+from gala.processes.restarts import EARLY, REFUSAL
 from gala.processes.supervisor import EXIT_COMPLETE
 from supervised_ring import Ring
 
@@ -203,10 +203,25 @@ class TestSupervisor:
     def test_a_refusal_is_not_restarted_although_steps_have_been_seen(self) -> None:
         ring = Ring()
         ring.supervisor.has_trained = True
-        ring.process(1).last_line = lambda: f"nothing can be learned{REFUSAL}"
-        ring.exit(1, code=2, at=20)
+        for rank in range(3):
+            assert (ring.supervisor.usage_error, ring.process(rank).terminated) == (None, False)
+            ring.process(rank).last_line = lambda: f"nothing can be learned{REFUSAL}"
+            ring.exit(rank, code=2, at=20)
         ring.supervisor.poll(25)
-        assert (ring.supervisor.usage_error, len(ring.processes[1])) == (f"nothing can be learned{REFUSAL}", 1)
+        assert (ring.supervisor.usage_error, len(ring.processes[0])) == (f"nothing can be learned{REFUSAL}", 1)
+
+    @pytest.mark.parametrize("seconds", [10, 1000])
+    @pytest.mark.parametrize("learners", [1, 2])
+    def test_an_error_in_the_first_updates_is_restarted_twice(self, learners: int, seconds: int) -> None:
+        ring = Ring(learners, backoffLimit=6)
+        ring.supervisor.has_trained = True
+        for attempt, phase in enumerate(["running", "running", "given up"], 1):
+            ring.process(0).last_line = lambda: f"out of range{EARLY}"
+            ring.exit(0, code=2, at=attempt * seconds)
+            ring.supervisor.poll(attempt * seconds + 5)
+            assert ring.phases()[0] == phase
+        assert ring.supervisor.usage_error == (f"out of range{EARLY}" if learners == 1 else None)
+        assert learners == 1 or not ring.process(1).terminated
 
     def test_exit_code_2_after_training_is_a_crash(self) -> None:
         ring = Ring()

@@ -16,6 +16,7 @@ import torch
 from torch import nn
 
 from gala.errors import SimulatorError
+from gala.processes.restarts import count_failure
 from gala.spec import RunSpec, parse
 from gala_worker.algorithms.gossiping import LATE_JOIN_SECONDS
 from gala_worker.evaluation.background import BackgroundEvaluator
@@ -170,6 +171,22 @@ def test_a_torch_error_is_reported_with_the_line_of_user_code(train) -> None:
 
     with pytest.raises(SimulatorError, match=r"RuntimeError: .*mat1 and mat2 .* \(\S*test_custom_variants.py:\d+\);"):
         train(Misshapen)
+
+
+@pytest.mark.parametrize(("update", "restarts"), [(1, 2), (5, 6)])
+def test_a_glitch_is_restarted_and_only_an_early_one_less_often(train, update, restarts) -> None:
+    class Glitchy(Line):
+        def update(self, progress: float) -> Any:
+            told = super().update(progress)
+            if self.updates == update:
+                raise SimulatorError("a reading is out of range")
+            return told
+
+    with pytest.raises(SimulatorError, match="out of range") as error:
+        train(Glitchy)
+    facts = {"was_healthy": False, "has_trained": True, "message": str(error.value)}
+    assert [count_failure(earlier, 2, **facts).is_final(6) for earlier in range(7)].index(True) == restarts
+    assert train(Glitchy)
 
 
 def test_a_later_failing_update_ends_only_this_process(train) -> None:

@@ -27,7 +27,7 @@ from gala.errors import CheckpointError, SimulatorError, SupersededError
 from gala.formats import notices, worker_status
 from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
 from gala.plan import RunPlan
-from gala.processes.restarts import REFUSAL
+from gala.processes.restarts import EARLY, EARLY_RESTARTS, REFUSAL
 from gala.spec.checks.advice import describe_defaults_on_images, list_training_advice
 from gala.spec.checks.unused import describe_unused_fields
 from gala_worker.algorithms.base import Setup
@@ -179,7 +179,7 @@ class Learner:
                 self._start_training(training, generator_state)
             except RolloutInterrupted:  # during the simulators' first reset
                 return False
-            with suppress(RolloutInterrupted), self._marking_refusals(), self._ending_with_simulators():
+            with suppress(RolloutInterrupted), self._marking_early_errors(), self._ending_with_simulators():
                 self._train()
             self._algorithm.refresh_progress()  # the run may have reached its total steps during a stopped rollout
             self._finish()
@@ -191,14 +191,14 @@ class Learner:
         return self._algorithm.is_run_complete(self._counters)
 
     @contextmanager
-    def _marking_refusals(self) -> Iterator[None]:
-        """Tell the launcher not to restart after an error in the run's first update, though it may have seen steps."""
+    def _marking_early_errors(self) -> Iterator[None]:
+        """Tell the launcher that an error came in the first updates. Each failed start may have completed one."""
         try:
             yield
         except SimulatorError as error:
-            if self._counters.updates > 1 or REFUSAL in str(error):
+            if self._counters.updates > 1 + EARLY_RESTARTS or REFUSAL in str(error):
                 raise
-            raise SimulatorError(f"{error}{REFUSAL}") from error
+            raise SimulatorError(f"{error}{EARLY}") from error
 
     @contextmanager
     def _ending_with_simulators(self) -> Iterator[None]:
