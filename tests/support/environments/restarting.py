@@ -106,8 +106,56 @@ class Town(Base):
         self.history.append(word)
 
 
+class City(Base):
+    """Its reset needs a weather, and its cars a reset. A new map clears the weather and the cars."""
+
+    action_space = spaces.Box(-1, 1, (1,))  # so that its creation includes no reset
+
+    def __init__(self):
+        self.pid, self.chart, self.weather, self.cars, self.calls = os.getpid(), 0, None, [], []
+
+    def reset(self, *, seed=None, options=None):
+        assert self.weather is not None
+        return super().reset(seed=seed)
+
+    def load_map(self, number):
+        self.calls.append(f"load_map({number})")
+        self.map = number
+
+    def set_weather(self, weather):
+        self.weather = int(Path(weather).read_text()) if isinstance(weather, str) else weather
+        self.calls.append(f"set_weather({self.weather})")
+
+    def spawn(self, car):
+        assert self.age == 0
+        self.calls.append(f"spawn({car})")
+        self.cars.append(car)
+
+    @property
+    def map(self):
+        return self.chart
+
+    @map.setter
+    def map(self, number):
+        self.chart, self.weather, self.cars = number, 0, []
+
+    def state(self):
+        return self.map, self.weather, self.cars
+
+
 class ClientError(Exception):
     """Has no cause, like SUMO's."""
+
+
+def call_after_probe(path, then, is_handling=False):
+    """Fails to connect to a socket file, and then runs the code `then`, perhaps still within the error's handler."""
+    with socket.socket(socket.AF_UNIX) as viewer:
+        try:
+            viewer.connect(path)
+        except OSError:
+            if is_handling:
+                exec(then)
+    exec(then)
 
 
 class Caller(Base):

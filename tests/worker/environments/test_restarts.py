@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,8 +11,12 @@ from pathlib import Path
 import numpy as np
 import pytest
 import torch
+from hypothesis import HealthCheck, example, given, settings
+from hypothesis import strategies as st
 
 from gala.spec import Environment, Policy
+from gala_worker.environments.pool import failures
+from gala_worker.environments.pool.calls import MAX_LISTED
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
@@ -120,6 +125,54 @@ def test_calls_are_repeated_as_declared_and_on_their_side_of_a_reset(start, capl
     [restart] = restarts
     assert restart.repeated == [f"tell('{word}')" for word in ("first", *repeated)]
     assert restart.omitted == [f"tell('{word}')" for word in omitted]
+
+
+def crash(pool):
+    os.kill(pool.get_attr("pid")[0], signal.SIGKILL)
+
+
+CHANGES = ["load_map", "set_weather", "map", "weather", "spawn", "reset", "crash"]
+
+
+@settings(max_examples=15, suppress_health_check=list(HealthCheck))
+@given(st.lists(st.sampled_from(CHANGES), min_size=4, max_size=12), st.booleans())
+@example(["reset", "load_map", "set_weather"], True)
+@example(["reset", "load_map", "set_weather"], False)
+@example(["weather", "reset", "map", "weather"], True)
+@example(["weather", "map", "reset", "crash", "map", "weather", "map", "weather", "map"], True)
+def test_a_restarted_simulator_has_the_state_of_one_that_never_crashed(start, monkeypatch, changes, is_declared):
+    monkeypatch.setattr(failures, "UNPROVEN_RESTARTS", 100)
+    monkeypatch.setattr(failures, "MAX_DELAY_SECONDS", 0.0)
+    (pool, restarts), twin = start("City"), sys.modules["restarting"].City()
+    with contextlib.closing(pool):
+        for value, change in enumerate(["set_weather", *changes, "compare", "crash", "compare"], 1):
+            if change == "crash":
+                crash(pool)
+            elif change == "compare":
+                assert pool.get_attr("state") == (twin.state(),)
+            elif change == "reset":
+                pool.reset(value)
+                twin.reset()
+            elif change in ("map", "weather"):
+                pool.set_attr(change, value)
+                setattr(twin, change, value)
+            elif change != "spawn" or hasattr(twin, "age"):
+                pool.call(change, value, repeat_on_restart=change == "spawn" or (change if is_declared else None))
+                getattr(twin, change)(value)
+        assert len(restarts) == changes.count("crash") + 1
+        assert restarts[-1].repeated[:MAX_LISTED] == pool.get_attr("calls")[0][:MAX_LISTED]
+
+
+def test_the_first_reset_gets_a_settings_latest_value_if_the_earlier_one_has_become_invalid(start, tmp_path):
+    (pool, restarts), file = start("City"), tmp_path / "forecast"
+    file.write_text("1")
+    pool.call("set_weather", str(file), repeat_on_restart="weather")
+    pool.reset(0)
+    pool.call("spawn", 2, repeat_on_restart=True)
+    pool.call("set_weather", 5, repeat_on_restart="weather")
+    file.unlink()
+    crash(pool)
+    assert (pool.get_attr("state"), len(restarts)) == (((0, 5, [2]),), 1)
 
 
 def test_a_fork_server_starts_with_a_long_tmpdir(tmp_path):

@@ -23,9 +23,8 @@ class CallHistory:
 
     def __init__(self, *, warns: bool) -> None:
         self._warns, self._number, self.has_undeclared = warns, 0, False
-        self._repeated: dict[Hashable, str] = {}
-        self._omitted: dict[str, list[str]] = {}
-        """By method, its first distinct calls and its latest."""
+        self._uncertain: dict[str, list[str]] = {}
+        """By method, the first distinct calls that are not declared as repeated, and the latest."""
 
     def choose_key(self, name: str, has_arguments: bool, declared: object, results: Sequence[Any]) -> Hashable | None:
         """Return the key under which the call in progress is repeated, in place of earlier ones; None if it is not."""
@@ -33,25 +32,12 @@ class CallHistory:
             return ("method", name) if has_arguments and all(each is None for each in results) else None
         return None if declared is False else self._number if declared is True else ("setting", declared)
 
-    def add(
-        self,
-        name: str,
-        args: Sequence[Any],
-        kwargs: Mapping[str, Any],
-        key: Hashable | None,
-        *,
-        is_declared: bool,
-    ) -> None:
+    def add(self, name: str, text: str, declared: object) -> None:
         """Record the call in progress."""
-        shown = [*map(_show, args), *(f"{keyword}={_show(value)}" for keyword, value in kwargs.items())]
-        omitted = text = f"{name}({', '.join(shown)[:80]})"
-        self._number += 1
-        if key is not None:
-            replaced = self._repeated.pop(key, "")
-            omitted, self._repeated[key] = "" if is_declared else replaced, text
-        if omitted and omitted not in (known := self._omitted.setdefault(name, [])):
-            known[MAX_LISTED - 1 :] = [omitted]
-        if self._warns and not (is_declared or self.has_undeclared):
+        self._number += declared is True
+        if declared in (None, False) and text not in (known := self._uncertain.setdefault(name, [])):
+            known[MAX_LISTED - 1 :] = [text]
+        if self._warns and declared is None and not self.has_undeclared:
             self.has_undeclared = True
             log.warning(
                 "a callback calls %s without %s, so a restarted simulator gets only the last call of each method that "
@@ -60,19 +46,24 @@ class CallHistory:
                 *(text, DECLARATION, DECLARATION),
                 extra={"notice_kind": "UndeclaredCall"},
             )
-        if isinstance(key, int) and len(self._repeated) == MANY_CALLS:
+        if declared is True and self._number == MANY_CALLS:
             log.warning(
                 "a restarted simulator now gets %d calls, such as %s; if one replaces the earlier ones, pass the name "
                 "of its setting as %s",
                 *(MANY_CALLS, text, DECLARATION),
             )
 
-    def describe(self) -> tuple[list[str], list[str]]:
-        """Return the calls that are repeated, and the others. Calls that a declared one replaces are in neither."""
-        repeated = list(self._repeated.values())
-        omitted = [text for texts in self._omitted.values() for text in texts if text not in repeated]
+    def describe(self, repeated: list[str]) -> tuple[list[str], list[str]]:
+        """Return the first `repeated` calls, and the others. Calls that a declared one replaces are not among those."""
+        omitted = [text for texts in self._uncertain.values() for text in texts if text not in repeated]
         more = [f"and {len(repeated) - MAX_LISTED:,} more"] if repeated[MAX_LISTED:] else []
         return [*repeated[:MAX_LISTED], *more], omitted
+
+
+def describe_call(name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
+    """Return a call as the log shows it."""
+    shown = [*map(_show, args), *(f"{keyword}={_show(value)}" for keyword, value in kwargs.items())]
+    return f"{name}({', '.join(shown)[:80]})"
 
 
 def _show(value: Any) -> str:

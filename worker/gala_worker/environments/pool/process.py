@@ -8,6 +8,7 @@ can block both ends of the pipe.
 
 from __future__ import annotations
 
+import logging
 import pickle
 import selectors
 import socket
@@ -31,6 +32,8 @@ from gala_worker.environments.pool.failures import Failure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.processes.keeper import Keeper
+
+log = logging.getLogger(__name__)
 
 LATE_SECONDS: Final = 3.0
 """Time after which a start that has failed is reported as a wait."""
@@ -69,6 +72,10 @@ class Request(NamedTuple):
     """A file that the process gets with it."""
     on_result: Callable[[Any], None] | None = None
     """For a caller that waits for several processes, one of which may restart after its answer."""
+    text: str = ""
+    """A callback's call, as the log shows it."""
+    fallback: Request | None = None
+    """Sent next if this one raises."""
 
 
 class Owner(Protocol):
@@ -160,8 +167,8 @@ class SimulatorProcess:
                 if self._queue[index].command != "set_attr":  # what lies between may depend on the earlier value
                     break
                 if self._queue[index].key == request.key:
-                    self._queue[index] = request
-                    return
+                    del self._queue[index]
+                    break
         self._queue.append(request)
         if len(self._queue) == 1:  # so it is running: a restart begins with other requests
             self._write()
@@ -172,13 +179,21 @@ class SimulatorProcess:
         self.submit(Request("reset", encode("reset", seed)))
 
     def remember(self, request: Request, key: Hashable, *, after_reset: bool) -> None:
-        """Repeat a request in every later process, in place of an earlier one with its key.
+        """Repeat a request in every later process, after the others and in place of an earlier one with its key.
 
-        If that came before the first reset, so does this one, since the reset may depend on it.
+        The first reset may depend on a setting that preceded it, so the new value precedes it too, unless it would
+        overtake another request. Then the old value stays there, with the new one as a fallback: its file may be gone.
         """
-        setup = self._setup[after_reset and key not in self._setup[0]]
+        before, after = self._setup
+        setup = after if after or (after_reset and key not in before) else before
         setup.pop(key, None)
         setup[key] = request
+        if setup is after and key in before:
+            before[key] = before[key]._replace(fallback=request)
+
+    def list_repeated(self) -> list[str]:
+        """Return the callbacks' calls that a new process gets, in order."""
+        return [request.text for setup in self._setup for request in setup.values() if request.text]
 
     def check(self, now: float, elapsed: float) -> None:
         """Enforce the timeouts, and end a back-off. `elapsed` is the time to count since the last call."""
@@ -264,8 +279,13 @@ class SimulatorProcess:
         if answer.failure is not None:
             self._end(answer.failure)
             return
-        request, self.result, self.error = self._queue.popleft(), answer.result, self.error or answer.error
+        request, self.result = self._queue.popleft(), answer.result
         command = request.command
+        if answer.error is not None and request.fallback is not None:
+            log.info("%s gets the latest value in place of an earlier one, which raised %s", self.name, answer.error)
+            self._queue.appendleft(request.fallback)
+        else:
+            self.error = self.error or answer.error
         if request.on_result is not None and answer.error is None:
             request.on_result(answer.result)
         if command == "step":

@@ -27,7 +27,7 @@ from gala_worker.environments.base import Episode, FinishedStep, Flags, Observat
 from gala_worker.environments.creation.native import stack_rows
 from gala_worker.environments.creation.readiness import OnWait
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, has_vector_entry
-from gala_worker.environments.pool.calls import DECLARATION, CallHistory
+from gala_worker.environments.pool.calls import DECLARATION, CallHistory, describe_call
 from gala_worker.environments.pool.failures import Failure
 from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
@@ -306,7 +306,7 @@ class PooledSimulators:
         for member in self._members:
             if member.process is process:
                 cut, member.cut_episodes = member.cut_episodes, 0
-        calls = *self._calls.describe(), self._calls.has_undeclared
+        calls = *self._calls.describe(process.list_repeated()), self._calls.has_undeclared
         self._on_restart(Restart(process.name, process.simulators, failure, cut, *calls))
 
     def _take(self) -> tuple[Rows, Transition]:
@@ -349,15 +349,14 @@ class PooledSimulators:
     def call(self, name: str, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """See `Simulators.call`, and `calls` for the keyword `DECLARATION`. It waits for steps and restarts."""
         declared, after_reset = kwargs.pop(DECLARATION, None), self._memory is not None
-        request = Request("call", encode("call", name, args, kwargs), name)
-        choose_key = partial(self._calls.choose_key, name, bool(args or kwargs), declared)
+        request = Request("call", encode("call", name, args, kwargs), name, text=describe_call(name, args, kwargs))
 
         def on_result(process: SimulatorProcess, request: Request, own: tuple[Any, ...]) -> None:
-            if (key := choose_key(own)) is not None:
+            if (key := self._calls.choose_key(name, bool(args or kwargs), declared, own)) is not None:
                 process.remember(request, key, after_reset=after_reset)
 
         results = tuple(itertools.chain.from_iterable(self._ask([request] * len(self._members), on_result)))
-        self._calls.add(name, args, kwargs, choose_key(results), is_declared=declared is not None)
+        self._calls.add(name, request.text, declared)
         return results
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
