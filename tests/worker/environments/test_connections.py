@@ -12,7 +12,7 @@ from gala.plan import training_index
 from gala.spec import Environment, RunSpec
 from gala_worker.environments import make_simulators
 from gala_worker.environments.creation import connections, registry
-from gala_worker.environments.creation.readiness import allow_waiting
+from gala_worker.environments.creation.readiness import allow_waiting, is_outage
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.observability import servers
@@ -66,6 +66,32 @@ def test_a_bug_and_a_server_of_its_own_that_has_exited_are_not_waited_for(stack,
         server.listen()
     with allow_waiting(PATIENCE_SECONDS, pytest.fail), pytest.raises(SimulatorError, match=r"missing\.csv|no server"):
         make(stack, ports=[server.getsockname()[1]], then=then)
+
+
+@pytest.mark.parametrize(
+    ("then", "is_handling", "is_late"),
+    [
+        ("raise ValueError('pumps must be at least 1')", False, False),
+        ("raise KeyError('Twon01')", False, False),
+        ("raise FileNotFoundError('town.xml')", False, False),
+        ("raise ImportError('install the viewer')", False, False),
+        ("assert 0 > 1", False, False),
+        ("gymnasium.make('CartPol-v1')", False, False),
+        ("raise RuntimeError('no such map') from KeyError('Twon01')", False, False),
+        ("import ctypes; ctypes.CDLL('./missing.so')", False, False),
+        ("raise ValueError('no server at this address')", True, True),
+        ("raise RuntimeError('could not connect in 3 tries')", False, True),
+        ("try: {}['cached client']\nexcept KeyError: raise ClientError('no server')", False, True),
+    ],
+)
+def test_a_mistake_after_a_handled_failure_to_connect_is_no_outage(
+    stack, tmp_path, monkeypatch, then, is_handling, is_late
+):
+    monkeypatch.chdir(tmp_path)
+    kwargs = {"path": "viewer", "then": then, "is_handling": is_handling}
+    with pytest.raises(SimulatorError, match="cannot be made") as raised:
+        make_simulators(Environment(id="restarting:call_after_probe", kwargs=kwargs), 1, seed=0)
+    assert is_outage(raised.value) == is_late
 
 
 @pytest.mark.slow

@@ -17,8 +17,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from types import TracebackType
 from typing import Any, Final
 
+import gymnasium
 import psutil
 
 from gala.errors import GalaError
@@ -27,6 +29,12 @@ HTTPS_PORT: Final = 443
 """Its servers, such as a model hub, are made for many clients."""
 _NOTE: Final = "The simulator's connection to its server has failed."
 _IN_PROGRESS: Final = (errno.EINPROGRESS, errno.EALREADY, errno.EWOULDBLOCK, errno.EISCONN)
+_MISTAKES: Final = (
+    *(ValueError, TypeError, LookupError, NameError, AttributeError, ImportError, ArithmeticError, AssertionError),
+    *(SyntaxError, NotImplementedError, gymnasium.error.Error),
+    *(FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError),
+)
+"""Errors about a value, name, type or file, which no wait mends."""
 
 _attempts: ContextVar[list[tuple[int, int | None]] | None] = ContextVar("attempts", default=None)
 """The descriptor of each socket that the watched code has tried to connect, and after a failure `_count_exits`."""
@@ -87,7 +95,7 @@ class ConnectionWatch:
 
     @contextmanager
     def watch(self) -> Iterator[None]:
-        """Mark an error of the context if its last attempt to connect has failed. Otherwise record its servers."""
+        """Mark an error of the context that may report its last attempt to connect. Otherwise record its servers."""
         _observe_connect()
         attempts: list[tuple[int, int | None]] = []
         token, before = _attempts.set(attempts), None if os.getpid() in _networked else list_sockets()
@@ -96,7 +104,7 @@ class ConnectionWatch:
         except Exception as error:  # a custom environment can raise anything
             # If a child has ended since the first failure, that was its own server, for which no wait will help.
             has_lost_child = not {each for _, each in attempts} <= {None, _count_exits()}
-            if attempts and attempts[-1][1] is not None and not has_lost_child and _is_deliberate(error):
+            if attempts and attempts[-1][1] is not None and not has_lost_child and _may_report_connect(error):
                 error.add_note(_NOTE)
             raise
         finally:
@@ -112,14 +120,35 @@ class ConnectionWatch:
             add_servers({_name(server): _name(server) in others for _, server in new})
 
 
-def _is_deliberate(error: BaseException) -> bool:
-    """Return whether the error is that of `connect` or of a `raise` statement, and so no slip in later code."""
+def _may_report_connect(error: BaseException) -> bool:
+    """Return whether an error that follows a failed `connect` may be the client's report of that failure.
+
+    It is if the error of `connect` has led to it. Some clients, such as TraCI, instead raise their own without a cause.
+    """
+    origins = [_find_origin(each) for each in list_causes(error, implicit=True)]
+    if any(origin and origin.tb_frame.f_globals is globals() for origin in origins):
+        return True
+    causes = list_causes(error, implicit=False)
+    if isinstance(causes[-1], GalaError) or any(isinstance(each, _MISTAKES) for each in causes):
+        return False
+    # An error of native code, such as a missing shared library, comes from no `raise` statement.
+    return not (last := origins[0]) or dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+
+
+def list_causes(error: BaseException | None, *, implicit: bool) -> list[BaseException]:
+    """Return the error and those that it was raised from, and with `implicit` also those in whose handlers it was."""
+    causes: list[BaseException] = []
+    while error is not None and error not in causes:
+        causes.append(error)
+        error = error.__cause__ or (error.__context__ if implicit else None)
+    return causes
+
+
+def _find_origin(error: BaseException) -> TracebackType | None:
     trace = error.__traceback__
     while trace and trace.tb_next:
         trace = trace.tb_next
-    if trace is None or trace.tb_frame.f_globals is globals():
-        return True
-    return dis.opname[trace.tb_frame.f_code.co_code[trace.tb_lasti]] == "RAISE_VARARGS"
+    return trace
 
 
 def _count_exits() -> int:
