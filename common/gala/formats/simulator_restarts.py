@@ -1,7 +1,8 @@
 """The count of a run's simulator restarts and of the episodes that they cut off, in `train` records and the card.
 
 An episode that is cut off counts in no score, and the policy learns nothing from its failure. So a score means little
-if many were, and a share that rises suggests that the policy has learned to cause them.
+if many were. Their share rises if the policy learns to cause failures, but also if its episodes grow or the server gets
+worse. No count tells these apart, so a rise gives a notice and never fails a run.
 """
 
 from __future__ import annotations
@@ -11,8 +12,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from gala.formats.notices import MAX_KEPT_NOTICES, read_notices
-from gala.support.safe_json import count, number
+from gala.support.safe_json import count
 
 KEY: Final = "simulatorFailures"
 """Absent without restarts."""
@@ -91,22 +91,8 @@ def describe_rise(histories: Sequence[Sequence[RestartTally]], min_errors: float
         if late.share - early.share >= min_errors * error:
             return (
                 f"the share of episodes that simulator failures cut off rose with the training, from {early.share:.1%} "
-                f"of the first {early.episodes:,} to {late.share:.1%} of the next {late.episodes:,}, and no score "
-                f"counts them; {REMEDY}"
+                f"of the first {early.episodes:,} to {late.share:.1%} of the next {late.episodes:,}; either the "
+                "policy has learned to cause them, or its episodes have grown or the server has got worse; neither "
+                f"the score nor spec.evaluation.minReturn counts them; {REMEDY}"
             )
     return ""
-
-
-def find_checked_return(card: Mapping[str, Any]) -> float | None:
-    """Return the lower score that `evaluation.minReturn` applies to if a large, rising share was cut off; else None.
-
-    Such episodes count with what they had earned in the final evaluation, or 0, at the higher of their shares there
-    and in the late training. A steady share is what a server gives that dies by itself, which is no fault of the model.
-    """
-    keys = "meanReturn", "episodes", "interruptedReturn", "interruptedEpisodes"
-    score, ended, earned, cut = (number(card, "evaluation", "greedy", key) for key in keys)
-    share = number(card, KEY, LATE_SHARE) or 0.0
-    earned, has_risen = earned or 0.0, RISE_KIND in dict(read_notices(card, MAX_KEPT_NOTICES))
-    if share < LARGE_SHARE or not has_risen or score is None or earned >= score:
-        return None
-    return score + max(share, cut / (cut + ended) if cut and ended else 0.0) * (earned - score)

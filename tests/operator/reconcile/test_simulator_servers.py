@@ -50,6 +50,19 @@ def test_the_status_shows_the_wait_for_a_server_and_then_the_restarts(scene):
     assert (run.entry(0)["simulatorRestarts"], run.entry(0)["lastSimulatorFailure"][-7:]) == (2, "SIGSEGV")
 
 
+def test_episodes_that_were_cut_off_fail_no_run_and_stand_beside_its_score(scene):
+    run = scene(evaluation={"minReturn": 38}).start().finish()
+    run.answer_results()
+    failures = {"restarts": 30, "cutEpisodes": 30, "endedEpisodes": 70, "lateCutShare": 0.5}
+    card = {"evaluation": {"greedy": {"meanReturn": 40}}, "simulatorFailures": failures}
+    run.results = dataclasses.replace(
+        run.results, card=card | {"notices": ["rose"], "noticeKinds": ["CutEpisodesRise"]}
+    )
+    run.step()
+    assert run.status["state"] == "Succeeded"
+    assert "30 of 100 training episodes" in run.condition("Succeeded")["message"]
+
+
 @pytest.mark.parametrize(("resources", "is_told"), [({}, True), ({"requests": {"cpu": 9}}, False)])
 def test_an_unschedulable_pod_says_how_to_lower_the_default_cpu(scene, resources, is_told):
     environment = {"id": "CartPole-v1", "simulators": 32, "processes": 32}

@@ -26,12 +26,12 @@ def test_a_collision_that_breaks_the_simulator_is_learned_from(live_run, breaks,
     assert card["simulatorFailures"]["restarts"] > 0 == card["simulatorFailures"]["cutEpisodes"]
 
 
-def test_episodes_that_are_cut_off_stand_beside_the_score_and_count_against_it(live_run):
+def test_episodes_that_are_cut_off_stand_beside_the_score_with_a_notice(live_run):
     run = train(live_run, "step", 1.9)
     card, output, report = run.card(), run.log.read_text(), (run.directory / "report.html").read_text()
     greedy, failures = card["evaluation"]["greedy"], card["simulatorFailures"]
     assert (greedy["meanReturn"], greedy["successRate"]) == (2, 20 / (20 + greedy["interruptedEpisodes"]))
-    assert (run.process.returncode, "minReturn: with the episodes that failures cut off" in output) == (1, True)
+    assert (run.process.returncode, "the policy has learned to cause them" in output) == (0, True)
     assert failures["cutEpisodes"] == len(run.events(0, "simulator-restart")) > 20
     assert "CutEpisodesRise" in card["noticeKinds"]
     for page in (output, report):
