@@ -3,7 +3,7 @@
 import pytest
 
 from gala.display.bottleneck import find_bottleneck
-from gala.formats.notices import WAITS_FOR_SIMULATORS, Notice
+from gala.formats.notices import Kind, Notice
 from gala.formats.worker_status import TimeShares, WorkerStatus
 
 
@@ -58,4 +58,4 @@ def test_cores_are_advised_only_for_simulators_that_can_use_them_and_a_learners_
     found = find_bottleneck(learners, spec, ()).advice
     assert advice in found
     assert ("CPU cores" in found) == (advice == "CPU cores")
-    assert find_bottleneck(learners, spec, [Notice(WAITS_FOR_SIMULATORS, "measured")]).advice == "measured"
+    assert find_bottleneck(learners, spec, [Notice(Kind.WAITS_FOR_SIMULATORS, "measured")]).advice == "measured"

@@ -12,12 +12,12 @@ from gymnasium import spaces
 import gala
 import staged_training
 from gala import names
+from gala.formats.notices import Kind
 from gala.spec import Policy
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
-from gala_worker.training.frozen_tensors import FROZEN_TENSORS_DIFFER
 from network_cases import BIT, Bit, events, model_of, play, train
 
 pytestmark = pytest.mark.timeout(900)
@@ -54,7 +54,7 @@ def test_learners_that_build_different_frozen_tensors_end_with_the_same(tmp_path
     )
     one, other = (torch.load(tmp_path / "run" / names.learner_directory(rank) / "projection.pt") for rank in (0, 1))
     torch.testing.assert_close(one, other)
-    assert FROZEN_TENSORS_DIFFER in (tmp_path / "run" / names.FINAL_DIRECTORY / names.CARD_FILE).read_text()
+    assert Kind.FROZEN_TENSORS_DIFFER in (tmp_path / "run" / names.FINAL_DIRECTORY / names.CARD_FILE).read_text()
 
 
 @pytest.mark.learning

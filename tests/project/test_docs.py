@@ -20,6 +20,7 @@ import pytest
 import typer
 
 from gala.cli import app
+from gala.formats.notices import Kind
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = ["README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "RELEASING.md", "tests/README.md"]
@@ -115,16 +116,9 @@ def test_the_page_of_the_commands_is_up_to_date() -> None:
     assert (ROOT / "docs/reference/commands.md").read_text() == generated, "run make manifests"
 
 
-def test_the_page_of_the_notices_has_the_kinds_in_the_source() -> None:
-    files = [
-        *(ROOT / "worker").rglob("*.py"),
-        *(ROOT / f"common/gala/formats/{name}.py" for name in ("notices", "simulator_restarts")),
-    ]
-    source = "".join(file.read_text() for file in files)
-    kinds = set(re.findall(r'Final = "([A-Z][a-z]+[A-Z][A-Za-z]+)"', source))
-    listed = set(re.findall(r"`([A-Z][a-z]+[A-Z]\w+)`", (ROOT / "docs/reference/notices.md").read_text()))
-    assert kinds <= listed
-    assert not [kind for kind in listed if f'"{kind}"' not in source]
+def test_the_page_of_the_notices_has_the_table_of_kinds() -> None:
+    page = (ROOT / "docs/reference/notices.md").read_text()
+    assert set(re.findall(r"`(General|[A-Z][a-z]+[A-Z]\w+)`", page)) == set(Kind)
 
 
 HISTORY = {

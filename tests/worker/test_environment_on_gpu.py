@@ -2,7 +2,7 @@
 
 import pytest
 
-from gala.formats.notices import ENVIRONMENT_ON_GPU, EVENT_KIND
+from gala.formats.notices import EVENT_KIND, Kind
 from gpu_process import on_gpu
 from worker_harness import WorkerHarness
 
@@ -22,7 +22,7 @@ def test_only_an_environment_on_the_gpu_is_reported(name, device, tmp_path):
         harness.write_plan(learners=1, environment=environment, worker={"gpus": 1})
         harness.run(lambda *_: harness.worker.stop(), hold=1)
     kinds = [event.get(EVENT_KIND) for event in harness.events()]
-    assert (ENVIRONMENT_ON_GPU in kinds) == (device == "cuda")
+    assert (Kind.ENVIRONMENT_ON_GPU in kinds) == (device == "cuda")
     assert has_small_network_notice(harness) == (device == "cpu")
 
 

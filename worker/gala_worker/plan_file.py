@@ -22,6 +22,7 @@ from gala.run_folder.rundir import read_last_train_record
 from gala.spec import RunSpec
 from gala_worker.checkpointing import checkpoint, model_file
 from gala_worker.storage.pretrained import open_locally
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -148,7 +149,7 @@ class PlanFile:
             newer = RunPlan.from_json(text) if is_new else self.plan
         except GalaError as error:
             if str(error) != self._last_error:
-                log.warning("keeping the plan of epoch %d: %s", self.plan.epoch, error)
+                notify(f"keeping the plan of epoch {self.plan.epoch}: {error}", source=log.name)
             self._last_error = str(error)
             return None
         self._last_error = ""

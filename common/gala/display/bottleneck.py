@@ -8,7 +8,7 @@ from statistics import fmean
 from typing import Any, Final, Protocol
 
 from gala.algorithms import GALA_PPO
-from gala.formats.notices import WAITS_FOR_SIMULATORS, Notice
+from gala.formats.notices import Kind, Notice
 from gala.formats.worker_status import TimeShares
 from gala.spec.defaults import names_atari_game
 from gala.support.safe_json import mapping, text
@@ -76,7 +76,8 @@ def find_bottleneck(
     mean = TimeShares(*map(fmean, zip(*measured, strict=True)))
     gpus = [each.gpu_utilization for each in learners if each.gpu_utilization is not None]
     name = TimeShares._fields[mean.index(max(mean))]
-    advice = next((each.message for each in notices if each.kind == WAITS_FOR_SIMULATORS), _advise_on_simulators(spec))
+    told = (each.message for each in notices if each.kind == Kind.WAITS_FOR_SIMULATORS)
+    advice = next(told, _advise_on_simulators(spec))
     return Bottleneck(name=name, shares=mean, gpu_utilization=fmean(gpus) if gpus else None, simulator_advice=advice)
 
 

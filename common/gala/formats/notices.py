@@ -6,6 +6,7 @@ learner's metrics.jsonl has one event for each. All of these are untrusted input
 
 from __future__ import annotations
 
+import enum
 import itertools
 import re
 from collections.abc import Iterable, Mapping
@@ -21,10 +22,6 @@ EVENT_KIND: Final = "noticeKind"
 """The key of a `notice` event for its kind; absent if that is `GENERAL`."""
 GENERAL: Final = "General"
 ENVIRONMENT_ON_GPU: Final = "EnvironmentOnGPU"
-"""The kind of notice on which the operator gives the final evaluation a GPU."""
-WAITS_FOR_SIMULATORS: Final = "LearnerWaitsForSimulators"
-"""The kind of notice that recommends independent simulators."""
-MLP_IN_TORCH: Final = "MlpRunsInTorch"
 SAMPLED_IS_BETTER: Final = "SampledScoreIsHigher"
 MAX_NOTICES: Final = 16
 MAX_KEPT_NOTICES: Final = 64
@@ -36,11 +33,52 @@ MAX_KIND_LENGTH: Final = 64
 _KIND: Final = re.compile(rf"[A-Z][A-Za-z0-9]{{0,{MAX_KIND_LENGTH - 1}}}")
 
 
+class Kind(enum.StrEnum):
+    """The kinds that this version gives; docs/reference/notices.md explains them. Readers accept others too."""
+
+    GENERAL = "General"
+    # The final score
+    SAMPLED_IS_BETTER = "SampledScoreIsHigher"
+    SCORE_DIFFERS = "ScoreDiffersFromTraining"
+    EVALUATION_BELOW_TRAINING = "EvaluationBelowTraining"
+    DEPENDS_ON_BATCH = "NetworkDependsOnBatch"
+    DEPENDS_ON_HASH_SEED = "EnvironmentDependsOnHashSeed"
+    SUCCESS_AVOIDED = "SuccessAvoided"
+    TASKS_LEFT_OUT = "TasksLeftOut"
+    EVALUATION_IN_TURN = "EvaluationInTurn"
+    # The network
+    PROBABILITIES_DIFFER = "ActionProbabilitiesDiffer"
+    STORED_MODEL_DIFFERS = "StoredModelDiffers"
+    FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
+    FROZEN_TENSORS_DIFFER = "FrozenTensorsDiffer"
+    MLP_IN_TORCH = "MlpRunsInTorch"
+    # The ring
+    TRAINED_APART = "LearnersTrainedApart"
+    SLOW_LINK = "SlowLink"
+    LIMIT_STARVES_RING = "ByteLimitStarvesRing"
+    LIMIT_COSTS_STEPS = "ByteLimitCostsSteps"
+    # Simulators and learners
+    WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"
+    SIMULATOR_CRASHED = "SimulatorCrashed"
+    SIMULATOR_RAISED = "SimulatorRaised"
+    SIMULATOR_HUNG = "SimulatorHung"
+    CUT_EPISODES_RISE = "CutEpisodesRise"
+    MANY_EPISODES_CUT = "ManyEpisodesCut"
+    UNDECLARED_CALL = "UndeclaredCall"
+    CALLS_AFTER_RESTART = "CallsAfterRestart"
+    SHARED_SERVER = "SimulatorsShareServer"
+    ENVIRONMENT_ON_GPU = "EnvironmentOnGPU"
+    SLOW_LEARNER = "SlowLearnerWithoutRelay"
+    BREAKPOINT_SKIPPED = "BreakpointSkipped"
+    SHARED_PROCESS = "SimulatorsShareProcess"
+    PREEMPTIBLE_WITHOUT_STORAGE = "PreemptibleWithoutStorage"
+
+
 class Notice(NamedTuple):
     """One notice. A run shows only the first of each kind, except of `GENERAL`."""
 
     kind: str
-    """A machine-readable reason in CamelCase, as that of a Kubernetes condition."""
+    """A `Kind` of any version: a machine-readable reason in CamelCase, as that of a Kubernetes condition."""
     message: str
 
     @property
@@ -80,6 +118,6 @@ def select_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> list[
 def write_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> dict[str, list[str]]:
     """Return the keys of a document that holds the notices which `select_notices` keeps."""
     kept = select_notices(notices, limit)
-    kinds = [notice.kind for notice in kept]
+    kinds = [str(notice.kind) for notice in kept]
     messages = [notice.message[:MAX_MESSAGE_LENGTH] for notice in kept]
     return {MESSAGES: messages, **({KINDS: kinds} if set(kinds) - {GENERAL} else {})}

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from gala import names
 from gala.display import remarks
 from gala.display.console import Display
 from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
+from gala.formats import notices
 from gala.formats.run_events import Kind, record_event
 from gala.local import status
 from gala.local.rollbacks import RollbackWatch
@@ -16,6 +19,7 @@ from gala.local.supervisor import Supervisor
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import SnapshotFile
 from gala.spec import GalaRun
+from gala.support.safe_json import count, json_object
 
 
 class Monitor:
@@ -46,6 +50,13 @@ class Monitor:
     def show_remarks_of(self, document: Mapping[str, Any]) -> None:
         """Show the network and the new notices in a worker's status or a model card."""
         self.show_remarks(remarks.list_remarks(document, self._notices))
+
+    def show_last_notices(self, rank: int, since: int) -> None:
+        """Show the new notices of a failed learner's incarnations from `since` on. Its last status may lack some."""
+        with contextlib.suppress(OSError), (self._directory.learner(rank) / names.METRICS_FILE).open("rb") as file:
+            for record in (json_object(line) or {} for line in file if b'"notice"' in line):
+                if (notice := notices.read_event(record)) and (count(record, "incarnation") or 0) >= since:
+                    self.show_remarks_of(notices.write_notices([notice]))
 
     def observe(
         self, run: GalaRun, supervisor: Supervisor, ends_at: int | None, wall_seconds: float, note: str, now: float

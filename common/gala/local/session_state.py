@@ -130,7 +130,7 @@ class Session:
         self.supervisor = Supervisor(
             spawn=self._spawn,
             report=self.display.log,
-            record_crash=lambda rank, cause, log: record_crash(self.directory.learner(rank), cause, log),
+            record_crash=self._record_crash,
             has_joined=lambda learner: status.has_joined(learner, self.monitor.poller.statuses),
             reported_total_steps=lambda learner: status.reported_total_steps(learner, self.monitor.poller.statuses),
             timeouts=options.timeouts,
@@ -144,6 +144,7 @@ class Session:
         self.counted_until = time.monotonic()
         self._next_poll = self.next_record = float("-inf")
         self._incarnation = 0
+        self._first_incarnation = self._next_incarnation()
         self._is_released = False
         """Whether the directory is gone or holds the replaced run again. Nothing more may be written to it."""
         self._trackers: trackers.Trackers | None = None
@@ -238,6 +239,10 @@ class Session:
         """Keep the error that ends the session, for those who open the run later."""
         if not self._is_released:
             record_event(self.directory.path, "failed", str(error))
+
+    def _record_crash(self, rank: int, cause: str, log: str) -> None:
+        record_crash(self.directory.learner(rank), cause, log)
+        self.monitor.show_last_notices(rank, self._first_incarnation)
 
     def _next_incarnation(self) -> int:
         # Larger than any earlier incarnation of this rank, across sessions, unless the system clock is set back.

@@ -1,7 +1,6 @@
 """Whole runs in virtual time with a partition, a slow link or a low limit in bytes: their notices and final models."""
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +8,8 @@ from firewall import block
 from gala.formats import conventions
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.finalize import finalize
+from gala_worker.system.notices import Channel
+from gala_worker.training.checks import Training
 from gala_worker.training.traffic import TrafficCheck
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
@@ -33,14 +34,13 @@ def make_run(monkeypatch):
 
 def watch(run, seconds):
     """Train for that long, and return the first notice of each kind."""
-    found = {}
-    notices = SimpleNamespace(add=lambda text, kind: found.setdefault(kind, text))
-    checks = [TrafficCheck(rank, notices) for rank in run.plan.ranks]
-    for _ in range(seconds):
-        run.network.advance(1)
-        for check, (_, algorithm, counters) in zip(checks, run.learners, strict=True):
-            check.check(run.plan, counters, algorithm.stats(), run.network.now)
-    return found
+    checks = [TrafficCheck(rank) for rank in run.plan.ranks]
+    with Channel() as channel:
+        for _ in range(seconds):
+            run.network.advance(1)
+            for check, (_, algorithm, counters) in zip(checks, run.learners, strict=True):
+                check.on_tick(Training(run.plan, counters, algorithm, None), run.network.now)
+    return dict(channel.pending)
 
 
 def finish(run, folder):

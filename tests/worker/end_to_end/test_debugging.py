@@ -16,10 +16,10 @@ from gymnasium.envs.classic_control import CartPoleEnv
 
 import gala
 from gala import names
-from gala.formats.notices import read_notices
+from gala.errors import GalaError
+from gala.formats.notices import Kind, read_notices
 from gala.run_folder.rundir import RunDirectory
 from gala_worker.observability import monitor
-from gala_worker.system.user_code.debugging import BREAKPOINT_SKIPPED
 
 pytestmark = pytest.mark.processes
 
@@ -130,6 +130,17 @@ def test_the_caller_gets_the_original_exception_once_and_its_process_as_it_was(m
     assert (RunDirectory(Path("runs/t")).saved_steps() > 0) == (fails_at > 0)
 
 
+@pytest.mark.parametrize(("debug", "trains"), [(True, False), (False, False), (False, True)])
+def test_a_notice_just_before_an_exception_reaches_the_terminal_and_the_log(capsys, debug, trains):
+    policy = {"network": "doomed_network:Doomed", "kwargs": {"trains": trains}}
+    spec = {"learners": 1, "worker": {"gpus": 0}, "run_policy": {"backoff_limit": 0}, "policy": policy}
+    with pytest.raises((KeyError, GalaError), match="order"):
+        gala.train(environment="CartPole-v1", algorithm="GALA-PPO", name="t", debug=debug, **spec)
+    assert "".join(capsys.readouterr()).count("notice: this explains the error") == 1
+    assert "this explains the error" in Path("runs/t/learner-0/log.txt").read_text()
+    assert ('"started"' in Path("runs/t/learner-0/metrics.jsonl").read_text()) == trains
+
+
 def test_a_pause_is_no_hang_and_ctrl_c_stops_after_a_checkpoint(monkeypatch):
     def exit_on_hang(heartbeat):
         heartbeats.append(heartbeat)
@@ -175,6 +186,6 @@ def test_a_module_has_its_arguments_logging_files_and_exit_handlers_and_its_brea
         assert (side / "exited").exists()
     log = Path("runs/t/learner-0/log.txt").read_text()
     assert ("seeded" in log, log.splitlines()[-1]) == (True, names.CLEAN_EXIT_MESSAGE)
-    notice = dict(read_notices(json.loads(Path("runs/t/final/card.json").read_text())))[BREAKPOINT_SKIPPED]
+    notice = dict(read_notices(json.loads(Path("runs/t/final/card.json").read_text())))[Kind.BREAKPOINT_SKIPPED]
     assert all(part in notice for part in (f"{SCRIPT}:", "--debug"))
     assert (notice in done.stdout, "restart" in done.stdout) == (True, False)

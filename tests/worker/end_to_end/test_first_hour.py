@@ -12,8 +12,7 @@ import pytest
 
 import composite_actions
 import gala
-from gala.formats.notices import MLP_IN_TORCH, read_notices
-from gala_worker.system.user_code.debugging import SHARED_PROCESS
+from gala.formats.notices import Kind, read_notices
 from run_documents import lasting
 
 pytestmark = [pytest.mark.processes, pytest.mark.learning, pytest.mark.timeout(600)]
@@ -48,7 +47,7 @@ def test_mixed_actions_with_masks_are_learned_by_a_ring_of_independent_simulator
     for run in (a2c, ppo):
         assert run.process.wait(500) == 0, run.log.read_text()
         assert run.card()["evaluation"]["greedy"]["meanReturn"] > 0.65, "one part alone earns at most 0.5"
-        assert MLP_IN_TORCH in run.card()["noticeKinds"]
+        assert Kind.MLP_IN_TORCH in run.card()["noticeKinds"]
     model = gala.load(ppo.directory, env := composite_actions.Gearbox())
     observation = env.reset(seed=1)[0]
     assert env.step(model.predict(observation, action_masks=env.action_masks())[0])[1] > 0.4
@@ -63,7 +62,11 @@ def test_a_goal_detector_sees_the_goal_and_one_that_cannot_is_told():
     environment = {"id": "first_hour:Doors", "kwargs": {"vectorization_mode": "async"}}
     run = train(environment, 3000, callbacks=["first_hour:BlindDetector"])
     notices = dict(list_notices(run))
-    assert (run.score, "real_next_observations" in notices["General"], SHARED_PROCESS in notices) == (0, True, True)
+    assert (run.score, "real_next_observations" in notices["General"], Kind.SHARED_PROCESS in notices) == (
+        0,
+        True,
+        True,
+    )
 
 
 def test_a_state_estimator_learns_a_privileged_entry():

@@ -5,10 +5,12 @@ import logging
 import pytest
 
 from gala.formats import worker_status
+from gala.formats.notices import Kind
 from gala_worker.checkpointing import checkpoint
 from gala_worker.environments import Episode
 from gala_worker.observability.metrics import read_notices
 from gala_worker.rollout import Collector
+from gala_worker.system.notices import notify
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 
 
@@ -29,24 +31,27 @@ def test_the_network_is_logged_and_published_at_the_start(harness, caplog):
     assert [event["format"] for event in harness.events() if event["event"] == "network"] == [2]
 
 
-def test_a_warning_about_the_environment_becomes_one_notice(harness):
+@pytest.mark.parametrize(("source", "level", "lines"), [("", "INFO", 1), ("mine", "INFO", 3), ("mine", "ERROR", 0)])
+def test_a_notice_is_published_once_whatever_is_logged(harness, caplog, source, level, lines):
     def warn(algorithm, counters):
-        logging.getLogger("gala_worker.environments.vector").warning("%s is left out", "mission")
+        notify("mission is left out", source=source)
         algorithm.over = counters.updates == 3
 
+    caplog.set_level(level, source)
     assert harness.run(warn)
     assert harness.worker.learner.monitor.status()["notices"] == ["mission is left out"]
+    assert caplog.messages.count("mission is left out") == lines
 
 
 def test_the_first_notice_of_a_kind_is_in_the_status_and_the_metrics(harness):
     def warn(algorithm, counters):
-        logging.getLogger("gala_worker.model").warning("update %s", counters.updates, extra={"notice_kind": "Odd"})
+        notify(f"update {counters.updates}", Kind.SLOW_LINK)
         algorithm.over = counters.updates == 3
 
     assert harness.run(warn)
     status = harness.worker.learner.monitor.status()
-    assert (status["notices"], status["noticeKinds"]) == (["update 1"], ["Odd"])
-    assert read_notices(harness.learner() / "metrics.jsonl") == [("Odd", "update 1")]
+    assert (status["notices"], status["noticeKinds"]) == (["update 1"], ["SlowLink"])
+    assert read_notices(harness.learner() / "metrics.jsonl") == [("SlowLink", "update 1")]
     assert [event["format"] for event in harness.events() if event["event"] == "notice"] == [5]
 
 

@@ -1,27 +1,28 @@
 """The notice for a task that pays more for failing than for succeeding."""
 
 from pathlib import Path
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from batched_environments import PPO_SETTINGS
+from gala.formats.notices import Kind
 from gala.spec import Environment
 from gala_worker.environments import Episode
-from gala_worker.training.avoided_success import KIND, AvoidedSuccess
+from gala_worker.system.notices import Channel
+from gala_worker.training.avoided_success import AvoidedSuccess
 
 
 def watch(rates, failure, success, *, ends=True):
     """Return the notices after 200 episodes at each success rate, with these mean returns and a deviation of 1."""
-    notices, rng = [], np.random.default_rng(0)
-    check = AvoidedSuccess(Environment(id="task"), SimpleNamespace(add=lambda text, kind: notices.append(text)))
-    for rate in rates:
-        for won in (rng.random(200) < rate).tolist():
-            check.add([Episode(rng.normal(success if won else failure), 20 if won else 50, won)])
-    if ends:
-        check.end()
-    return notices
+    check, rng = AvoidedSuccess(Environment(id="task")), np.random.default_rng(0)
+    with Channel() as channel:
+        for rate in rates:
+            for won in (rng.random(200) < rate).tolist():
+                check.on_episodes([Episode(rng.normal(success if won else failure), 20 if won else 50, won)])
+        if ends:
+            check.on_end(None, bool)
+    return [notice.message for notice in channel.pending]
 
 
 def test_a_falling_success_rate_is_reported_during_training_with_the_figures_and_the_remedy():
@@ -61,4 +62,4 @@ def test_a_task_that_ends_at_success_gets_the_notice_and_one_that_continues_is_s
     run = live_run(document, env={"PYTHONPATH": str(Path(__file__).parents[2] / "support/worker")})
     assert run.process.wait(380) == 0, run.log.read_text()
     assert run.card()["evaluation"]["greedy"]["successRate"] == continues
-    assert (KIND in run.card().get("noticeKinds", ())) != continues
+    assert (Kind.SUCCESS_AVOIDED in run.card().get("noticeKinds", ())) != continues

@@ -8,13 +8,13 @@ from gymnasium import spaces
 
 import gala
 from gala.errors import SimulatorError
+from gala.formats.notices import Kind
 from gala.spec import Policy
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.model import make_policy
 from gala_worker.model.distributions import MASKED_LOGIT, make_distribution
 from gala_worker.model.flat import FlatState
 from gala_worker.training import fresh_policy
-from gala_worker.training.network_checks import PROBABILITIES_DIFFER, STORED_MODEL_DIFFERS
 from network_cases import BIT, events, last_mean_return, play, train
 from unruly_networks import Offset
 
@@ -52,7 +52,7 @@ def test_dropout_in_a_frozen_part_is_off(tmp_path, precision):
 @pytest.mark.learning
 @pytest.mark.parametrize("network", ["dropout", "BatchCentred"])
 def test_other_probabilities_when_learning_are_a_notice(tmp_path, network):
-    notice = run(tmp_path, network, steps=1100)[PROBABILITIES_DIFFER]
+    notice = run(tmp_path, network, steps=1100)[Kind.PROBABILITIES_DIFFER]
     assert all(part in notice for part in ("spec.policy.network", "KL divergence of", "Dropout", "eval()"))
 
 
@@ -62,7 +62,7 @@ def test_other_probabilities_when_learning_are_a_notice(tmp_path, network):
 )
 def test_state_that_the_model_lacks_is_a_notice(tmp_path, network, game):
     notices = run(tmp_path, network, game, 3000)
-    assert all(part in notices[STORED_MODEL_DIFFERS] for part in ("KL divergence of", "register_buffer"))
+    assert all(part in notices[Kind.STORED_MODEL_DIFFERS] for part in ("KL divergence of", "register_buffer"))
 
 
 @pytest.mark.learning
@@ -71,7 +71,7 @@ def test_the_model_of_a_built_in_network_is_checked_too(tmp_path, monkeypatch, i
     if not is_complete:
         monkeypatch.setattr(fresh_policy.FlatState, "load", lambda flat, tensors: None)
     train(tmp_path, "Reach", 1000, policy={"initialLogStd": -3}, seed=1)
-    assert [event.get("noticeKind") for event in events(tmp_path, "notice")] == [STORED_MODEL_DIFFERS] * (
+    assert [event.get("noticeKind") for event in events(tmp_path, "notice")] == [Kind.STORED_MODEL_DIFFERS] * (
         not is_complete
     )
 

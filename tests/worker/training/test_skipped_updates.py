@@ -26,6 +26,7 @@ from gala_worker.environments import make_simulators
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
+from gala_worker.training.checks import Training
 from gala_worker.training.skipped_updates import MAX_CONSECUTIVE_SKIPS, MAX_FIRST_SKIPS, SkippedUpdates
 from toy_environments import LENGTH, Flawed
 
@@ -306,6 +307,6 @@ def test_a_gossip_learner_whose_gradient_overflows_continues_but_does_not_end_as
     skipped = skipped_updates("GALA-A2C", 0, Events(), lambda: 0.0)
     run_updates(skipped, learner, counters, MAX_CONSECUTIVE_SKIPS + 1)
     with pytest.raises(SimulatorError, match="101 of 101 updates were skipped: the gradient is not finite"):
-        skipped.check_end(counters)
+        skipped.on_end(Training(None, counters, None, None), bool)
     counters.updates *= 2
-    skipped.check_end(counters)
+    skipped.on_end(Training(None, counters, None, None), bool)

@@ -19,7 +19,7 @@ def make_transitions():
 
 @pytest.fixture
 def start(monkeypatch):
-    """Return a function that starts a callback for each function of the rewards. It keeps their `notices`."""
+    """Return a function that starts a callback for each function of the rewards."""
 
     def start(*functions, algorithm="GALA-PPO"):
         module = types.ModuleType("mine")
@@ -32,20 +32,19 @@ def start(monkeypatch):
         spec = RunSpec.model_validate(
             {"algorithm": algorithm, "environment": {"id": "CartPole-v1"}, "callbacks": entries}
         )
-        callbacks = Callbacks(spec, start.notices.append)
+        callbacks = Callbacks(spec)
         callbacks.start(None)
         return callbacks
 
-    start.notices = []
     return start
 
 
-def test_each_callback_gets_the_rewards_of_the_one_before(start):
+def test_each_callback_gets_the_rewards_of_the_one_before(start, caplog):
     callbacks = start(
         lambda rewards: rewards + torch.ones(1, requires_grad=True), lambda rewards: 3 * np.array(rewards.tolist())
     )
     rewards = callbacks.compute_rewards(make_transitions(), torch.tensor([0.0, 1.0]))
-    assert (rewards.tolist(), rewards.dtype, start.notices) == ([3, 6], torch.float32, [])
+    assert (rewards.tolist(), rewards.dtype, caplog.messages) == ([3, 6], torch.float32, [])
 
 
 @pytest.mark.parametrize(("function", "found"), [(lambda rewards: rewards[:, None], "[2, 1]"), (print, "NoneType")])
@@ -55,7 +54,7 @@ def test_rewards_of_another_shape_are_refused(start, function, found):
     assert all(part in str(refusal.value) for part in ("spec.callbacks[0]", "training_rewards", "[2]", found))
 
 
-def test_an_algorithm_that_does_not_call_the_method_says_so(start):
+def test_an_algorithm_that_does_not_call_the_method_says_so(start, caplog):
     start(abs, algorithm="GALA-A2C")
-    [notice] = start.notices
+    [notice] = caplog.messages
     assert all(part in notice for part in ("training_rewards", "GALA-A2C", "GALA-PPO"))

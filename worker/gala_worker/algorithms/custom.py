@@ -26,6 +26,7 @@ from gala_worker.checkpointing.checkpoint import MAX_STATE_BYTES
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters
 from gala_worker.environments import Episode
 from gala_worker.system import time_shares
+from gala_worker.system.notices import notify
 from gala_worker.trainer import FIELD, RNG_LOCK, CustomTrainer, iter_floats, to_float
 from gala_worker.transport.codec import is_finite
 
@@ -85,13 +86,13 @@ class CustomLearner(GossipAlgorithm):
         try:
             state = trainer_state.unpack(tensors)
         except CheckpointError as error:
-            log.warning("%s; continuing without the trainer's saved state", error)
+            notify(f"{error}; continuing without the trainer's saved state", source=__name__)
             return
         try:
             self._trainer.load_state_dict(state)
         except Exception as error:  # user code may raise anything
             if ACTION_GENERATOR not in tensors:  # a neighbour's state must not end the run
-                log.warning("load_state_dict() rejected a neighbour's state: %s", describe_exception(error))
+                notify(f"load_state_dict() rejected a neighbour's state: {describe_exception(error)}", source=__name__)
                 return
             raise SimulatorError(
                 f"{FIELD}: load_state_dict() rejected the state saved from state_dict(): {describe_exception(error)}; "

@@ -22,6 +22,7 @@ from gala.support.safe_json import number
 from gala_worker.checkpointing.checkpoint import NUM_FROZEN, VECTOR, LearnerCheckpoint
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout.rewards import ReturnStatistics
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -132,7 +133,7 @@ def restore(
         try:
             usable.append((candidate, *_read(candidate, flat, optimizer_state)))
         except CheckpointError as error:
-            log.warning("cannot restore a state: %s", error)
+            notify(f"cannot restore a state: {error}", source=log.name)
     if not usable:
         return None
     furthest, tensors, counters = max(usable, key=lambda found: found[0].global_steps)

@@ -8,7 +8,6 @@ several agents.
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -43,14 +42,13 @@ from gala_worker.environments.spaces.masks import MASK_KEY, Masks, report_ignore
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system.lifecycle import stop_signals
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import disable_jax_preallocation
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 __all__ = ["MAX_ONE_HOT", "Adapter", "VectorSimulators"]
-
-log = logging.getLogger(__name__)
 
 EPISODES_BEFORE_WARNING: Final = 10
 """The number of episodes after which an info key that none of them had is reported."""
@@ -243,10 +241,11 @@ class VectorSimulators:
                 if np.array_equal(to_host(rows), first_rows, equal_nan=True):
                     self._device_adapter = adapter
                     return True
-        log.warning(
-            "%s: observations and actions are copied to the host and back at every step; they stay on the GPU only "
-            "if all observations are tensors that need no one-hot encoding, and actions are one tensor without masks",
-            self._id,
+        notify(
+            f"{self._id}: observations and actions are copied to the host and back at every step; they stay on the "
+            "GPU only if all observations are tensors that need no one-hot encoding, and actions are one tensor "
+            "without masks",
+            source=__name__,
         )
         return False
 
@@ -362,11 +361,11 @@ class VectorSimulators:
         unseen, self._unseen_keys = self._unseen_keys, {}
         for field, keys in unseen.items():
             if keys:
-                log.warning(
-                    "spec.environment.%s: none of %d episodes of %s %s a number for %s in its info; "
-                    "check the spelling, and return it from %s",
-                    *(field, self._num_episodes, self._id, "ended with" if field == "infoKeys" else "had"),
-                    *(", ".join(sorted(keys)), "the last step()" if field == "infoKeys" else "step()"),
+                had, place = ("ended with", "the last step()") if field == "infoKeys" else ("had", "step()")
+                notify(
+                    f"spec.environment.{field}: none of {self._num_episodes} episodes of {self._id} {had} a number "
+                    f"for {', '.join(sorted(keys))} in its info; check the spelling, and return it from {place}",
+                    source=__name__,
                 )
 
     def dismiss(self, which: Flags) -> None:

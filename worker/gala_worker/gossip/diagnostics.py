@@ -45,6 +45,7 @@ from torch import Tensor
 from gala.formats import diagnostics as names
 from gala.spec import RunSpec
 from gala.support import atomic
+from gala_worker.system.notices import notify
 
 if TYPE_CHECKING:
     from gala_worker.transport.stats import Mixing
@@ -173,7 +174,7 @@ class DiagnosticsRecorder:
                 self._lines.append(line)
             elif not self._broken:
                 self._broken = True  # a trace with a gap would be worse than a short one
-                log.warning("the diagnostics trace ends at version %s: the disk is too slow", version - 1)
+                notify(f"the diagnostics trace ends at version {version - 1}: the disk is too slow", source=log.name)
         if (now := time.monotonic()) >= self._next_write:
             self._next_write = now + WRITE_SECONDS
             self._submit(self._append)
@@ -202,7 +203,7 @@ class DiagnosticsRecorder:
         try:
             self._jobs.put(None, timeout=timeout_seconds)
         except queue.Full:
-            log.warning("the last diagnostics records are lost: writing to disk timed out")
+            notify("the last diagnostics records are lost: writing to disk timed out", source=log.name)
             return
         thread.join(timeout_seconds)
 
@@ -233,7 +234,7 @@ class DiagnosticsRecorder:
     def _drop_snapshot(self, version: int) -> None:
         self._dropped += 1
         if self._dropped == 1:
-            log.warning("dropped the diagnostics snapshot of version %s: the disk is too slow", version)
+            notify(f"dropped the diagnostics snapshot of version {version}: the disk is too slow", source=log.name)
 
     # ---------------------------------------------------------------- writer thread
 
@@ -246,7 +247,7 @@ class DiagnosticsRecorder:
                 failing = False
             except OSError as error:
                 if not failing:
-                    log.warning("cannot write diagnostics (%s); training continues without them", error)
+                    notify(f"cannot write diagnostics ({error}); training continues without them", source=log.name)
                 failing = True
             if job is None:
                 return

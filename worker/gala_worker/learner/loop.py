@@ -25,7 +25,7 @@ from torch import Tensor
 
 from gala.errors import CheckpointError, SimulatorError, SupersededError
 from gala.formats import notices, worker_status
-from gala.formats.notices import ENVIRONMENT_ON_GPU, MLP_IN_TORCH
+from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.processes.restarts import EARLY, EARLY_RESTARTS, REFUSAL
 from gala.spec.checks.advice import describe_defaults_on_images, list_training_advice
@@ -36,7 +36,6 @@ from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
 from gala_worker.learner.startup import copy_frozen_tensors, fetch_other_states, load_frozen_tensors
 from gala_worker.observability.monitor import Monitor
-from gala_worker.observability.notices import WarningCollector
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.plan_file import PlanFile, describe_conventions
 from gala_worker.rollout import Collector, RolloutInterrupted
@@ -46,18 +45,17 @@ from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.lifecycle.stop_flag import StopFlag
 from gala_worker.system.lifecycle.succession import exit_superseded
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.notices import Channel, notify
 from gala_worker.training.agent import Agent
 from gala_worker.training.avoided_success import AvoidedSuccess
 from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
+from gala_worker.training.checks import Check, Training
 from gala_worker.training.custom import CustomAgent
-from gala_worker.training.endless_episodes import EndlessEpisodes
 from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
-from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.skipped_updates import SkippedUpdates
 from gala_worker.training.slow_learners import SlowLearnerCheck
 from gala_worker.training.traffic import TrafficCheck
-from gala_worker.training.waiting import WaitingCheck
 from gala_worker.transport.grpc.tls import MutualTls
 
 log = logging.getLogger(__name__)
@@ -85,7 +83,7 @@ class Learner:
         loop: LoopThread,
         tls: MutualTls | None,
         storage: LearnerStorage | None,
-        warnings: WarningCollector,
+        channel: Channel,
         start_directory: Path,
     ) -> None:
         """Build the rank's algorithm, its monitor and its checkpoint manager. Opens no connection.
@@ -94,7 +92,7 @@ class Learner:
             start_directory: the working directory before an environment could change it.
         """
         self._plan_file, self._agent, self._stop = plan_file, agent, stop
-        self._storage, self._warnings = storage, warnings
+        self._storage, self._channel = storage, channel
         precision = plan_file.plan.spec.gossip.precision
         if agent.needs_float32 and precision != "float32":
             log.info("sending messages as float32: observation statistics lose too much precision in %s", precision)
@@ -108,12 +106,8 @@ class Learner:
         """None on ranks that do not act, and until training starts."""
         self._generator = torch.Generator()
         """The action RNG; replaced by the collector's on ranks that act."""
-        self._endless: EndlessEpisodes | None = None
-        """None unless this rank has simulators without a time limit."""
-        self._checks: NetworkChecks | None = None
-        """None unless this rank acts with a policy."""
-        self._waiting: WaitingCheck | None = None
-        """None unless this rank's simulators could be independent."""
+        self._checks: list[Check] = []
+        """Empty until training starts."""
         self._next_record, self._next_report = 0.0, math.inf
         """The times of the next `train` record, and of the next report from within an update."""
         self._algorithm = agent.make_algorithm(
@@ -141,10 +135,7 @@ class Learner:
             storage_status=storage.status if storage else None,
         )
         monitor.telemetry.network = describe_network(agent.flat.schema)
-        self._avoided_success = AvoidedSuccess(plan.spec.environment, monitor.notices)
-        self._slow_learners = SlowLearnerCheck(config.rank, monitor.notices)
-        self._traffic = TrafficCheck(config.rank, monitor.notices)
-        self._callbacks = Callbacks(plan.spec, monitor.notices.add)
+        self._callbacks = Callbacks(plan.spec)
         if storage:
             storage.keep_trying(monitor.metrics.paused)
         self._checkpoints: CheckpointManager | None = None
@@ -158,7 +149,6 @@ class Learner:
                 algorithm=self._algorithm,
                 metrics=monitor.metrics,
                 telemetry=monitor.telemetry,
-                notices=monitor.notices,
                 directory=start_directory,
                 on_saved=storage.on_saved if storage else lambda: None,
                 further_tensors=self._callbacks.checkpoint_tensors,
@@ -250,6 +240,7 @@ class Learner:
         uid, device = self._plan.run_uid, str(flat.vector.device)
         self.monitor.metrics.event(event, uid=uid, globalSteps=steps, steps=local_steps, device=device)
         log.info("%s at %s global steps, %s by this learner", event, f"{steps:,}", f"{local_steps:,}")
+        self._channel.connect(self.monitor.record_notice)  # only now do records get the right training time
         if checkpoints is None or local is None or found is not local:
             return None
         checkpoints.report_fallback(local)
@@ -265,15 +256,11 @@ class Learner:
         )
         if self._collector is not None:
             self._generator = self._collector.generator
-            if isinstance(self._agent, Agent):
-                self._checks = self._agent.make_checks(self._collector, self.monitor.notices)
             self._collector.while_waiting = self._while_waiting
             if self._plan.spec.callbacks:
                 self._collector.after_rollout = self._after_rollout
             if self._callbacks.changes_rewards:
                 self._collector.training_rewards = self._callbacks.compute_rewards
-            if self._collector.max_episode_steps is None:
-                self._endless = EndlessEpisodes(self._plan.spec.environment, self._counters, self.monitor.notices)
             if generator_state is not None:
                 self._collector.restore_rng_state(generator_state)
         if self._checkpoints:
@@ -282,13 +269,25 @@ class Learner:
         self.monitor.training_since = time.monotonic()
         self._algorithm.begin(self._collector, self._counters)
         self.monitor.telemetry.publish(self._counters, self._algorithm.stats())
-        if isinstance(self._agent, Agent) and self._collector is not None:
-            self._waiting = self._agent.make_waiting_check(self._algorithm, self.monitor.notices, self._counters.steps)
+        self._checks = list(self._make_checks())
         self._announce_setup()
         self.monitor.telemetry.state = "training"
         self.monitor.metrics.event(
             "started", epoch=self._plan.epoch, role=self._me.role, precision=self._agent.precision
         )
+
+    def _make_checks(self) -> Iterator[Check]:
+        environment = self._plan.spec.environment
+        yield SkippedUpdates(environment.id, self._me, self.monitor.metrics, must_learn=self._algorithm.must_learn)
+        yield AvoidedSuccess(environment)
+        if isinstance(self._agent, Agent) and self._collector is not None:
+            yield from self._agent.make_checks(self._algorithm, self._collector, self._counters)
+        yield SlowLearnerCheck(self._me.rank)
+        yield TrafficCheck(self._me.rank)
+
+    @property
+    def _training(self) -> Training:
+        return Training(self._plan, self._counters, self._algorithm, self._collector)
 
     def _start_callbacks(self) -> None:
         agent, algorithm, telemetry = self._agent, self._algorithm, self.monitor.telemetry
@@ -305,7 +304,8 @@ class Learner:
         """Pass on the episodes that have ended since the last call."""
         episodes = (self._collector or self._algorithm).pop_episodes()
         self.monitor.telemetry.on_update(None, episodes, self._counters)
-        self._avoided_success.add(episodes)
+        for check in self._checks:
+            check.on_episodes(episodes)
         self._callbacks.add_episodes(episodes)
 
     def _announce_mode(self) -> None:
@@ -316,7 +316,7 @@ class Learner:
             self.monitor.telemetry.mode = mode
             self.monitor.telemetry.window.by_simulator.is_balanced = mode.stepping == "independent"
             for warning in warnings:
-                self.monitor.notices.add(warning)
+                notify(warning)
 
     def _announce_setup(self) -> None:
         """Log the network, and publish the notices on the treatment of the environment."""
@@ -324,27 +324,23 @@ class Learner:
             log.info("network: %s", worker_status.network({worker_status.NETWORK: network}))
             self.monitor.metrics.event("network", **network)
         self._announce_mode()
-        self.monitor.notices.add(describe_conventions(self._plan))
-        for warning in describe_unused_fields(
-            self._plan.spec, self._agent.findings if isinstance(self._agent, Agent) else None
-        ):
-            self.monitor.notices.add(warning)
-        if isinstance(self._agent, Agent) and self._agent.sees_images:
-            self.monitor.notices.add(describe_defaults_on_images(self._plan.spec))
-        if isinstance(self._agent, Agent):
-            self.monitor.notices.add(self._agent.describe_unused_loss())
-            self.monitor.notices.add(self._agent.describe_slow_path(), kind=MLP_IN_TORCH)
-        is_undecided = self._is_in_cluster and self._plan.spec.evaluation.gpu is None
-        if is_undecided and isinstance(self._agent, Agent) and self._agent.simulates_on_gpu:
-            self.monitor.notices.add(
-                f"{self._plan.spec.environment.id} computes on the GPU, so the final evaluation gets one too; "
-                "spec.evaluation.gpu overrides this",
-                kind=ENVIRONMENT_ON_GPU,
-            )
-        self._warnings.publish(self.monitor.notices)
+        notify(describe_conventions(self._plan))
+        spec, agent = self._plan.spec, self._agent
+        for warning in describe_unused_fields(spec, agent.findings if isinstance(agent, Agent) else None):
+            notify(warning)
+        if isinstance(agent, Agent):
+            notify(describe_defaults_on_images(spec) if agent.sees_images else "")
+            notify(agent.describe_unused_loss())
+            notify(agent.describe_slow_path(), Kind.MLP_IN_TORCH)
+            if self._is_in_cluster and spec.evaluation.gpu is None and agent.simulates_on_gpu:
+                notify(
+                    f"{spec.environment.id} computes on the GPU, so the final evaluation gets one too; "
+                    "spec.evaluation.gpu overrides this",
+                    Kind.ENVIRONMENT_ON_GPU,
+                )
         of_launcher = os.environ.get(notices.VARIABLE, "").splitlines()
-        for notice in list_training_advice(self._plan.spec) if self._is_in_cluster else of_launcher:
-            self.monitor.notices.add(notice)
+        for notice in list_training_advice(spec) if self._is_in_cluster else of_launcher:
+            notify(notice)
 
     def _between_steps(self) -> None:
         """Record a sign of life. With slow simulators, a rollout can outlast the hang and stop timeouts."""
@@ -364,9 +360,6 @@ class Learner:
     def _train(self) -> None:
         """Step the algorithm until the run is complete, this rank is removed from the plan, or a stop is requested."""
         counters, algorithm = self._counters, self._algorithm
-        skipped = SkippedUpdates(
-            self._plan.spec.environment.id, self._me, self.monitor.metrics, must_learn=algorithm.must_learn
-        )
         next_tick, has_callbacks = 0.0, bool(self._plan.spec.callbacks)
         if self._checkpoints:
             self._checkpoints.set_plan(self._plan, counters)
@@ -375,13 +368,13 @@ class Learner:
         while not (self._stop.is_set() or self.is_removed or self.is_complete):
             self._callbacks.hold_steps(counters.global_steps)
             update = algorithm.step(counters, measure=counters.updates % MEASURE_EVERY_UPDATES == 0)
-            skipped.check_update(update, self._collector, counters)
+            training = self._training
+            for check in self._checks:
+                check.on_update(training, update)
             if not (has_callbacks and self._collector):  # otherwise later episodes wait for the next `on_rollout`
                 self._take_episodes()
             self.monitor.telemetry.on_update(update, (), counters)
             self._callbacks.after_update(is_made=update is not None)
-            if self._checks:
-                self._checks.after_update(counters.global_steps / self._plan.total_steps)
             algorithm.answer_state_requests()
             counters.wall_seconds = self.monitor.wall_seconds()
             if self._checkpoints:
@@ -395,24 +388,20 @@ class Learner:
                 self._poll_plan()
                 self._tick(now)
         self.monitor.stalls.stop()
-        if self.is_complete:
-            skipped.check_end(counters)
-            self._avoided_success.end()
 
     def _finish(self) -> None:
         """Write a checkpoint and, if the run is complete, the final model."""
         is_complete = self.is_complete
-        if self._checks and is_complete:
+        if is_complete:
             with self.monitor.heartbeat.paused("checking the model", seconds=2.0 * TIMEOUT_SECONDS + 60.0):
-                self._checks.finish(give_up=self._stop.is_set)
+                for check in self._checks:
+                    check.on_end(self._training, give_up=self._stop.is_set)
         self.monitor.telemetry.state = "finished" if is_complete else "stopping"
         with self.monitor.heartbeat.paused("saving", seconds=60.0 + DISK_FULL_SECONDS):
             if self._checkpoints and is_complete:
                 self._checkpoints.finish(self._counters, self._generator, give_up=self._stop.is_set)
             elif self._checkpoints:
                 self._checkpoints.save(self._counters, self._generator)
-            if self._endless and is_complete:
-                self._endless.check(self._counters, is_last=True)
             stop_signals.call_user_handlers()
             with suppress(RolloutInterrupted):  # `on_end` may wait for a simulator that hangs
                 self._callbacks.end()
@@ -430,16 +419,10 @@ class Learner:
         self._announce_mode()
         for event in self._algorithm.events():
             self.monitor.metrics.event(**event)
-        self._warnings.publish(self.monitor.notices)
         self.monitor.check_simulators()
-        if self._endless:
-            self._endless.check(self._counters)
-        if self._waiting and not pending_steps:
-            self._waiting.check(self._counters.steps)
-        if self._algorithm.mode.could_relay:
-            self._slow_learners.check(self._counters.progress, time.monotonic())
+        for check in self._checks:
+            check.on_tick(self._training, time.monotonic())
         stats = self._algorithm.stats()
-        self._traffic.check(self._plan, self._counters, stats, time.monotonic())
         self.monitor.telemetry.publish(self._counters, stats, pending_steps)
         self.monitor.metrics.set_isolated(stats.isolated_seconds)
         # A restarted actor learns its step count only with its first update; until then it would record zero.

@@ -21,13 +21,16 @@ from gala.formats.complaints import CHECKPOINT_FAILED
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.processes import trackers
+from gala.run_folder.rundir import read_last_train_record
 from gala.spec.pod.worker import PodTemplate
+from gala.support.safe_json import number
 from gala_worker.environments.check import check_in_subprocess
 from gala_worker.environments.creation.connections import expect_other_connections
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner.loop import Learner
+from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
@@ -41,6 +44,7 @@ from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.lifecycle.stop_flag import StopFlag
 from gala_worker.system.lifecycle.succession import FolderClaim, exit_on_replacement
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.notices import Channel, notify
 from gala_worker.system.user_code import debugging
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
@@ -95,7 +99,9 @@ class Worker:
         """
         config, stop = self._config, self._stop
         with ExitStack() as services:
-            warnings = services.enter_context(collect_warnings())
+            channel = services.enter_context(Channel())
+            services.enter_context(collect_warnings())
+            services.callback(self._record_early_notices, channel)
             if config.is_in_cluster:
                 services.enter_context(self._watch_for_replacement())
             storage = None
@@ -124,12 +130,12 @@ class Worker:
                     loop=loop,
                     tls=self._tls,
                     storage=storage,
-                    warnings=warnings,
+                    channel=channel,
                     start_directory=start_directory,
                 )
                 watch.attach(learner.monitor)
                 services.enter_context(learner.monitor.running(loop))
-                tracking = self._start_trackers(learner)
+                tracking = self._start_trackers()
                 services.callback(tracking.close, trackers.STOP_SECONDS)
                 has_trained = learner.run()
                 stop_signals.call_user_handlers()  # after the checkpoint, and while the simulators are open
@@ -141,6 +147,21 @@ class Worker:
         if not is_done and (error := learner.monitor.telemetry.errors.get(CHECKPOINT_FAILED)):
             raise RunError(f"stopped without a checkpoint: {error}")
         return is_done
+
+    def _record_early_notices(self, channel: Channel) -> None:
+        """Write the notices of a learner that ends during its start to its metrics, where `gala run` looks for them."""
+        config = self._config
+        if channel.pending and not config.is_in_cluster:
+            seconds = number(read_last_train_record(config.learner_dir / names.METRICS_FILE), "wallSeconds") or 0.0
+            metrics = MetricsWriter(
+                config.learner_dir,
+                run=self._plan_file.plan.run_name,
+                rank=config.rank,
+                incarnation=config.incarnation,
+                wall_seconds=lambda: seconds,
+            )
+            with closing(metrics):
+                channel.connect(metrics.notice)
 
     def _watch_for_replacement(self) -> AbstractContextManager[None]:
         plan, config = self._plan_file.plan, self._config
@@ -171,14 +192,14 @@ class Worker:
         torch.set_num_threads(agent.threads)
         return agent
 
-    def _start_trackers(self, learner: Learner) -> trackers.Trackers:
+    def _start_trackers(self) -> trackers.Trackers:
         """Start to report this learner's records, unless a launcher reports those of the whole run."""
         config, spec = self._config, self._plan_file.plan.spec
         options = f"--plan={config.plan_file}", f"--rank={config.rank}", f"--incarnation={config.incarnation}"
 
         def on_message(line: str, is_problem: bool) -> None:
             if is_problem:
-                learner.monitor.notices.add(line, topic=line.partition(":")[0])
+                notify(line, topic=line.partition(":")[0])
             else:
                 _log.info("%s", line)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
@@ -11,11 +10,10 @@ import torch
 from torch import Tensor
 
 from gala_worker.model.flat import FlatState
+from gala_worker.system.notices import notify
 
 if TYPE_CHECKING:
     from gala.spec import Policy
-
-log = logging.getLogger(__name__)
 
 DEFAULT_COUNT: Final = 1_000_000.0
 """The number of observations that given statistics stand for, unless the file has `normalisation.count`."""
@@ -73,7 +71,7 @@ def load_weights(given: Mapping[str, Tensor], flat: FlatState, policy: Policy) -
         notes.append("the outputs -1 and 1 stand for the bounds of the actions")
     if pairs := [f"{name} as {target}" for target, name in by_shape.items() if target.endswith(".weight")]:
         notes.append(f"matched by shape: {', '.join(pairs)}")
-    log.warning("spec.policy.pretrained: %s", "; ".join(notes))
+    notify(f"spec.policy.pretrained: {'; '.join(notes)}", source=__name__)
 
 
 def _match_layers(given: Mapping[str, Tensor], free: set[str], own: Mapping[str, Tensor]) -> dict[str, str]:

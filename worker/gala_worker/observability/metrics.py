@@ -29,7 +29,7 @@ import torch
 from gala import names
 from gala.formats import simulator_restarts, worker_status
 from gala.formats.complaints import CONTINUES
-from gala.formats.notices import EVENT_KIND, Notice, read_event
+from gala.formats.notices import EVENT_KIND, Kind, Notice, read_event
 from gala.support import safe_json
 from gala_worker.observability import servers
 from gala_worker.observability.prometheus import LatestValues
@@ -118,6 +118,10 @@ class MetricsWriter:
     def event(self, event: str, **details: Any) -> None:
         """Log an `event` record, such as started, resumed, ring, peer-gone, checkpoint or finished."""
         self._put("event", {"event": event, **details})
+
+    def notice(self, notice: Notice) -> None:
+        """Log a `notice` event."""
+        self.event("notice", text=notice.message, **({} if notice.kind == Kind.GENERAL else {EVENT_KIND: notice.kind}))
 
     def expect(self, event: str) -> None:
         """Export the Prometheus counter of `event` as 0 until the event first occurs."""

@@ -12,18 +12,19 @@ from typing import Any, Final
 from gala import names
 from gala.formats import worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
-from gala.formats.simulator_restarts import RISE_KIND, RestartTally, describe_rise
+from gala.formats.notices import Kind, Notice, select_notices
+from gala.formats.simulator_restarts import RestartTally, describe_rise
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala_worker.environments.creation import connections
 from gala_worker.observability import servers
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat, StallWatch, exit_on_hang
 from gala_worker.observability.metrics import MetricsWriter
-from gala_worker.observability.notices import Notices
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging
 
 MAX_SERVERS: Final = 1024
@@ -34,7 +35,7 @@ MIN_RISE_ERRORS: Final = 3.5
 
 
 class Monitor:
-    """One learner's metrics writer, telemetry, notices, heartbeat and HTTP server. Use it inside `running`."""
+    """One learner's metrics writer, telemetry, heartbeat and HTTP server. Use it inside `running`."""
 
     def __init__(
         self,
@@ -67,7 +68,6 @@ class Monitor:
         complain = partial(self.telemetry.set_complaint, METRICS_NOT_SAVED)
         self.stalls = StallWatch()
         self.metrics = MetricsWriter(config.learner_dir, **identity, wall_seconds=self.wall_seconds, complain=complain)
-        self.notices = Notices(self.metrics, self.telemetry)
         self.server = StatusServer(
             plan.learner(config.rank).address.http,
             status=self.status,
@@ -87,6 +87,11 @@ class Monitor:
             finally:
                 loop.run(self.server.stop(), timeout_seconds=5.0)
 
+    def record_notice(self, notice: Notice) -> None:
+        """Add a notice to metrics.jsonl and to /status, which keeps the newest: a launcher has seen the others."""
+        self.metrics.notice(notice)
+        self.telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self.telemetry.notices)))))
+
     def check_simulators(self) -> None:
         """Record their new servers, and give the notices on shared ones and on a rising share of cut episodes."""
         for server, is_shared in connections.list_servers().items():
@@ -94,10 +99,10 @@ class Monitor:
                 self._servers.add(server)
                 self.metrics.event(servers.EVENT, address=server)
             if is_shared:
-                self.notices.add(servers.describe_shared(server), kind=servers.KIND)
+                notify(servers.describe_shared(server), Kind.SHARED_SERVER)
         if not self._tallies or self.telemetry.tally.episodes > TALLY_GROWTH * self._tallies[-1].episodes:
             self._tallies.append(self.telemetry.tally)
-            self.notices.add(describe_rise([self._tallies], MIN_RISE_ERRORS), kind=RISE_KIND)
+            notify(describe_rise([self._tallies], MIN_RISE_ERRORS), Kind.CUT_EPISODES_RISE)
 
     def status(self) -> dict[str, Any]:
         """Return the body of /status. Runs on the asyncio thread."""

@@ -128,7 +128,7 @@ class Telemetry:
         self._cut_after: deque[int] = deque(maxlen=100 * EPISODES_IN_MEAN)
         """For each of the last episodes that were cut off, the number of those that had ended."""
         self.notices: tuple[Notice, ...] = ()
-        """Set by `Notices`."""
+        """Set by `Monitor.record_notice`."""
 
     def on_update(self, update: UpdateResult | None, episodes: Sequence[Episode], counters: Counters) -> None:
         """Record one iteration of the algorithm: its update, if any, and the full episodes that ended during it."""

@@ -18,6 +18,7 @@ from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.storage.run_files import fetch_frozen_weights
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +43,7 @@ def fetch_newest(store: Store, schema_hash: str, scratch: Path, *, above_steps: 
             try:
                 state = checkpoint.load(Path(folder), schema_hash)
             except CheckpointError as error:
-                log.warning("%s", str(error).replace(folder, f"{store.uri}/{path}"))
+                notify(str(error).replace(folder, f"{store.uri}/{path}"), source=__name__)
                 continue
         log.info("the newest stored checkpoint is %s", path)
         # With the other rank's RNG state, both learners would sample the same actions.

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -41,21 +40,21 @@ from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
-from gala_worker.observability.notices import Notices
 from gala_worker.rollout import Collector
 from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system.hardware.device import choose_compute_type, choose_threads
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.training.algorithm_factory import make_algorithm
+from gala_worker.training.checks import Check
+from gala_worker.training.endless_episodes import EndlessEpisodes
 from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
 from gala_worker.training.waiting import WaitingCheck
-
-log = logging.getLogger(__name__)
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""
@@ -272,18 +271,21 @@ class Agent:
         )
         is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
         if is_small and self._device.type == "cuda" and not (self.simulates_on_gpu or self._spec.policy.encoders):
-            log.warning(
-                "spec.worker.gpus: is %d, but a small MLP (%s parameters) probably trains faster on the CPU, where it"
-                " runs in NumPy; set it to 0",
-                self._spec.worker.gpus,
-                f"{len(self.flat.trainable):,}",
+            notify(
+                f"spec.worker.gpus: is {self._spec.worker.gpus}, but a small MLP ({len(self.flat.trainable):,} "
+                "parameters) probably trains faster on the CPU, where it runs in NumPy; set it to 0",
+                source=__name__,
             )
         return collector
 
-    def make_checks(self, collector: Collector, notices: Notices) -> NetworkChecks:
-        """Create the checks of the network. Only the first rank that acts checks the stored model."""
-        fresh = self._fresh if self._checks_model else None
-        return NetworkChecks(self._acting.policy, self.flat, collector, notices, fresh)
+    def make_checks(self, algorithm: Algorithm, collector: Collector, counters: Counters) -> Iterator[Check]:
+        """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
+        yield NetworkChecks(self._acting.policy, self.flat, collector, self._fresh if self._checks_model else None)
+        if collector.max_episode_steps is None:
+            yield EndlessEpisodes(self._spec.environment, counters)
+        is_batched = isinstance(self._simulators, VectorSimulators) and self._simulators.is_batched
+        if algorithm.mode.could_be_independent and not is_batched:
+            yield WaitingCheck(self._spec, self._simulators, self._cores, counters.steps)
 
     def describe_unused_loss(self) -> str:
         """Return a notice if the network has an auxiliary loss that the run does not use; else ""."""
@@ -299,15 +301,6 @@ class Agent:
             return ""
         obstacle = numpy_mlp.find_obstacle(policy, self._acting.compute_type)
         return obstacle and f"the mlp runs in torch, two to three times slower than in NumPy, because of {obstacle}"
-
-    def make_waiting_check(self, algorithm: Algorithm, notices: Notices, steps: int) -> WaitingCheck | None:
-        """Create the check for a gain from independent simulators, if the run could have them and has not chosen."""
-        simulators = self._simulators
-        if not algorithm.mode.could_be_independent or (
-            isinstance(simulators, VectorSimulators) and simulators.is_batched
-        ):
-            return None
-        return WaitingCheck(self._spec, simulators, self._cores, notices, steps)
 
     def close(self) -> None:
         """Close the simulators, which may hold processes, devices or licences. Idempotent."""

@@ -7,15 +7,16 @@ Its return rises meanwhile, so the curves look healthy.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from statistics import fmean, variance
 from typing import Final
 
+from gala.formats.notices import Kind
 from gala.spec import Environment
 from gala_worker.environments import Episode
-from gala_worker.observability.notices import Notices
+from gala_worker.system.notices import notify
+from gala_worker.training.checks import Check, Training
 
-KIND: Final = "SuccessAvoided"
 MIN_BLOCK: Final = 100
 BLOCK_PER_SIMULATOR: Final = 4
 """Episodes per simulator in a block. Simulators reach their time limits together, so fewer would be no fair sample."""
@@ -24,15 +25,15 @@ MIN_EPISODES: Final = 10
 STANDARD_ERRORS: Final = 4.0
 
 
-class AvoidedSuccess:
+class AvoidedSuccess(Check):
     """Publishes a notice if failed episodes earn more than successful ones, and the policy acts on that.
 
     The returns alone prove nothing, since episodes that start further from the goal may both earn more and fail more
     often. The success rate must also fall to half of its peak, or end below one half.
     """
 
-    def __init__(self, environment: Environment, notices: Notices) -> None:
-        self._id, self._notices = environment.id, notices
+    def __init__(self, environment: Environment) -> None:
+        self._id = environment.id
         self._block_size = max(MIN_BLOCK, BLOCK_PER_SIMULATOR * environment.simulators)
         self._block: list[Episode] = []
         self._successes: list[Episode] = []
@@ -42,15 +43,13 @@ class AvoidedSuccess:
         self._rate: float | None = None
         self._peak = 0.0
 
-    def add(self, episodes: Sequence[Episode]) -> None:
-        """Take the episodes that have ended since the last call."""
+    def on_episodes(self, episodes: Sequence[Episode]) -> None:
         self._block += [each for each in episodes if each.success is not None and math.isfinite(each.return_)]
         if len(self._block) >= self._block_size:
             self._close_block(is_full=True)
             self._report_below(self._peak / 2)
 
-    def end(self) -> None:
-        """Call it when training is complete."""
+    def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
         if self._block:
             self._close_block(is_full=False)
         self._report_below(0.5)
@@ -67,11 +66,11 @@ class AvoidedSuccess:
 
     def _report_below(self, rate: float) -> None:
         if self._evidence and self._rate is not None and self._rate < rate:
-            self._notices.add(
+            notify(
                 f"{self._id} pays the policy for avoiding success: {self._evidence}, and the success rate is "
                 f"{self._rate:.0%} (at best {self._peak:.0%}); let episodes continue after a success (in ManiSkill, "
                 "ignore_terminations=True), or pay more for it than a failed episode can earn",
-                kind=KIND,
+                Kind.SUCCESS_AVOIDED,
             )
 
 

@@ -21,6 +21,7 @@ from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
 from gala_worker.checkpointing.state import ACTION_GENERATOR
 from gala_worker.environments import Episode
 from gala_worker.model.transitions import Transitions, pop_read_fields
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import import_object
 
 log = logging.getLogger(__name__)
@@ -34,14 +35,13 @@ STATE_METHODS: Final = ("state_dict", "load_state_dict")
 class Callbacks:
     """A learner's callbacks, in the order of the spec. Owned by the learner thread."""
 
-    def __init__(self, spec: RunSpec, notify: Callable[[str], None]) -> None:
-        """Create the callbacks. `notify` receives notices for the user.
+    def __init__(self, spec: RunSpec) -> None:
+        """Create the callbacks.
 
         Raises:
             SimulatorError: a class is not found, its constructor fails, or it is no callback.
         """
-        self._notify = notify
-        self._callbacks = [_Callback(spec, index, notify) for index in range(len(spec.callbacks or ()))]
+        self._callbacks = [_Callback(spec, index) for index in range(len(spec.callbacks or ()))]
         self._contexts: list[Context] = []
         self._for_rollout: list[Episode] = []
         self._for_update: list[Episode] = []
@@ -99,7 +99,7 @@ class Callbacks:
                 )
             rewards, read = torch.as_tensor(result).detach().to(rewards), pop_read_fields(transitions)
             if read & _NEXT_FIELDS == {"next_observations"} and transitions[-1].any():
-                self._notify(
+                notify(
                     f"{callback.label}: {REWARDS_METHOD} reads next_observations, which repeat the observations where "
                     "an episode ends, so it never sees a goal or a failure; read real_next_observations instead"
                 )
@@ -112,7 +112,7 @@ class Callbacks:
             try:
                 callback.run("on_end", context, ())
             except GalaError as error:
-                self._notify(str(error))
+                notify(str(error))
 
     def checkpoint_tensors(self) -> dict[str, Tensor]:
         """Return the callbacks' states by checkpoint name. Raises as `_Callback.call`."""
@@ -138,7 +138,7 @@ class Callbacks:
             except GalaError as error:
                 if ACTION_GENERATOR in tensors and not isinstance(error, CheckpointError):
                     raise
-                self._notify(f"{callback.label} continues without the saved state: {error}")
+                notify(f"{callback.label} continues without the saved state: {error}")
         return bool(saved)
 
     def _run(self, hook: str, episodes: Sequence[Episode]) -> None:
@@ -149,7 +149,7 @@ class Callbacks:
 class _Callback:
     """One entry of `spec.callbacks`, with its instance."""
 
-    def __init__(self, spec: RunSpec, index: int, notify: Callable[[str], None]) -> None:
+    def __init__(self, spec: RunSpec, index: int) -> None:
         entries, field = spec.callbacks or (), f"spec.callbacks[{index}]"
         self.id, kwargs = entries[index].id, entries[index].kwargs
         self.label = f"{field} ({self.id})"
@@ -157,7 +157,6 @@ class _Callback:
         *before, name = (entry.id.partition(":")[2] for entry in entries[: index + 1])
         self.prefix = f"{CALLBACK_PREFIX}{name}-{before.count(name)}."
         """The beginning of its tensors' names in a checkpoint."""
-        self._notify = notify
         self._has_worked: set[str] = set()
         self._ignored: set[str] = set()
         make = import_object(f"{field}.id", self.id)
@@ -177,7 +176,7 @@ class _Callback:
         if self.has(hook):
             context.episodes = episodes
             if (result := self.call(hook, context)) is False or result is np.False_:
-                self._notify(f"{self.label}: returning False has no effect; call learner.finish() to end the run")
+                notify(f"{self.label}: returning False has no effect; call learner.finish() to end the run")
 
     def call(self, method: str, *arguments: Any) -> Any:
         """Call a method of the instance, and return its result.
@@ -201,21 +200,21 @@ class _Callback:
         has_ppo = ALGORITHMS[spec.algorithm].update == "PPO"
         if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
             self._ignored.add(REWARDS_METHOD)  # a class may be older than the hook
-            self._notify(
+            notify(
                 f"{self.label}: {REWARDS_METHOD} is not called, because it cannot take the arguments learner, "
                 "transitions and rewards; add them, or rename the method"
             )
         if self.has(REWARDS_METHOD) and not has_ppo:
-            self._notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
+            notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
         if not any(map(self.has, (*hooks, REWARDS_METHOD) if has_ppo else hooks)):
             raise SimulatorError(f"{self.label} has none of a callback's methods; {known}")
         named = (name for name in dir(self._instance) if name.lstrip("_").startswith("on_") and name not in hooks)
         if unused := [name for name in named if self.has(name)]:
-            self._notify(f"{self.label}: GALA does not call {', '.join(unused)}; {known}")
+            notify(f"{self.label}: GALA does not call {', '.join(unused)}; {known}")
         if len(missing := [method for method in STATE_METHODS if not self.has(method)]) == 1:
             raise SimulatorError(f"{self.label} has no method {missing[0]}; define both {' and '.join(STATE_METHODS)}")
         if not missing and not ALGORITHMS[spec.algorithm].gossips:
-            self._notify(
+            notify(
                 f"{self.label}: with {spec.algorithm}, a callback's state is kept only in checkpoints; a rank that "
                 "starts without one starts the callback anew"
             )

@@ -13,11 +13,11 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from gala.formats.notices import Kind
 from gala_worker.model import ActorCritic
 from gala_worker.model.networks import encoders
-from gala_worker.observability.notices import Notices
+from gala_worker.system.notices import notify
 
-KIND: Final = "FrozenLayersRecomputed"
 MIN_PARAMETERS: Final = 250_000
 MIN_SHARE: Final = 0.6
 MEASUREMENTS: Final = 3
@@ -26,8 +26,8 @@ MEASUREMENTS: Final = 3
 class FrozenCostCheck:
     """Times a few forward and backward passes of a policy that has many frozen parameters."""
 
-    def __init__(self, policy: ActorCritic, notices: Notices) -> None:
-        self._policy, self._notices = policy, notices
+    def __init__(self, policy: ActorCritic) -> None:
+        self._policy = policy
         frozen = {name for name in policy.frozen_tensors if not name.startswith(encoders.PREFIX)}
         num_frozen = sum(each.numel() for name, each in policy.named_parameters() if name in frozen)
         self._remaining = MEASUREMENTS if num_frozen >= MIN_PARAMETERS else 0
@@ -49,11 +49,11 @@ class FrozenCostCheck:
             self._forward = min(self._forward, middle - start)
             share = (self._forward - self._backward) / (self._forward + self._backward)
             if not self._remaining and share >= MIN_SHARE:
-                self._notices.add(
+                notify(
                     f"spec.policy.network: about {100 * share:.0f} % of its time in an update goes to frozen layers, "
                     "which compute the same features again; move them into a module of their own, and list it in "
                     f"{encoders.FIELD}",
-                    kind=KIND,
+                    Kind.FROZEN_LAYERS_RECOMPUTED,
                 )
         return True
 

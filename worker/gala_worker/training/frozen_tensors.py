@@ -6,7 +6,6 @@ decides this by itself from the run's code, so all come to the same answer in wh
 
 from __future__ import annotations
 
-import logging
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -17,16 +16,16 @@ import torch
 from torch import Tensor
 
 from gala.errors import SimulatorError
+from gala.formats.notices import Kind
 from gala.support import atomic
-from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, ROUNDING
+from gala_worker.checkpointing.frozen_weights import ROUNDING
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import import_object, import_user_module
 from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
-
-log = logging.getLogger("gala_worker.model.frozen")  # its warnings are notices
 
 FINGERPRINTS_FILE: Final = ".fingerprints"
 """In the folder of the first rank that acts: those of its second build. A cache for the learners on the same disk."""
@@ -75,12 +74,12 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
         policy.sent_tensors = policy.frozen_tensors & floats
     others = [name for name in differing if name not in floats]
     effect = "cannot be averaged, so learners keep different ones and their average is wrong"
-    log.warning(
-        "spec.policy.network: the frozen tensor %s differs each time the network is built, and %s; draw it in the "
-        "constructor from a generator with a fixed seed",
-        (others or differing)[0],
-        effect if others else "learners therefore send and average their frozen tensors",
-        extra={"notice_kind": FROZEN_TENSORS_DIFFER},
+    effect = effect if others else "learners therefore send and average their frozen tensors"
+    notify(
+        f"spec.policy.network: the frozen tensor {(others or differing)[0]} differs each time the network is built, "
+        f"and {effect}; draw it in the constructor from a generator with a fixed seed",
+        Kind.FROZEN_TENSORS_DIFFER,
+        source="gala_worker.model.frozen",
     )
 
 

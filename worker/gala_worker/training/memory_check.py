@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 from dataclasses import replace
@@ -18,8 +17,7 @@ from gala.support.cgroups import find_memory_limit
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model.networks.trunks import plan_trunks
 from gala_worker.system.network import address
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 
 class MemoryCheck:
@@ -50,7 +48,7 @@ class MemoryCheck:
         trainable = sum(each.numel() for each in network.parameters() if each.requires_grad)
         self._sizes = replace(self._sizes, parameters=trainable)
         for warning in filter(None, self._check()):
-            log.warning("%s", warning)
+            notify(warning, source=__name__)
 
     def _check(self) -> list[str | None]:
         plan, spec, rank, sizes = self._plan, self._plan.spec, self._rank, self._sizes

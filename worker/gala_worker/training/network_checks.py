@@ -23,19 +23,19 @@ import torch
 from torch import Tensor
 
 from gala.errors import describe_exception
+from gala.formats.notices import Kind
+from gala_worker.algorithms.base import UpdateResult
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
-from gala_worker.observability.notices import Notices
 from gala_worker.rollout import Collector
+from gala_worker.system.notices import notify
+from gala_worker.training.checks import Check, Training
 from gala_worker.training.fresh_policy import FreshPolicy, compute_stored_outputs
 from gala_worker.training.frozen_cost import FrozenCostCheck
 
 log = logging.getLogger(__name__)
 
-PROBABILITIES_DIFFER: Final = "ActionProbabilitiesDiffer"
-STORED_MODEL_DIFFERS: Final = "StoredModelDiffers"
-"""The kinds of the two notices."""
 MAX_ROWS: Final = 32
 """Observations that are kept of one step."""
 MIN_ROWS: Final = 16
@@ -47,23 +47,22 @@ MIN_REMAINING: Final = 3.0
 """A run is long if the steps that it has left are this many times those that it has just made."""
 
 
-class NetworkChecks:
-    """Runs the checks when they are due. Owned by the learner thread."""
+class NetworkChecks(Check):
+    """Runs the checks when they are due."""
 
-    def __init__(
-        self, policy: ActorCritic, flat: FlatState, collector: Collector, notices: Notices, fresh: FreshPolicy | None
-    ) -> None:
+    def __init__(self, policy: ActorCritic, flat: FlatState, collector: Collector, fresh: FreshPolicy | None) -> None:
         """Prepare the checks. Without `fresh` the stored model is not checked: one learner of a run does that."""
-        self._policy, self._flat, self._collector, self._notices = policy, flat, collector, notices
+        self._policy, self._flat, self._collector = policy, flat, collector
         self._fresh, self._first_progress = fresh, math.inf
-        self._frozen_cost = FrozenCostCheck(policy, notices)
+        self._frozen_cost = FrozenCostCheck(policy)
         self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(collector.observations))))
         self._updates, self._due_updates = 0, 1
         self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
         self._loading: threading.Thread | None = None
 
-    def after_update(self, progress: float) -> None:
-        """Count an update, or an actor's rollout, and run the checks that are due. `progress` is from 0 to 1."""
+    def on_update(self, training: Training, update: UpdateResult | None) -> None:
+        """Count an update, or an actor's rollout, and run the checks that are due."""
+        progress = training.counters.global_steps / training.plan.total_steps
         self._updates += 1
         self._first_progress = min(self._first_progress, progress)
         now = time.monotonic()
@@ -72,7 +71,7 @@ class NetworkChecks:
             is_long = 1.0 - progress >= MIN_REMAINING * (progress - self._first_progress)
             self._check(with_stored_model=now >= self._stored_due_time and is_long)
 
-    def finish(self, give_up: Callable[[], bool]) -> None:
+    def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
         """Run both checks on the last parameters, and wait for them unless `give_up` returns true."""
         self._wait(give_up)
         self._check(with_stored_model=True)
@@ -105,12 +104,12 @@ class NetworkChecks:
             log.info("the checks of the network are skipped: %s", describe_exception(error))
             return
         if (difference := compare_outputs(self._policy.actions, acting, learning)).is_significant:
-            self._notices.add(
+            notify(
                 f"spec.policy.network: the network gives other action probabilities when learning than when acting "
                 f"({difference}, with equal parameters), so its gradients and approxKl are wrong. Likely causes: "
                 "Dropout or other noise, statistics of the batch, or state kept between calls; remove them, or call "
                 "eval() on that part",
-                kind=PROBABILITIES_DIFFER,
+                Kind.PROBABILITIES_DIFFER,
             )
         if with_stored_model and (fresh := self._fresh) is not None:
             self._stored_due_time = math.inf
@@ -126,10 +125,10 @@ class NetworkChecks:
         stored = fresh.ask(question)
         fresh.close()  # a forward pass may have left state in the copy
         if stored is not None and (difference := compare_outputs(self._policy.actions, live, stored)).is_significant:
-            self._notices.add(
+            notify(
                 f"spec.policy.network: the stored model, loaded afresh, acts differently from the network that was "
                 f"trained ({difference}), so its score may be far lower. Likely causes: state or unseeded random "
                 "numbers in plain attributes or global variables, which register_buffer would store; a buffer that is "
                 "replaced instead of updated in place; or layers such as Dropout that change with eval()",
-                kind=STORED_MODEL_DIFFERS,
+                Kind.STORED_MODEL_DIFFERS,
             )

@@ -11,6 +11,7 @@ from typing import Any, Final
 from gala import names
 from gala.formats import worker_status
 from gala.formats.complaints import SIMULATOR_NOT_READY, write_complaints
+from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.spec import RunSpec, Supervision
 from gala.spec.supervision import DEFAULT_START_SECONDS
@@ -24,12 +25,12 @@ from gala_worker.rollout import RolloutInterrupted
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.lifecycle.stop_flag import StopFlag
 from gala_worker.system.network.loop_thread import LoopThread
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
-NOTICE_KINDS: Final = {"signal": "SimulatorCrashed", "exit": "SimulatorCrashed", "timeout": "SimulatorHung"}
+NOTICE_KINDS: Final = {"signal": Kind.SIMULATOR_CRASHED, "exit": Kind.SIMULATOR_CRASHED, "timeout": Kind.SIMULATOR_HUNG}
 """By the failure's kind. All others are exceptions."""
-RAISED: Final = "SimulatorRaised"
 MAX_TRACEBACKS: Final = 16
 """The distinct tracebacks that a learner's process writes to its metrics."""
 
@@ -110,14 +111,10 @@ class SimulatorWatch:
             details["traceback"] = failure.traceback
         monitor.metrics.event(RESTART_EVENT, **details)
         cut = "; an episode that is cut off counts in no score" if restart.cut_episodes else ""
-        monitor.notices.add(
-            f"{sentence}, and is restarted alone{cut}; see the learner's log",
-            kind=NOTICE_KINDS.get(failure.kind, RAISED),
-        )
+        kind = NOTICE_KINDS.get(failure.kind, Kind.SIMULATOR_RAISED)
+        notify(f"{sentence}, and is restarted alone{cut}; see the learner's log", kind)
         if restart.has_undeclared_calls:
-            monitor.notices.add(
-                f"{restart.name} was restarted after a callback's calls{calls}", kind="CallsAfterRestart"
-            )
+            notify(f"{restart.name} was restarted after a callback's calls{calls}", Kind.CALLS_AFTER_RESTART)
 
     def _serve(self, stack: ExitStack) -> None:
         config, self._is_serving = self._config, True

@@ -21,6 +21,7 @@ from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import Counters
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.rollout import Collector
+from gala_worker.training.checks import Check, Training
 
 log = logging.getLogger(__name__)
 
@@ -36,8 +37,8 @@ OVERFLOW_ADVICE: Final = (
 )
 
 
-class SkippedUpdates:
-    """Tracks one rank's skipped updates. Used on the learner thread."""
+class SkippedUpdates(Check):
+    """Tracks one rank's skipped updates."""
 
     def __init__(
         self,
@@ -62,6 +63,9 @@ class SkippedUpdates:
         self._updates = self._consecutive = 0
         self._advice = "the cause is in the `skipped` events of the learner's metrics.jsonl"
 
+    def on_update(self, training: Training, update: UpdateResult | None) -> None:
+        self.check_update(update, training.collector, training.counters)
+
     def check_update(self, update: UpdateResult | None, collector: Collector | None, counters: Counters) -> None:
         """Count and report the update if it was skipped. Call it after every `Algorithm.step`, with its result.
 
@@ -85,10 +89,10 @@ class SkippedUpdates:
         if (self._must_learn or bad_data) and self._consecutive >= limit:
             raise self._error(f"the last {limit} {self._unit}s were all skipped", limit == MAX_FIRST_SKIPS)
 
-    def check_end(self, counters: Counters) -> None:
+    def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
         """Raise SimulatorError if most updates of the completed run were skipped, so that it does not seem trained."""
+        counters = training.counters
         if counters.skipped_updates > MAX_SKIPPED_SHARE * counters.updates:
-            # No refusal, which would also end the ranks that have trained well.
             raise self._error(f"{counters.skipped_updates:,} of {counters.updates:,} {self._unit}s were skipped")
 
     def _error(self, skips: str, is_final: bool = False) -> SimulatorError:

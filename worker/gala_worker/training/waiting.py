@@ -5,13 +5,14 @@ from __future__ import annotations
 import time
 from typing import Final, NamedTuple
 
-from gala.formats.notices import WAITS_FOR_SIMULATORS
+from gala.formats.notices import Kind
 from gala.spec import RunSpec
 from gala_worker.environments import Simulators
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.gossip.pacing import read_own_seconds
-from gala_worker.observability.notices import Notices
 from gala_worker.system import time_shares
+from gala_worker.system.notices import notify
+from gala_worker.training.checks import Check, Training
 
 LEAST_GAIN: Final = 4 / 3
 MEASURED_SECONDS: Final = 30.0
@@ -45,12 +46,12 @@ def estimate_gain(times: StepTimes, *, simulators: int, cores: int) -> tuple[flo
     return gains[processes], processes
 
 
-class WaitingCheck:
-    """Measures a learner's time shares once, at the start of its training. Owned by the learner thread."""
+class WaitingCheck(Check):
+    """Measures a learner's time shares once, at the start of its training."""
 
-    def __init__(self, spec: RunSpec, simulators: Simulators, cores: int, notices: Notices, steps: int) -> None:
+    def __init__(self, spec: RunSpec, simulators: Simulators, cores: int, steps: int) -> None:
         """`cores` is the learner's share of its machine or pod, and `steps` are those that it has made so far."""
-        self._spec, self._cores, self._notices = spec, cores, notices
+        self._spec, self._cores = spec, cores
         self._pool = simulators if isinstance(simulators, PooledSimulators) else None
         self._num_rows = simulators.num_simulators
         self._first, self._is_warm, self._is_done = self._read(steps), False, False
@@ -62,15 +63,12 @@ class WaitingCheck:
         uneven = 0.0 if self._pool is None else self._pool.uneven_seconds
         return sum(shares.values()), shares[time_shares.SIMULATORS], asleep, uneven, steps / self._num_rows
 
-    def check(self, steps: int) -> None:
-        """Publish the notice if the measurement is complete and promises `LEAST_GAIN`.
-
-        Call it when the learner has learned from all its `steps`.
-        """
-        if self._is_done:
+    def on_tick(self, training: Training, now: float) -> None:
+        """Publish the notice if the measurement is complete and promises `LEAST_GAIN`."""
+        if self._is_done or (training.collector and training.collector.pending_steps):  # they are not counted yet
             return
-        reading = self._read(steps)
-        total, simulating, asleep, uneven, rounds = (now - then for now, then in zip(reading, self._first, strict=True))
+        reading = self._read(training.counters.steps)
+        total, simulating, asleep, uneven, rounds = (new - old for new, old in zip(reading, self._first, strict=True))
         if not self._is_warm and total < WARM_UP_SECONDS:
             self._first = reading
         self._is_warm = True
@@ -87,8 +85,8 @@ class WaitingCheck:
             busy = simulating - uneven
             gain = total / (max(total - simulating, busy) if self._cores > 1 else total - uneven)
         if gain >= LEAST_GAIN:
-            self._notices.add(
+            notify(
                 f"the learner waits for its simulators for {simulating / total:.0%} of the time; set {fields} for "
                 f"about {gain:.1f} times the steps per second, in a new run",
-                kind=WAITS_FOR_SIMULATORS,
+                Kind.WAITS_FOR_SIMULATORS,
             )

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from gala.formats.notices import Notice
+from gala.formats.notices import Kind, Notice
 from gala.spec import RunSpec
 from gala.support.safe_json import at
 from gala_operator.manifests.avoidance import PREFERRED, REQUIRED
@@ -16,7 +16,6 @@ from gala_operator.observed import PREEMPTIONS
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import LearnerAssessment
 
-KIND: Final = "PreemptibleWithoutStorage"
 SPOT_MARKS: Final = {
     "cloud.google.com/gke-spot": "true",
     "cloud.google.com/gke-preemptible": "true",
@@ -36,7 +35,8 @@ def advise_storage(ctx: ReconcileContext, learners: Sequence[LearnerAssessment])
     risk = "it starts over if all its learners are pre-empted"
     if ctx.spec.checkpoint.volume is not None:
         risk = "a learner's volume is out of reach while it has no node, so the others may resume from older training"
-    yield Notice(KIND, f"{evidence}, and {risk}; spec.storage is the safe way on nodes that can be taken away")
+    message = f"{evidence}, and {risk}; spec.storage is the safe way on nodes that can be taken away"
+    yield Notice(Kind.PREEMPTIBLE_WITHOUT_STORAGE, message)
 
 
 def _find_evidence(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) -> Iterator[str]:

@@ -15,7 +15,6 @@ arXiv 1810.06801). It averages only local directions: momentum on the mixed upda
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping
 from typing import Final
@@ -27,8 +26,7 @@ from torch import Tensor
 
 from gala.spec import RunSpec
 from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 DECAY: Final = 0.97
 """The average covers about 33 updates."""
@@ -90,8 +88,8 @@ class SlowMomentum:
         if stored.shape == self.average.shape:
             self.average.copy_(stored)
         else:
-            shapes = list(stored.shape), list(self.average.shape)
-            log.warning("the stored momentum has the shape %s instead of %s, and restarts at 0", *shapes)
+            found, wanted = list(stored.shape), list(self.average.shape)
+            notify(f"the stored momentum has the shape {found} instead of {wanted}, and restarts at 0", source=__name__)
         return True
 
     def extend_(self, direction: Tensor, block: slice) -> None:

@@ -12,7 +12,6 @@ with sqrt(n) times less noise. It is applied before mixing, so it needs no messa
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -21,8 +20,7 @@ from torch import Tensor
 
 from gala.spec import RunSpec
 from gala_worker.checkpointing.checkpoint import OUTER_MOMENTUM, OUTER_RULE
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 MAX_RESPONSE: Final = 1.6
 """The bound on (1 + weight) * (1 - decay) for the default weight. Above it, a directed ring may diverge if an
@@ -85,5 +83,5 @@ class OuterMomentum:
             self.average.copy_(average)
             self.rule = Rule(*rule.tolist())
         else:
-            log.warning("the stored momentum does not fit this learner, and restarts at 0")
+            notify("the stored momentum does not fit this learner, and restarts at 0", source=__name__)
         return True

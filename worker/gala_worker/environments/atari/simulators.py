@@ -19,7 +19,6 @@ and RAM is a float32 vector `[B, 128]`. Each step returns new arrays.
 from __future__ import annotations
 
 import inspect
-import logging
 import math
 from collections.abc import Callable
 from functools import partial
@@ -38,8 +37,7 @@ from gala_worker.environments.atari import atari_ids
 from gala_worker.environments.atari.emulator_pool import EmulatorPool
 from gala_worker.environments.atari.python_emulator import PythonEmulator
 from gala_worker.environments.base import Episode, EpisodeLog, Flags, Observations, Transition, WithoutAttributes
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 PRESETS: Final[dict[str, dict[str, Any]]] = {
     # Mnih et al. 2015 and the GALA paper. The emulator draws 0 to noop_max - 1 no-ops, hence 31 for "up to 30".
@@ -81,7 +79,7 @@ class AtariSimulators(WithoutAttributes):
     def __init__(self, environment: Environment, num: int, *, threads: int, for_evaluation: bool = False) -> None:
         rom, options = atari_ids.resolve_rom(environment.id), resolve_options(environment)
         for field in environment.info_fields:
-            log.warning("spec.environment.%s: ignored, because %s gives no info", field, environment.id)
+            notify(f"spec.environment.{field}: ignored, because {environment.id} gives no info", source=__name__)
         self._env: AtariVectorEnv | EmulatorPool | None
         try:
             self._env = make_emulators(

@@ -7,7 +7,6 @@ compared with the bounds.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -18,8 +17,7 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala_worker.environments.spaces.observations import TOKENIZE_REMEDY
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 BOUNDS_CHECKS: Final = 32
 """Number of first observations whose Box values are compared with their bounds."""
@@ -170,7 +168,7 @@ class ObservationChecker:
         else:
             return
         self._warned.add(path)
-        log.warning("%s: observation%s has the value %s", self._id, path, problem)
+        notify(f"{self._id}: observation{path} has the value {problem}", source=__name__)
 
     def _error(self, path: str, found: str, declared: str) -> SimulatorError:
         return SimulatorError(
@@ -184,7 +182,9 @@ def report_text_entries(environment_id: str, checker: ObservationChecker) -> Non
     if checker.text_entries:
         entries = ", ".join(checker.text_entries)
         remedy = f"{TOKENIZE_REMEDY}, with no `keys` that leave it out"
-        log.warning("%s: the policy does not see the text in %s; if it should, %s", environment_id, entries, remedy)
+        notify(
+            f"{environment_id}: the policy does not see the text in {entries}; if it should, {remedy}", source=__name__
+        )
 
 
 def conform_last(checker: ObservationChecker, observation: Any, previous: Any, terminated: bool) -> Any:

@@ -12,7 +12,6 @@ respawn is only assumed until the game has once let such an agent play on.
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections import defaultdict
 from collections.abc import Mapping
@@ -34,8 +33,7 @@ from gala_worker.environments.infos import NUMBERS_KEY, InfoTally, Numbers
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.environments.spaces.observations import abbreviate_space
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves, select_action
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 GAMES_KEY: Final = "games"
 """The key of a `GamesStep` in the infos of `AgentRows`."""
@@ -211,10 +209,10 @@ class GameEnv(gymnasium.Env[Any, Any]):
         if not others.any() and (truncated.any() or not self._respawns or self._has_respawned.all()):
             if self._warns and not truncated.any():
                 self._warns = False
-                log.warning(
-                    "%s has terminated all its agents but keeps them in `agents`, which is taken for the end of the "
-                    "game; empty `agents` at the end, and do not terminate agents that all respawn together",
-                    self._id,
+                notify(
+                    f"{self._id} has terminated all its agents but keeps them in `agents`, which is taken for the end "
+                    "of the game; empty `agents` at the end, and do not terminate agents that all respawn together",
+                    source=__name__,
                 )
             return np.zeros_like(stay)
         names = zip(stay, self._names, strict=True)

@@ -8,7 +8,6 @@ wrappers and time limits that apply to single environments.
 from __future__ import annotations
 
 import copy
-import logging
 import sys
 from collections.abc import Mapping
 from contextlib import nullcontext
@@ -29,11 +28,10 @@ from gala_worker.environments.creation.playground import PlaygroundEnv, is_playg
 from gala_worker.environments.creation.single import apply_wrappers, check_spaces, suppress_close_errors
 from gala_worker.environments.spaces.masks import MASK_KEY
 from gala_worker.environments.spaces.tensors import find_device, is_tensor, map_leaves, to_host, upload
+from gala_worker.system.notices import notify
 
 if TYPE_CHECKING:
     import torch
-
-log = logging.getLogger(__name__)
 
 FINAL_KEYS: Final = ("final_obs", "final_observation", "terminal_observation")
 """The info keys of an episode's last observation after a same-step reset: in Gymnasium and Isaac Lab, in ManiSkill, and
@@ -250,10 +248,11 @@ def find_mask_method(env: Any) -> Any:
 
 def warn_of_missing_final_observation(environment_id: str) -> None:
     """Log that time limits cannot be bootstrapped exactly."""
-    log.warning(
-        "%s resets in the step that ends an episode but gives no info['final_obs'], so at a time limit the return is "
-        "bootstrapped from the observation before the last; add it, or declare NEXT_STEP autoreset if that is true",
-        environment_id,
+    notify(
+        f"{environment_id} resets in the step that ends an episode but gives no info['final_obs'], so at a time limit "
+        "the return is bootstrapped from the observation before the last; add it, or declare NEXT_STEP autoreset if "
+        "that is true",
+        source=__name__,
     )
 
 

@@ -23,6 +23,7 @@ from gymnasium.wrappers import vector as vector_wrappers
 
 from gala.errors import SimulatorError
 from gala_worker.environments.attributes import call_instances, iter_layers
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -101,7 +102,7 @@ def report_normalisers(environment_id: str, normalisers: Sequence[Normaliser]) -
             if obstacle
             else f"is bypassed, with any clipping of its output, because the learner normalises {signal}s: {result}"
         )
-        log.warning("%s: %s %s; remove it from the environment", environment_id, name, state)
+        notify(f"{environment_id}: {name} {state}; remove it from the environment", source=__name__)
 
 
 def _list_chains(env: Any) -> Iterator[list[Any]]:

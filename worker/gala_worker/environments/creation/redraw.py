@@ -7,7 +7,6 @@ come first, and others only after a failure.
 
 from __future__ import annotations
 
-import logging
 import random
 import secrets
 from collections.abc import Callable
@@ -19,9 +18,8 @@ import numpy as np
 from gala.errors import GalaError, describe_exception
 from gala_worker.environments.creation.connections import ConnectionWatch
 from gala_worker.environments.creation.readiness import wait_until_ready
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.seeding import seed_global_rngs
-
-log = logging.getLogger(__name__)
 
 RETRIES: Final = 2
 
@@ -65,10 +63,11 @@ class Redraw:
                     break
             else:
                 raise
-            log.warning(
-                "%s started only with other random numbers than its seed gives, so what it drew at its start is not "
-                "repeatable; if that was a port, derive it from a parameter simulator_index. The error was: %s",
-                *(self._id, describe_exception(error)),
+            notify(
+                f"{self._id} started only with other random numbers than its seed gives, so what it drew at its start "
+                "is not repeatable; if that was a port, derive it from a parameter simulator_index. The error was: "
+                f"{describe_exception(error)}",
+                source=__name__,
             )
         self._has_drawn |= _read_states() != before
         return result

@@ -50,6 +50,7 @@ from gala_worker.environments.creation.single import (
 )
 from gala_worker.environments.creation.single import suppress_close_errors as suppress_close_errors
 from gala_worker.environments.infos import InfoTally
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging, fork_safety
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
@@ -129,8 +130,9 @@ def make_vector_env(
     mode = _choose_mode(environment, spec)
     is_native = mode == "vector_entry_point" or spec.entry_point is None
     if atari_ids.is_atari(environment.id):
-        log.warning(
-            "%s has wrappers, so it is created as by gymnasium.make: without preset or preprocessing", environment.id
+        notify(
+            f"{environment.id} has wrappers, so it is created as by gymnasium.make: without preset or preprocessing",
+            source=log.name,
         )
     if not is_native and (found := list_wrappers(environment, vector=True)):
         raise SimulatorError(
@@ -145,7 +147,7 @@ def make_vector_env(
                 return batched
         if num > 1:
             reason = f"{batched}, so it runs as {num} vector environments of one simulator each"
-            log.warning("%s %s, which is slower", environment.id, reason)
+            notify(f"{environment.id} {reason}, which is slower", source=log.name)
     with _translate_creation_errors(environment, reason and f"; it {reason}"):
         if mode != "async":
             return _split_games(_make_sync(recipe, num))

@@ -7,7 +7,6 @@ A tokeniser's ids also have a checksum of its `vocabulary` and its way of splitt
 
 from __future__ import annotations
 
-import logging
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -19,8 +18,7 @@ from gala.errors import CheckpointError
 from gala_worker.environments.spaces.observations import walk_space
 from gala_worker.environments.spaces.packing import Keys, list_entries
 from gala_worker.environments.spaces.tokens import VOCABULARY
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 Layout = Sequence[Mapping[str, Any]]
 
@@ -72,12 +70,10 @@ def report_other_order(path: object, what: str, trained: Layout | None, given: L
     """Log a warning if a model's observations or actions have the environment's entries in another order."""
     there, here = ([str(each.get("key")) for each in layout or ()] for layout in (trained, given))
     if there != here and sorted(there) == sorted(here):
-        log.warning(
-            "%s was trained with its %s in another order, so it may confuse them; give spaces.Dict a list of pairs in "
-            "the order %s",
-            path,
-            what,
-            ", ".join(there),
+        notify(
+            f"{path} was trained with its {what} in another order, so it may confuse them; give spaces.Dict a list of "
+            f"pairs in the order {', '.join(there)}",
+            source=__name__,
         )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import cache, partial
@@ -25,8 +24,7 @@ from gala_worker.environments.spaces.actions import (
 )
 from gala_worker.environments.spaces.packing import Keys, Position
 from gala_worker.environments.spaces.tensors import list_leaves
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 MASK_KEY: Final = "action_mask"
 """The key of the mask in an info dictionary or a Dict observation."""
@@ -56,7 +54,7 @@ class _Misfit(Exception):
 @cache
 def report_ignored_mask(environment_id: str, problem: str) -> None:
     """Log once that a mask, or a part of it, is not applied."""
-    log.warning("%s: actions may be illegal, because its action mask is ignored %s", environment_id, problem)
+    notify(f"{environment_id}: actions may be illegal, because its action mask is ignored {problem}", source=__name__)
 
 
 class MaskChecker:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import logging
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -14,8 +13,7 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError, describe_exception
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 MAX_LENGTH: Final = 65_536
 VOCABULARY: Final = "vocabulary_crc"
@@ -60,7 +58,10 @@ class Tokens(spaces.Dict):
             ids, mask, is_cut = found.ids, found.attention_mask, bool(found.overflowing)
         if is_cut and self.length not in _reported_lengths:
             _reported_lengths.add(self.length)
-            log.warning("a text has more than %d tokens, and is cut off; raise the length of Tokenize", self.length)
+            notify(
+                f"a text has more than {self.length} tokens, and is cut off; raise the length of Tokenize",
+                source=__name__,
+            )
         return {"input_ids": np.array(ids, np.int64), "attention_mask": np.array(mask, np.int64)}
 
 

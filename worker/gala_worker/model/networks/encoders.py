@@ -10,7 +10,6 @@ from __future__ import annotations
 import copy
 import hashlib
 import itertools
-import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
@@ -26,13 +25,12 @@ from gala_worker.environments.spaces.observations import TOKENIZE_REMEDY, adapt_
 from gala_worker.environments.spaces.packing import Entry, Keys, MaskedSpace, RawSpace, list_entries
 from gala_worker.model.networks.custom import make_trial_rows, seed_like_torch
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import import_object
 
 if TYPE_CHECKING:
     from gala.spec import Policy
     from gala.spec.policy import Encoder
-
-log = logging.getLogger(__name__)
 
 FIELD: Final = "spec.policy.encoders"
 PREFIX: Final = "encoders."
@@ -81,11 +79,10 @@ class FrozenEncoder(nn.Module):
         self._version, self._is_checked, self._was_finite = 0, False, True
         stored = set(map(id, self._tensors))
         if unstored := [name for name, each in body.state_dict(keep_vars=True).items() if id(each) not in stored]:
-            log.warning(
-                "%s has state that is no parameter or buffer (%s), as quantised layers do. No model file holds it, so "
-                "the constructor must load the same weights wherever the model is used",
-                self._subject,
-                unstored[-1],
+            notify(
+                f"{self._subject} has state that is no parameter or buffer ({unstored[-1]}), as quantised layers do. "
+                "No model file holds it, so the constructor must load the same weights wherever the model is used",
+                source=__name__,
             )
 
     def train(self, mode: bool = True) -> Self:
@@ -111,7 +108,10 @@ class FrozenEncoder(nn.Module):
                 self._check_function(self._compute(inputs[:1], device)[0], computed[0])
             if self._was_finite and not np.isfinite(computed).all():
                 self._was_finite = False
-                log.warning("%s has returned NaN or infinite features; check its divisions and dtype", self._subject)
+                notify(
+                    f"{self._subject} has returned NaN or infinite features; check its divisions and dtype",
+                    source=__name__,
+                )
             cache.update(zip(new, computed, strict=True))
         features = np.stack([cache[digest] for digest in digests])
         if len(cache) > min(MAX_CACHED, CACHE_BYTES // features[0].nbytes):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 import numpy as np
@@ -12,8 +11,7 @@ from torch import Tensor
 
 from gala.errors import SimulatorError
 from gala.processes.restarts import REFUSAL
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 ROWS: Final = 2048
 """The size of the sample."""
@@ -59,8 +57,9 @@ class ObservationSurvey:
 
     def _report(self, sample: npt.NDArray[np.float64]) -> None:
         if len(missing := np.flatnonzero(np.isnan(sample).any(0))):
-            log.warning(
-                "%s was NaN; the policy sees a fixed value in place of such a missing reading", _name(missing.tolist())
+            notify(
+                f"{_name(missing.tolist())} was NaN; the policy sees a fixed value in place of such a missing reading",
+                source=__name__,
             )
         varying = [index for index in range(sample.shape[1]) if len(np.unique(sample[:, index])) > 1]
         lost = {index: found for index in varying if (found := _describe_loss(sample[:, index]))}
@@ -70,7 +69,9 @@ class ObservationSurvey:
         noticeable = [index for index in lost if not np.abs(sample[:, index]).max() < NOISE]
         if noticeable:
             others = f"; see also {_name(noticeable[1:])}" if noticeable[1:] else ""
-            log.warning("the policy cannot use %s, which %s%s", _name(noticeable[:1]), lost[noticeable[0]], others)
+            notify(
+                f"the policy cannot use {_name(noticeable[:1])}, which {lost[noticeable[0]]}{others}", source=__name__
+            )
 
 
 def _describe_loss(values: npt.NDArray[np.float64]) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import mmap
 import os
 import sys
@@ -11,17 +10,14 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from gala.errors import DEBUG_REMEDY
+from gala.formats.notices import Kind
+from gala_worker.system.notices import notify
 
-log = logging.getLogger(__name__)
-
-BREAKPOINT_SKIPPED: Final = "BreakpointSkipped"
-SHARED_PROCESS: Final = "SimulatorsShareProcess"
-"""The kinds of the notices."""
 MAX_LOCATION_BYTES: Final = 400
 
 _is_active = _stands_for_ring = False
 _last_location: mmap.mmap | None = None
-"""Shared with the simulators' subprocesses, whose own warnings do not become notices."""
+"""Shared with the simulators' subprocesses, of which only the pool's have a channel for notices."""
 _reported: set[str] = set()
 
 
@@ -48,11 +44,12 @@ def activate(*, for_ring: bool = False) -> Iterator[None]:
 
 def warn_of_shared_process(num_simulators: int) -> None:
     """Tell the user that simulators which would have a process each are in the debugged one."""
-    log.warning(
-        "spec.environment: asks for a process for each simulator, but under the debugger all %d share one; if the"
-        " environment has global state, this run's results are wrong, so set spec.environment.simulators to 1",
-        num_simulators,
-        extra={"notice_kind": SHARED_PROCESS},
+    notify(
+        f"spec.environment: asks for a process for each simulator, but under the debugger all {num_simulators} share "
+        "one; if the environment has global state, this run's results are wrong, so set spec.environment.simulators "
+        "to 1",
+        Kind.SHARED_PROCESS,
+        source=__name__,
     )
 
 
@@ -77,5 +74,8 @@ def report_breakpoint() -> None:
     location = "" if _last_location is None else os.fsdecode(_last_location[:].rstrip(b"\0"))
     if location and location not in _reported:
         _reported.add(location)
-        message = "skipped the breakpoint at %s, because this process has no terminal; %s"
-        log.warning(message, location, DEBUG_REMEDY, extra={"notice_kind": BREAKPOINT_SKIPPED})
+        notify(
+            f"skipped the breakpoint at {location}, because this process has no terminal; {DEBUG_REMEDY}",
+            Kind.BREAKPOINT_SKIPPED,
+            source=__name__,
+        )
