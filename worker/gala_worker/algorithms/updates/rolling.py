@@ -1,13 +1,16 @@
-"""PPO on a rolling window: a learner makes optimiser steps between the steps of its simulators, and gossips as often.
+"""PPO on a rolling window: a learner makes optimiser steps between its environment steps, and gossips as often.
 
     for each segment of a rollout:
-        whenever simulators have stepped:  act -> make the minibatch steps that are due -> exchange parameters
-        add the segment to the window, drop as many old steps, and compute the window's advantages
+        whenever simulators have answered:  act -> make the optimiser steps that are due -> exchange parameters
+        add the segment to the window, drop as many old rows, and compute the window's advantages
 
-One update still covers `rolloutLength` steps for each simulator and `epochs` x `minibatches` optimiser steps, and a
-sample is still used `epochs` times on average, with its ratio to the policy that acted. But learners that mix every few
-optimiser steps follow the mean of their gradients, as synchronous ranks do, which learners that mix once per update do
-not.
+An *environment step* is one action in one simulator, and fills one row. An *optimiser step* applies the gradient of one
+minibatch. A *displacement* is the change of the parameters that optimiser steps cause.
+
+One update still covers `rolloutLength` environment steps for each simulator and `epochs` x `minibatches` optimiser
+steps, and a sample is still used `epochs` times on average, with its ratio to the policy that acted. But learners that
+mix every few optimiser steps follow the mean of their gradients, as synchronous ranks do, which learners that mix once
+per update do not.
 """
 
 from __future__ import annotations
@@ -34,19 +37,19 @@ from gala_worker.system import time_shares
 from gala_worker.transport.stats import Mixing
 
 MIN_CONTRIBUTORS: Final = math.sqrt(2)
-"""The least `Ring.num_contributors` in a run of several learners, however slow. Outer momentum lengthens the
-whole rollouts of two learners by this factor, and the window must not learn less than they do."""
+"""The least `Ring.num_contributors` in a run of several learners, however slow. With whole rollouts, outer momentum
+multiplies two learners' displacements by this factor, and the window must not learn less than they do."""
 MIN_EXCHANGES: Final = 4
 """Offers per update that need not be affordable. With fewer, the window learns less than whole rollouts do."""
 EXCHANGES_PER_STEP: Final = 2
-"""The most exchanges for one step of all simulators, if they are independent. In simulation, more gained little."""
+"""The most exchanges while each independent simulator makes one environment step. In simulation, more gained little."""
 MAX_RATE_FACTOR: Final = 8
 """The largest nominal factor on the rate. In simulation, rings of 32 gained nothing from a larger one."""
 MAX_CORRECTED_FACTOR: Final = 2 * MAX_RATE_FACTOR
-"""The same with the correction for mixing, which loses just under half of the steps of a large ring."""
+"""The same with the correction for mixing, which undoes just under half of a large ring's displacement."""
 ADAPTATIONS_PER_UPDATE: Final = 2
-"""An adaptive rate changes by at most this many of rsl_rl's steps in one update. The window's KL follows a new rate
-only within about an update, so faster changes would swing between the rate's bounds."""
+"""An adaptive rate changes by at most `ADAPTATION_FACTOR` to this power in one update. The window's KL follows a new
+rate only within about an update, so faster changes would swing between the rate's bounds."""
 
 
 class Ring(Protocol):
@@ -66,9 +69,9 @@ class Ring(Protocol):
 
 
 def choose_nominal_factor(contributors: float, mixes: float) -> float:
-    """Return the factor on the learning rate that a learner would need if mixing lost nothing.
+    """Return the factor on the learning rate that a learner would need if mixing undid no displacement.
 
-    A ring moves by the mean of its learners' steps, so it needs the factor n to move by their sum. A slow learner
+    A ring moves by the mean of its n learners' displacements, and with the factor n by their sum. A slow learner
     counts as a fraction in n. The factor is at most a learner's `mixes` in an update, which average its noise away.
     """
     return min(contributors, max(mixes, MIN_CONTRIBUTORS), MAX_RATE_FACTOR)
@@ -79,11 +82,17 @@ def adapt_rate_factor(
 ) -> float:
     """Return the factor on the learning rate for the next update, from the last one's `factor` and mean KL.
 
-    It is the `nominal` one, divided by the share of the steps that mixing retains. It is smaller while the KL is above
-    its limit, so that a rate that is already high stays as it is, but never below 1. The KL grows with its square.
+        correction = 1 / clip(retention, nominal / MAX_CORRECTED_FACTOR, 1)
+        exempt     = min(correction, slowness)
+        change     = clip(exempt * sqrt(limit / kl), 1/2, 2)
+        result     = clip(factor * change, exempt, nominal * correction)
 
-    A slow learner's KL comes from the others' steps, which the correction has lengthened. Its own correction is
-    therefore exempt from the limit, up to its `slowness`. Its data would otherwise lose their share.
+    Mixing keeps only the share `retention` of the ring's displacement, so the aim is `nominal * correction`. The KL
+    grows with the square of the factor, so `change` steers it to at most `exempt ** 2 * limit`.
+
+    `slowness` is the ring's mean speed over this learner's, from 1 to 2; at 1, `exempt` is 1. A slow learner's KL comes
+    mostly from the other learners' displacements, which their corrections have enlarged. Lowering its own rate would
+    hardly lower that KL, and only give its data less influence on the model. `exempt` therefore raises its limit.
     """
     correction = 1 / min(1.0, max(retention, nominal / MAX_CORRECTED_FACTOR))
     exempt = min(correction, slowness)
@@ -93,7 +102,7 @@ def adapt_rate_factor(
 
 @dataclass(slots=True)
 class _Tally:
-    """The counts of the update in progress. A row is one step of one simulator."""
+    """The counts of the update in progress. A row is one environment step of one simulator."""
 
     rows: int
     """Those that have arrived, including the surplus of the last update."""
@@ -101,18 +110,18 @@ class _Tally:
     """The optimiser steps that they have earned, of which `made_steps` have been made or dropped."""
     made_steps: int = 0
     exchanged_part: int = 0
-    """The `rows` at the last exchange, in parts of a step of all simulators."""
+    """The `rows` at the last exchange, in units of B / `EXCHANGES_PER_STEP` rows."""
     due_exchanges: int = 0
     mixes: int = 0
 
 
 class RollingUpdate:
-    """Applies a `PPO` to a window of its learner's last `rolloutLength` steps, of which there must be two or more."""
+    """Applies a `PPO` to a window of each simulator's last `rolloutLength` environment steps, at least two."""
 
     def __init__(self, ppo: PPO, hyperparameters: Hyperparameters, collector: Collector) -> None:
         self._ppo, self._hyper, self._collector = ppo, hyperparameters, collector
         num_rows = self._num_rows = len(collector.observations)
-        """B, the rows of one step of all simulators."""
+        """B, the rows of one environment step in every simulator."""
         self._size = hyperparameters.rollout_length * num_rows
         """The rows of an update, and the samples of a full window."""
         self._window = Window(hyperparameters, num_rows)
@@ -132,8 +141,8 @@ class RollingUpdate:
     def update(self, ring: Ring, progress: float, *, independent: bool, measure_update: bool = False) -> Update:
         """Run one rollout, and learn and exchange meanwhile. A non-finite gradient ends it after the present segment.
 
-        The result is that of `PPO.update`. `progress`, the fraction of the run's total steps, drives the schedules.
-        The simulators step in lockstep unless they are `independent`. The update also ends with the run.
+        The result is that of `PPO.update`. `progress`, the fraction of the run's `totalSteps`, drives the schedules.
+        The simulators run in lockstep unless they are `independent`. The update also ends with the run.
         """
         ppo, hyper, collector = self._ppo, self._hyper, self._collector
         state = ppo.begin_update(progress, keep_parameters=measure_update)
@@ -167,9 +176,9 @@ class RollingUpdate:
         return update
 
     def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> bool:
-        """Make the optimiser steps that `rows` new rows have earned, of which `steps` are valid, and then exchange.
+        """Make the optimiser steps that `rows` new rows have earned, and then exchange.
 
-        Returns: whether the run is complete, so that the update ends here.
+        `steps` counts the valid environment steps among them. Returns: whether the run, and so the update, is complete.
         """
         tally, size = self._tally, self._size
         ring.add_steps(steps, size, self._nominal)
