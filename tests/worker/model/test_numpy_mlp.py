@@ -31,6 +31,9 @@ def test_only_the_feed_forward_built_in_mlp_in_float32_is_supported() -> None:
     frozen = make()
     frozen.policy_head.requires_grad_(False)
     assert not is_supported(frozen, torch.float32)
+    derived = make()
+    derived.actions = type("Tempered", (type(derived.actions),), {})(spaces.Discrete(3))
+    assert not is_supported(derived, torch.float32)
 
 
 @pytest.mark.parametrize("masked", [False, True])

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -169,15 +169,10 @@ class _Bernoulli(NumpyDistribution):
         return Evaluation(log_prob, np.add.reduce(softplus - parameters * probs), backward)
 
 
-def make_numpy_distribution(original: ActionDistribution) -> NumpyDistribution:
-    """Return the NumPy form of a distribution from `make_distribution`."""
-    match original:
-        case Categorical():
-            return _Categorical(original)
-        case MultiCategorical():
-            return _MultiCategorical(original)
-        case DiagonalGaussian():
-            return _DiagonalGaussian(original)
-        case Bernoulli():
-            return _Bernoulli(original)
-    raise TypeError(f"{type(original).__name__} has no NumPy form")
+NUMPY_FORMS: Final[Mapping[type[ActionDistribution], Callable[[Any], NumpyDistribution]]] = {
+    Categorical: _Categorical,
+    MultiCategorical: _MultiCategorical,
+    DiagonalGaussian: _DiagonalGaussian,
+    Bernoulli: _Bernoulli,
+}
+"""By exact type, since a subclass has other formulas."""

@@ -1,9 +1,8 @@
 """The built-in MLP policy in NumPy, with a hand-written backward pass.
 
-A small network's time goes into torch's dispatch and autograd's bookkeeping, not into arithmetic. This module computes
-what `ActorCritic` does, to rounding, on views of the same parameters. `rollout` acts with it, and
-`algorithms.numpy_gradient` learns with it. Every other network, an MLP with an obstacle (`find_obstacle`), and every
-network on a GPU use torch.
+A small network's time goes into torch's dispatch and autograd's bookkeeping, not into arithmetic, so this module
+replaces all stages of `ActorCritic`, to rounding and on views of the same parameters. `NumpyActor` acts with it, and
+`NumpyGradient` learns with it. A stage or setting that it does not implement must be listed in `find_obstacle`.
 
 Shapes: samples are columns, as in inputs [D, N] and parameters [A', N], because NumPy reduces a short last axis slowly.
 All numbers are float32. Non-finite values propagate as in torch; callers silence NumPy's warnings about them.
@@ -22,7 +21,7 @@ from torch import Tensor, nn
 from gala_worker.model.distributions import MASKED_LOGIT, Product, StateDependentGaussian
 from gala_worker.model.networks.network import Mlp
 from gala_worker.model.normalisation.vectors import CLIP, EPSILON, MISSING
-from gala_worker.model.numpy.numpy_distributions import Array, make_numpy_distribution
+from gala_worker.model.numpy.numpy_distributions import NUMPY_FORMS, Array
 from gala_worker.model.policy import ActorCritic
 
 # OpenBLAS starts threads for products of more than 262,144 multiplications, and in older versions for more than 9,216
@@ -50,6 +49,7 @@ def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
         "policy.activation": policy.trunk.activation not in (torch.tanh, torch.relu),
         "policy.stateDependentExploration": isinstance(policy.actions, StateDependentGaussian),
         "actions of several kinds": isinstance(policy.actions, Product),
+        "its action distribution": type(policy.actions) not in NUMPY_FORMS,
         "its precision": not compute_type == policy.value_head.weight.dtype == torch.float32,
         "frozen parameters": not all(
             each.requires_grad or name in policy.frozen_tensors for name, each in policy.named_parameters()
@@ -153,7 +153,7 @@ class NumpyMlp:
 
     def __init__(self, policy: ActorCritic) -> None:
         self.policy = policy
-        self.distribution = make_numpy_distribution(policy.actions)
+        self.distribution = NUMPY_FORMS[type(policy.actions)](policy.actions)
         self._probe = policy.value_head.weight
         self._address: int | None = None
         self.refresh()
