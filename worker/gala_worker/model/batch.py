@@ -11,7 +11,7 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import ActorCritic, PolicyOutput
 
 
 class Replay(NamedTuple):
@@ -21,6 +21,11 @@ class Replay(NamedTuple):
     """[T, B, A'], the parameters of the action distributions."""
     values: Tensor
     """[T, B]"""
+
+
+def split_steps(output: PolicyOutput, shape: torch.Size) -> Replay:
+    """Arrange the outputs for T * B rows, time first, in the `shape` [T, B]."""
+    return Replay(output.parameters.reshape(*shape, -1), output.value.reshape(shape))
 
 
 def forward_batch(
@@ -38,61 +43,22 @@ def forward_batch(
     updated. `compute_type` is the precision of the trunks, float32 or bfloat16, as during acting.
 
     Shapes: observations [T, B, ...], where T includes the bootstrap row if one was recorded; starts bool [T, B];
-    state [B, H], or None for zeros. Returns parameters [T, B, A'] and values [T, B].
-
-    Raises:
-        ValueError: the shapes are inconsistent.
+    state [B, H], or None for zeros. Raises: ValueError if they are inconsistent.
     """
-    _check(policy, observations, starts, state)
-    steps, batch = observations.shape[:2]
-    flat = observations.flatten(0, 1)
-    is_convolutional = policy.is_convolutional
-    use_autocast = compute_type != torch.float32
-    with torch.autocast(flat.device.type, compute_type, enabled=use_autocast):
-        inputs, critic_inputs = policy.prepare_both(flat)
-        features = policy.trunk(inputs)
-        critic_features = None if policy.critic_trunk is None else policy.critic_trunk(critic_inputs)
-        if is_convolutional:
-            features = features.to(torch.float32)
-        if policy.memory is None:
-            output = policy.apply_heads(features, critic_features, None, None)
-            parameters, values = output.parameters, output.value
-        else:
-            # As in the activation cache: after a convolutional trunk, the GRU is too small to gain from bfloat16.
-            with torch.autocast(flat.device.type, compute_type, enabled=use_autocast and not is_convolutional):
-                parameters, values = unroll_recurrent(
-                    policy, features.unflatten(0, (steps, batch)), starts, state, critic_features
-                )
-    parameters = policy.apply_mask(parameters.reshape(steps, batch, -1), policy.extract_mask(observations))
-    return Replay(parameters, values.reshape(steps, batch))
-
-
-def unroll_recurrent(
-    policy: ActorCritic,
-    features: Tensor,
-    starts: Tensor | None,
-    state: Tensor | None,
-    critic_features: Tensor | None = None,
-) -> tuple[Tensor, Tensor]:
-    """Run the GRU and the heads over features [T, B, H], and return parameters [T, B, A'] and values [T, B].
-
-    The initial `state` is a constant: no gradient flows into earlier rollouts. `critic_features` [T * B, H'] are
-    those of a separate critic.
-    """
-    states = []
-    for t, step in enumerate(features):
-        state = policy.advance_state(step, state, None if starts is None else starts[t])
-        states.append(state)
-    stacked = torch.stack(states)
-    judged = stacked if critic_features is None else critic_features.reshape(*stacked.shape[:2], -1)
-    return policy.compute_action_parameters(stacked), policy.compute_values(judged)
-
-
-def _check(policy: ActorCritic, observations: Tensor, starts: Tensor | None, state: Tensor | None) -> None:
     if observations.ndim < 3 or min(observations.shape) < 1:
         raise ValueError(f"observations must be [T, B, ...] with no empty axis, got {list(observations.shape)}")
-    steps, batch = observations.shape[:2]
+    steps, batch = shape = observations.shape[:2]
     if starts is not None and (starts.shape != (steps, batch) or starts.dtype != torch.bool):
         raise ValueError(f"starts must be bool [T, B] = {[steps, batch]}, got {starts.dtype} {list(starts.shape)}")
     if state is not None and policy.memory is not None and state.shape != (batch, policy.memory.hidden_size):
         raise ValueError(f"state must be [B, H] = {[batch, policy.memory.hidden_size]}, got {list(state.shape)}")
+    starts = observations.new_zeros(shape, dtype=torch.bool) if starts is None and policy.memory is not None else starts
+    return split_steps(
+        policy.run(policy.prepare_inputs(observations.flatten(0, 1)), state, starts, compute_type), shape
+    )
+
+
+def unroll_recurrent(policy: ActorCritic, features: Tensor, starts: Tensor | None, state: Tensor | None) -> Replay:
+    """Run the GRU and the heads over features [T, B, H]. Unused; it is a released name."""
+    starts = features.new_zeros(features.shape[:2], dtype=torch.bool) if starts is None else starts
+    return split_steps(policy.apply_heads(features.flatten(0, 1), None, state, starts), starts.shape)

@@ -109,10 +109,8 @@ class ExportedPolicy(nn.Module):
         if policy.encoders is not None:
             parts = policy.encoders.forward(parts)
         if isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw:
-            output = policy.apply_heads(
-                policy.trunk.forward_raw([part.clone() for part in parts]), None, state, episode_start
-            )
-            output = output._replace(parameters=policy.apply_mask(output.parameters, action_mask))
+            features = policy.trunk.forward_raw([part.clone() for part in parts])
+            output = policy.apply_heads(features, None, state, episode_start, action_mask)
         else:
             if self._entries:
                 parts = [_convert_entry(entry, part) for entry, part in zip(self._entries, parts, strict=True)]

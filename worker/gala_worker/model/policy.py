@@ -1,8 +1,17 @@
-"""The actor-critic network, which maps observations to action-distribution parameters and values."""
+"""The actor-critic network, and its forward pass from observations to action-distribution parameters and values.
+
+    encode            the frozen encoders, once for each observation; rollouts store the result
+    prepare_inputs    split off the action mask -> unpack each trunk's entries -> normalise
+    run               trunks -> `apply_heads`: memory -> policy head -> action mask; value head
+    actions           the distribution, which samples and evaluates actions from the parameters
+
+Acting, learning and export all use these methods. A fast path hands `run` a function in place of the actor's trunk.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
@@ -39,18 +48,26 @@ if TYPE_CHECKING:
 
 POLICY_GAIN = 0.01
 VALUE_GAIN = 1.0
+EMPTY = torch.empty(0)
 
 _Built = TypeVar("_Built")
+
+
+class Inputs(NamedTuple):
+    """The inputs [N, ...] of the two trunks, which may be the same tensor, and the legal actions, bool [N, A]."""
+
+    actor: Tensor
+    critic: Tensor
+    mask: Tensor | None
 
 
 class PolicyOutput(NamedTuple):
     """The outputs of one forward pass; float32 whatever the precision of the trunks."""
 
     parameters: Tensor
-    """[B, A'], the parameters of the action distribution. `forward` has applied the action mask; `apply_heads` has
-    not."""
+    """[N, A'], the parameters of the action distribution, with the action mask applied."""
     value: Tensor
-    """[B]"""
+    """[N], or `EMPTY` if it was not asked for."""
     state: Tensor | None
     """[B, H], the recurrent state to pass to the next call; None for a feed-forward policy."""
 
@@ -64,9 +81,7 @@ class ActorCritic(nn.Module):
 
     If the two trunks have different inputs, the observation statistics cover the actor's vector and then the critic's.
 
-    The observations of a `MaskedSpace` end with an action mask. It is applied to the logits and is no input of a trunk.
-
-    With `encoders`, every method takes the observations that `encode` has returned.
+    All methods take the observations that `encode` has returned. Those of a `MaskedSpace` end with an action mask.
     """
 
     encoders: Encoders | None
@@ -161,10 +176,64 @@ class ActorCritic(nn.Module):
         Shapes: observations [B, ...]; state [B, H] and starts bool [B], which only recurrent policies use. Where
         `starts` is true, the observation is the first of an episode and the recurrent state is reset.
         """
-        inputs, critic_inputs = self.prepare_both(observations)
-        critic_features = None if self.critic_trunk is None else self.critic_trunk(critic_inputs)
-        output = self.apply_heads(self.trunk(inputs), critic_features, state, starts)
-        return output._replace(parameters=self.apply_mask(output.parameters, self.extract_mask(observations)))
+        inputs = self.prepare_inputs(observations)
+        if self.critic_trunk is None:
+            return self.run(inputs, state, starts)
+        value = self.run_critic(inputs.critic)  # first, because seeded runs with Dropout depend on the order
+        return self.run(inputs, state, starts, with_value=False)._replace(value=value)
+
+    def run(
+        self,
+        inputs: Inputs,
+        state: Tensor | None = None,
+        starts: Tensor | None = None,
+        compute_type: torch.dtype = torch.float32,
+        *,
+        trunk: Callable[[Tensor], Tensor] | None = None,
+        with_value: bool = True,
+    ) -> PolicyOutput:
+        """Run the policy on N prepared rows: one step as in `forward`, or, with starts [T, B], T steps, time first.
+
+        Args:
+            compute_type: the precision of the trunks, float32 or bfloat16.
+            trunk: returns the features [N, H] that the actor's trunk would, for example from a cache.
+        """
+        critic_trunk = self.critic_trunk if with_value else None
+        with self._autocast(compute_type):
+            features = (self.trunk if trunk is None else trunk)(inputs.actor)
+            critic_features = None if critic_trunk is None else critic_trunk(inputs.critic)
+        if compute_type != torch.float32 and self.is_convolutional:  # the rest is too small to gain from bfloat16
+            features, compute_type = features.to(torch.float32), torch.float32
+        with self._autocast(compute_type):
+            return self.apply_heads(features, critic_features, state, starts, inputs.mask, with_value=with_value)
+
+    def apply_heads(
+        self,
+        features: Tensor,
+        critic_features: Tensor | None,
+        state: Tensor | None,
+        starts: Tensor | None,
+        mask: Tensor | None = None,
+        *,
+        with_value: bool = True,
+    ) -> PolicyOutput:
+        """Run the stages after the trunks on their features [N, H]. `critic_features` is None for a shared trunk."""
+        if self.memory is not None:
+            features, state = self._apply_memory(features, state, starts)
+        parameters = self.compute_action_parameters(features)
+        if mask is not None:
+            parameters = mask_logits(parameters, mask, self.actions.num_switches)
+        value = self.compute_values(features if critic_features is None else critic_features) if with_value else EMPTY
+        return PolicyOutput(parameters, value, state)
+
+    def run_critic(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
+        """Return the values [N] of a separate critic for its prepared inputs [N, ...], without running the actor."""
+        assert self.critic_trunk is not None
+        with self._autocast(compute_type):
+            return self.compute_values(self.critic_trunk(inputs))
+
+    def _autocast(self, compute_type: torch.dtype) -> AbstractContextManager[object]:
+        return nullcontext() if compute_type == torch.float32 else torch.autocast(self.device.type, compute_type)
 
     @property
     def is_convolutional(self) -> bool:
@@ -173,10 +242,10 @@ class ActorCritic(nn.Module):
 
     def prepare(self, observations: Tensor) -> Tensor:
         """Convert observations [B, ...] to the actor's inputs: flattened, normalised vectors and unchanged images."""
-        return self.prepare_both(observations)[0]
+        return self.prepare_inputs(observations).actor
 
-    def prepare_both(self, observations: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the inputs of the actor's trunk and of the critic's, which may be the same tensor."""
+    def prepare_inputs(self, observations: Tensor) -> Inputs:
+        """Convert encoded observations [N, ...] to the inputs of `run`, which may be views of them."""
         parts, vectors = self._select(observations)
         if self.normalisation is not None:
             first, last = vectors[0], vectors[-1]
@@ -187,7 +256,7 @@ class ActorCritic(nn.Module):
         inputs = [
             feed.build_inputs(vector, part) for feed, vector, part in zip(self.feeds, vectors, parts, strict=True)
         ]
-        return inputs[0], inputs[-1]
+        return Inputs(inputs[0], inputs[-1], self.extract_mask(observations))
 
     def convert_for_user(self, observations: Tensor, *, normalised: bool) -> Any:
         """Return the actor's part of observations [B, ...] in the form that a custom network receives."""
@@ -223,10 +292,6 @@ class ActorCritic(nn.Module):
         """Return the legal actions, bool [..., A], of observations [..., N], or None if the environment has no mask."""
         return None if self._masked is None else observations[..., -self._masked.mask_size :] != 0
 
-    def apply_mask(self, parameters: Tensor, mask: Tensor | None) -> Tensor:
-        """Restrict the distributions with parameters [..., A'] to the legal actions from `extract_mask`."""
-        return parameters if mask is None else mask_logits(parameters, mask, self.actions.num_switches)
-
     def _strip_mask(self, observations: Tensor) -> Tensor:
         """Return observations [B, ...] as they would be without an action mask."""
         if self._masked is None:
@@ -234,27 +299,17 @@ class ActorCritic(nn.Module):
         rows, shape = observations[:, : -self._masked.mask_size], self._masked.inner.shape
         return rows if len(shape) == 1 else rows.contiguous().view(-1, *shape)
 
-    def apply_heads(
-        self, features: Tensor, critic_features: Tensor | None, state: Tensor | None, starts: Tensor | None
-    ) -> PolicyOutput:
-        """Apply the GRU, if any, and the heads to the trunks' features.
-
-        Shapes: `features` [B, H] from the trunk; `critic_features` [B, H] from the critic's trunk, or None if the
-        trunk is shared.
-        """
-        if self.memory is not None:
-            features = state = self.advance_state(features, state, starts)
-        return PolicyOutput(
-            self.compute_action_parameters(features),
-            self.compute_values(features if critic_features is None else critic_features),
-            state,
-        )
+    def _apply_memory(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> tuple[Tensor, Tensor]:
+        """Return the heads' inputs [N, H] and the last state [B, H], for one step or a sequence; see `run`."""
+        if starts is None or starts.ndim < 2:
+            state = self.advance_state(features, state, starts)
+            return state, state
+        steps = zip(torch.unflatten(features, 0, starts.shape), starts, strict=True)
+        states = [state := self.advance_state(step, state, start) for step, start in steps]
+        return torch.cat(states), states[-1]
 
     def advance_state(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> Tensor:
-        """Advance the GRU by one step, and return its float32 state [B, H], the heads' input.
-
-        Recurrent policies only.
-        """
+        """Advance the GRU of a recurrent policy by one step, and return its float32 state [B, H]."""
         assert self.memory is not None
         if state is None:
             state = features.new_zeros(features.shape, dtype=torch.float32)
@@ -271,7 +326,7 @@ class ActorCritic(nn.Module):
         The heads always run in float32: they cost almost nothing, and bfloat16 would round a value of 100 to the
         nearest 0.5.
         """
-        with torch.autocast(features.device.type, enabled=False):
+        with _disable_autocast(features.device.type):
             if self.policy_layers is not None:
                 features = self.policy_layers(features.to(torch.float32))
             parameters: Tensor = self.policy_head(features.to(torch.float32))
@@ -283,7 +338,7 @@ class ActorCritic(nn.Module):
 
     def compute_values(self, features: Tensor) -> Tensor:
         """Return the float32 values [...] for the critic's features [..., H]."""
-        with torch.autocast(features.device.type, enabled=False):
+        with _disable_autocast(features.device.type):
             if self.value_layers is not None:
                 features = self.value_layers(features.to(torch.float32))
             values: Tensor = self.value_head(features.to(torch.float32))
@@ -449,6 +504,11 @@ def make_policy(
         actions=describe_action_layout(action_space),
     )
     return model
+
+
+def _disable_autocast(device: str) -> AbstractContextManager[object]:
+    """Entering torch's context costs as much as a small layer does, so it is skipped where autocast is off."""
+    return torch.autocast(device, enabled=False) if torch.is_autocast_enabled(device) else nullcontext()
 
 
 def _build_seeded(build: Callable[[], _Built], seed: int) -> _Built:

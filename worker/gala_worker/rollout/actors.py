@@ -151,12 +151,10 @@ class TorchActor:
         if self._is_fixed:
             parameters, self.state = self._cache.act(observations, self._upload_starts(starts))
         else:
-            with self._autocast():
-                features = policy.trunk(policy.prepare(self._pad(observations)))[: len(observations)]
-            parameters = policy.apply_mask(
-                policy.compute_action_parameters(features), policy.extract_mask(observations)
-            )
-            values = policy.compute_values(features) if policy.critic_trunk is None else None
+            inputs = policy.prepare_inputs(observations.clone())  # a user's network may change its input
+            trunk, is_shared = self._run_padded if self._device.type == "cuda" else None, policy.critic_trunk is None
+            parameters, value, _ = policy.run(inputs, None, None, self._compute_type, trunk=trunk, with_value=is_shared)
+            values = value if is_shared else None
         actions = policy.actions.sample_rows(parameters, self._columns[rows], len(self._columns), self._generator)
         return Choice(actions, parameters, values), self._convert(actions)
 
@@ -167,21 +165,18 @@ class TorchActor:
             return self._cache.compute_values(last, self._upload_starts(starts))
         if policy.critic_trunk is None:
             return torch.as_tensor(values)
-        with self._autocast():
-            inputs = policy.prepare_both(observations.flatten(0, 1).clone())[1]
-            return policy.compute_values(policy.critic_trunk(inputs)).view(-1, len(starts))
+        inputs = policy.prepare_inputs(observations.flatten(0, 1).clone())
+        return policy.run_critic(inputs.critic, self._compute_type).view(-1, len(starts))
 
-    def _pad(self, observations: Tensor) -> Tensor:
-        """Return a copy, since a user's network may change its input. On a GPU, repeat rows up to a power of two or B.
+    def _run_padded(self, inputs: Tensor) -> Tensor:
+        """Run the trunk with rows repeated up to a power of two or B.
 
         cuDNN and `torch.compile` prepare each batch size anew, while the simulators wait.
         """
-        num = len(observations)
-        size = min(1 << (num - 1).bit_length(), len(self._columns)) if self._device.type == "cuda" else num
-        return observations.clone() if size == num else torch.cat((observations, observations[: size - num]))
+        num = len(inputs)
+        size = min(1 << (num - 1).bit_length(), len(self._columns))
+        features: Tensor = self._policy.trunk(inputs if size == num else torch.cat((inputs, inputs[: size - num])))
+        return features[:num]
 
     def _upload_starts(self, starts: Flags) -> Tensor:
         return self._unused_starts if self.state is None else to_device(starts, self._device)
-
-    def _autocast(self) -> torch.autocast:
-        return torch.autocast(self._device.type, self._compute_type, enabled=self._compute_type != torch.float32)

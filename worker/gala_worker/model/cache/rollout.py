@@ -1,29 +1,28 @@
 """The activation cache of a whole policy: forward passes from acting, stored for learning.
 
 Parameters do not change within a rollout, so learning can reuse the activations from acting. `act` stores them, and
-`replay` returns them as one differentiable batch without running the convolutions again. The heads, the GRU and the
-small trunks of vector policies are cheap, so they are recomputed for all steps at once. `compute_values` gives the
-values for the rollout's returns.
+`replay` returns them as one differentiable batch without running the convolutions again. Both are `ActorCritic.run`
+with a cache in place of a convolutional trunk. Other trunks and later stages are recomputed, for all steps at once.
 
 `gala_worker.rollout` and `evaluation` act through the cache; `algorithms.a2c` differentiates its replay.
 """
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from gala_worker.model.batch import Replay, unroll_recurrent
+from gala_worker.model.batch import Replay, split_steps
 from gala_worker.model.cache.convolution import ConvolutionCache
 from gala_worker.model.cache.multi_input import MultiInputCache
 from gala_worker.model.networks.multi_input import MultiInputTrunk
 from gala_worker.model.networks.network import Nature32
 from gala_worker.model.numpy import numpy_mlp
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import EMPTY, ActorCritic, Inputs
 
 
 class ActOutput(NamedTuple):
@@ -55,12 +54,11 @@ class ActivationCache:
         self._policy = policy
         self._length = rollout_length
         self._batch = num_simulators
-        self._compute_type = compute_type
-        self._device = policy.device
+        self._compute_type = torch.float32 if policy.is_convolutional else compute_type  # `_images` convert their own
         self._step = 0
         self._state = policy.initial_state(num_simulators)
         self._first_state = self._state
-        self._starts = torch.ones(rollout_length, num_simulators, dtype=torch.bool, device=self._device)
+        self._starts = torch.ones(rollout_length, num_simulators, dtype=torch.bool, device=policy.device)
         self._images: ConvolutionCache | MultiInputCache | None = None
         self._vectors: list[Tensor] = []
         self._critic_inputs: list[Tensor] = []
@@ -93,40 +91,41 @@ class ActivationCache:
 
         With `replays=False`, `only` (int64 [K]) may select the rows that matter; the other rows' images are skipped.
         """
-        index = self._step % self._num_slots
+        first = self._step % self._num_slots * self._batch
         self._starts[self._step % self._length] = starts  # a recorded rollout may have become longer
         self._step += 1
-        policy = self._policy
-        if (mask := policy.extract_mask(observations)) is not None:
-            self._masks.append(mask)
+        policy, trunk = self._policy, None
         if self.numpy_mlp is not None:
+            if (mask := policy.extract_mask(observations)) is not None:
+                self._masks.append(mask)
             self.numpy_mlp.refresh()
             with np.errstate(all="ignore"):
                 columns, prepared = self.numpy_mlp.compute_parameters(observations.numpy())
             self._vectors.append(torch.from_numpy(prepared))
             return ActOutput(torch.from_numpy(np.ascontiguousarray(columns.T)), None)
-        with self._autocast():
-            inputs, critic_inputs = policy.prepare_both(observations)
-            if self._images is None:
-                is_new = policy.normalisation is not None and critic_inputs is inputs
-                self._vectors.append(inputs if is_new else inputs.clone())
-                features = policy.trunk(inputs)
-                if policy.critic_trunk is not None:  # `compute_values` runs the critic on all steps at once
-                    if critic_inputs is not inputs:
-                        self._critic_inputs.append(critic_inputs.clone())
-                    if policy.memory is not None:
-                        features = self._state = policy.advance_state(features, self._state, starts)
-                    return ActOutput(policy.apply_mask(policy.compute_action_parameters(features), mask), self._state)
-            elif only is not None:
-                selected = self._images.forward(inputs[only], slice(0, len(only)))
-                features = selected.new_zeros(self._batch, selected.shape[1]).index_copy_(0, only, selected)
-            else:
-                slot = slice(index * self._batch, (index + 1) * self._batch)
-                features = self._images.forward(inputs, slot)
-            output = policy.apply_heads(features, None, self._state, starts)
+        inputs = policy.prepare_inputs(observations)
+        if inputs.mask is not None:
+            self._masks.append(inputs.mask)
+        if self._images is not None:
+            trunk = partial(self._convolve, first, only)
+        elif inputs.critic is inputs.actor:
+            self._vectors.append(inputs.actor.clone() if policy.normalisation is None else inputs.actor)
+        else:
+            self._vectors.append(inputs.actor.clone())
+            self._critic_inputs.append(inputs.critic.clone())
+        is_shared = policy.critic_trunk is None  # `compute_values` runs a separate critic on all steps at once
+        output = policy.run(inputs, self._state, starts, self._compute_type, trunk=trunk, with_value=is_shared)
         self._values.append(output.value)
         self._state = output.state
-        return ActOutput(policy.apply_mask(output.parameters, mask), output.state)
+        return ActOutput(output.parameters, output.state)
+
+    def _convolve(self, first: int, only: Tensor | None, inputs: Tensor) -> Tensor:
+        """Return the features [B, H] of one step, and cache them from row `first`. Rows outside `only` get zeros."""
+        assert self._images is not None
+        if only is None:
+            return self._images.forward(inputs, slice(first, first + self._batch))
+        selected = self._images.forward(inputs[only], slice(0, len(only)))
+        return selected.new_zeros(self._batch, selected.shape[1]).index_copy_(0, only, selected)
 
     @torch.no_grad()
     def compute_values(self, observations: Tensor, starts: Tensor) -> Tensor:
@@ -134,17 +133,12 @@ class ActivationCache:
 
         The arguments are as for `act`. Nothing is cached.
         """
-        policy = self._policy
-        with self._autocast():
-            inputs, critic_inputs = policy.prepare_both(observations)
-            if self._images is not None:
-                features = self._images.forward(inputs, None)
-            else:
-                if policy.critic_trunk is not None:
-                    joined = torch.cat([*(self._critic_inputs or self._vectors), critic_inputs])
-                    return policy.compute_values(policy.critic_trunk(joined)).view(-1, self._batch)
-                features = policy.trunk(inputs)
-            last = policy.apply_heads(features, None, self._state, starts).value
+        policy, inputs = self._policy, self._policy.prepare_inputs(observations)
+        if policy.critic_trunk is not None:
+            joined = torch.cat([*(self._critic_inputs or self._vectors), inputs.critic])
+            return policy.run_critic(joined, self._compute_type).view(-1, self._batch)
+        trunk = None if self._images is None else partial(self._images.forward, slot=None)
+        last = policy.run(inputs, self._state, starts, self._compute_type, trunk=trunk).value
         return torch.stack([*self._values, last])
 
     def store_inputs(self, inputs: Tensor, masks: Tensor | None) -> None:
@@ -153,8 +147,8 @@ class ActivationCache:
         self._masks = [] if masks is None else [masks]
 
     def cached_inputs(self) -> tuple[Tensor, Tensor | None]:
-        """Return the cached inputs [T * B, D] of an MLP, and the action masks [T * B, A], if any."""
-        return _join(self._vectors), _join(self._masks) if self._masks else None
+        """Return the cached inputs [T * B, ...], `EMPTY` for a convolutional trunk, and any action masks [T * B, A]."""
+        return _join(self._vectors or [EMPTY]), _join(self._masks) if self._masks else None
 
     def stacked_vectors(self) -> Tensor:
         """Return the vector part [T, B, D] of the cached trunk inputs. Not for image-only observations."""
@@ -164,37 +158,12 @@ class ActivationCache:
 
     def replay(self) -> Replay:
         """Return the cached steps as one differentiable batch. Convolutional trunks require `replays=True`."""
-        policy = self._policy
-        critic_features: Tensor | None = None
-        with self._autocast():
-            if self._images is not None:
-                assert self._replays
-                features = self._images.replay()
-            else:
-                inputs = _join(self._vectors)
-                features = policy.trunk(inputs)
-                if policy.critic_trunk is not None:
-                    critic_features = policy.critic_trunk(_join(self._critic_inputs) if self._critic_inputs else inputs)
-            if policy.memory is None:
-                output = policy.apply_heads(features, critic_features, None, None)
-                parameters, values = output.parameters, output.value
-            else:
-                features = features.reshape(self._length, self._batch, -1)
-                parameters, values = unroll_recurrent(
-                    policy, features, self._starts, self._first_state, critic_features
-                )
-        shape = (self._length, self._batch)
-        masks = _join(self._masks).view(*shape, -1) if self._masks else None
-        return Replay(policy.apply_mask(parameters.reshape(*shape, -1), masks), values.reshape(shape))
-
-    def _autocast(self) -> AbstractContextManager[object]:
-        """Return the autocast context for the layers left to autograd.
-
-        The layers after a convolutional trunk are too small to gain from bfloat16.
-        """
-        if self._compute_type == torch.float32 or self._images is not None:
-            return nullcontext()
-        return torch.autocast(self._device.type, self._compute_type)
+        images, (vectors, masks) = self._images, self.cached_inputs()
+        assert images is None or self._replays
+        inputs = Inputs(vectors, _join(self._critic_inputs) if self._critic_inputs else vectors, masks)
+        trunk = None if images is None else lambda _: images.replay()
+        output = self._policy.run(inputs, self._first_state, self._starts, self._compute_type, trunk=trunk)
+        return split_steps(output, self._starts.shape)
 
 
 def _join(steps: list[Tensor]) -> Tensor:
