@@ -175,7 +175,7 @@ def _has_lost_its_sources(ctx: ReconcileContext, pod: ObservedPod, stateful: Seq
 
 def _needs_gpu(ctx: ReconcileContext) -> bool:
     kinds = [notice.kind for progress in ctx.observed.progress.values() for notice in progress.notices]
-    is_reported = notices.ENVIRONMENT_ON_GPU in (*kinds, *(ctx.recorded.notice_kinds or ()))
+    is_reported = notices.Kind.ENVIRONMENT_ON_GPU in (*kinds, *(ctx.recorded.notice_kinds or ()))
     return pods.evaluates_on_gpu(ctx.spec, is_reported=is_reported)
 
 

@@ -3,13 +3,13 @@
 import pytest
 
 from action_names import deleted, made
-from gala.formats.notices import ENVIRONMENT_ON_GPU, Notice
+from gala.formats.notices import Kind, Notice
 from gala_operator.observed import ResultsProgress
 from pod_manifests import container_of, environment_of, results_of, run_with
 
 GPU = "nvidia.com/gpu"
 STORAGE = {"uri": "s3://bucket"}
-REPORT = (Notice(ENVIRONMENT_ON_GPU, "it uses the GPU"),)
+REPORT = (Notice(Kind.ENVIRONMENT_ON_GPU, "it uses the GPU"),)
 
 
 def finish(run, ranks=None, state="idle"):

@@ -132,7 +132,7 @@ def test_the_caller_gets_the_original_exception_once_and_its_process_as_it_was(m
 
 @pytest.mark.parametrize(("debug", "trains"), [(True, False), (False, False), (False, True)])
 def test_a_notice_just_before_an_exception_reaches_the_terminal_and_the_log(capsys, debug, trains):
-    policy = {"network": "doomed_network:Doomed", "kwargs": {"trains": trains}}
+    policy = {"network": "notifying:Doomed", "kwargs": {"trains": trains}}
     spec = {"learners": 1, "worker": {"gpus": 0}, "run_policy": {"backoff_limit": 0}, "policy": policy}
     with pytest.raises((KeyError, GalaError), match="order"):
         gala.train(environment="CartPole-v1", algorithm="GALA-PPO", name="t", debug=debug, **spec)

@@ -21,6 +21,7 @@ from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.model import make_policy
 from gala_worker.rollout import Collector
+from gala_worker.system.notices import Channel
 from waiting import PATIENCE_SECONDS
 
 pytestmark = pytest.mark.slow
@@ -112,14 +113,15 @@ def test_only_the_simulator_that_fails_in_a_step_gets_the_penalty(start, at_once
     ("declared", "repeated", "omitted"),
     [([True] * 3, "abc", ""), (["x", "y", "x"], "bc", ""), ([True, False, False], "a", "bc"), ([None] * 3, "c", "ab")],
 )
-def test_calls_are_repeated_as_declared_and_on_their_side_of_a_reset(start, caplog, declared, repeated, omitted):
+def test_calls_are_repeated_as_declared_and_on_their_side_of_a_reset(start, declared, repeated, omitted):
     pool, restarts = start("Town")
     pool.call("tell", "outdated", repeat_on_restart="setting")
     pool.reset(0)
     pool.call("tell", "first", repeat_on_restart="setting")
-    for word, repeat in zip("abc", declared, strict=True):
-        pool.call("tell", word, repeat_on_restart=repeat)
-    assert [getattr(each, "notice_kind", "") for each in caplog.records] == ["UndeclaredCall"] * (None in declared)
+    with Channel() as channel:
+        for word, repeat in zip("abc", declared, strict=True):
+            pool.call("tell", word, repeat_on_restart=repeat)
+    assert [each.kind for each in channel.pending] == ["UndeclaredCall"] * (None in declared)
     assert pool.step(np.array([1])).lost.all()
     assert pool.get_attr("history") == (["reset", "first", "reset", *repeated, "reset"],), "the first looks for masks"
     [restart] = restarts

@@ -43,6 +43,14 @@ def test_a_notice_is_published_once_whatever_is_logged(harness, caplog, source, 
     assert caplog.messages.count("mission is left out") == lines
 
 
+@pytest.mark.processes
+def test_the_notice_of_simulators_in_processes_is_published_once(harness):
+    environment = {"id": "notifying:Quiet", "simulators": 2, "processes": 2, "kwargs": {"max_episode_steps": 9}}
+    harness.write_plan(learners=1, environment=environment)
+    assert harness.run(over_after(1))
+    assert harness.worker.learner.monitor.status()["notices"] == ["from a simulator"]
+
+
 def test_the_first_notice_of_a_kind_is_in_the_status_and_the_metrics(harness):
     def warn(algorithm, counters):
         notify(f"update {counters.updates}", Kind.SLOW_LINK)

@@ -31,7 +31,6 @@ from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner.loop import Learner
 from gala_worker.observability.metrics import MetricsWriter
-from gala_worker.observability.notices import collect_warnings
 from gala_worker.plan_file import PlanFile
 from gala_worker.results.hold import Hold
 from gala_worker.rollout import RolloutInterrupted
@@ -100,7 +99,6 @@ class Worker:
         config, stop = self._config, self._stop
         with ExitStack() as services:
             channel = services.enter_context(Channel())
-            services.enter_context(collect_warnings())
             services.callback(self._record_early_notices, channel)
             if config.is_in_cluster:
                 services.enter_context(self._watch_for_replacement())

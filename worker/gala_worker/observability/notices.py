@@ -1,30 +1,9 @@
-"""What the simulators' pool and the checkpoint manager need until they call `notify`."""
+"""What the checkpoint manager needs until it calls `notify`."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
-
-from gala.formats.notices import GENERAL, MAX_MESSAGE_LENGTH, Kind, Notice
-from gala_worker.system.notices import notify, publish
-
-
-class _Publisher(logging.Handler):
-    def emit(self, record: logging.LogRecord) -> None:
-        if record.levelno == logging.WARNING:
-            publish(Notice(getattr(record, "notice_kind", GENERAL), record.getMessage()[:MAX_MESSAGE_LENGTH]))
-
-
-@contextmanager
-def collect_warnings() -> Iterator[None]:
-    """Publish the warnings of the environments inside the context."""
-    logger, handler = logging.getLogger("gala_worker.environments"), _Publisher()
-    logger.addHandler(handler)
-    try:
-        yield
-    finally:
-        logger.removeHandler(handler)
+from gala.formats.notices import GENERAL, Kind
+from gala_worker.system.notices import notify
 
 
 class Notices:

@@ -6,12 +6,12 @@ arguments and returns None. That may lose a setting or repeat a command, so the 
 
 from __future__ import annotations
 
-import logging
 import reprlib
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, Final
 
-log = logging.getLogger(__name__)
+from gala.formats.notices import Kind
+from gala_worker.system.notices import notify
 
 DECLARATION: Final = "repeat_on_restart"
 MAX_LISTED: Final = 8
@@ -39,18 +39,18 @@ class CallHistory:
             known[MAX_LISTED - 1 :] = [text]
         if self._warns and declared is None and not self.has_undeclared:
             self.has_undeclared = True
-            log.warning(
-                "a callback calls %s without %s, so a restarted simulator gets only the last call of each method that "
-                "has arguments and returns None, which may lose a setting or repeat a command; pass %s=True, the name "
-                "of the setting, or False",
-                *(text, DECLARATION, DECLARATION),
-                extra={"notice_kind": "UndeclaredCall"},
+            notify(
+                f"a callback calls {text} without {DECLARATION}, so a restarted simulator gets only the last call of "
+                "each method that has arguments and returns None, which may lose a setting or repeat a command; pass "
+                f"{DECLARATION}=True, the name of the setting, or False",
+                Kind.UNDECLARED_CALL,
+                source=__name__,
             )
         if declared is True and self._number == MANY_CALLS:
-            log.warning(
-                "a restarted simulator now gets %d calls, such as %s; if one replaces the earlier ones, pass the name "
-                "of its setting as %s",
-                *(MANY_CALLS, text, DECLARATION),
+            notify(
+                f"a restarted simulator now gets {MANY_CALLS} calls, such as {text}; if one replaces the earlier "
+                f"ones, pass the name of its setting as {DECLARATION}",
+                source=__name__,
             )
 
     def describe(self, repeated: list[str]) -> tuple[list[str], list[str]]:

@@ -31,6 +31,7 @@ from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOS
 from gala_worker.environments.pool.failures import Failure, RestartBudget
 from gala_worker.environments.pool.worker import Answer, Command, Description, LogLine, ResetResult, encode
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system import notices
 from gala_worker.system.processes.keeper import Keeper
 
 log = logging.getLogger(__name__)
@@ -267,7 +268,10 @@ class SimulatorProcess:
         message = self._connection.recv_bytes()
         answer: Answer = pickle.loads(message) if message else Answer()  # from this learner's own process
         for line in answer.logs:
-            self._owner.log(line)
+            if isinstance(line, LogLine):
+                self._owner.log(line)
+            else:
+                notices.publish(line)
         return answer
 
     def _on_answer(self) -> None:

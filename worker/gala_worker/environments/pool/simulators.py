@@ -9,7 +9,6 @@ Gymnasium's AsyncVectorEnv has one environment in each process, can only wait fo
 from __future__ import annotations
 
 import itertools
-import logging
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -33,8 +32,7 @@ from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
 from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Supervisor
 from gala_worker.environments.pool.worker import Layout, StepDetails, create, encode
-
-log = logging.getLogger(__name__)
+from gala_worker.system.notices import notify
 
 Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
@@ -152,10 +150,11 @@ class PooledSimulators:
         self.num_simulators, self.is_batched, self._num_agents = num, first.is_batched, first.num_agents
         if self._penalty is not None and (first.is_batched or first.num_agents > 1):
             self._penalty = None
-            log.warning(
-                "spec.supervision.failurePenalty: has no effect, because the simulators or agents of %s fail together, "
-                "and none is known to be at fault; catch the failure in its step(), and end the episode there",
-                self._id,
+            notify(
+                f"spec.supervision.failurePenalty: has no effect, because the simulators or agents of {self._id} fail "
+                "together, and none is known to be at fault; catch the failure in its step(), and end the episode "
+                "there",
+                source=__name__,
             )
         self.max_episode_steps, self.normalisers = first.max_episode_steps, first.normalisers
         self.environment_action_space = first.environment_action_space

@@ -89,8 +89,7 @@ class Supervisor:
         if line.text not in self._logged:
             if len(self._logged) < MAX_LOGGED:
                 self._logged.add(line.text)
-            extra = {"notice_kind": line.notice_kind} if line.notice_kind else None
-            logging.getLogger(line.logger).log(line.level, "%s", line.text, extra=extra)
+            logging.getLogger(line.logger).log(line.level, "%s", line.text)
 
     def report_restart(self, process: SimulatorProcess, failure: Failure) -> None:
         """Pass a restart on to `on_restart`."""

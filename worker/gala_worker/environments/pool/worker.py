@@ -28,6 +28,7 @@ import threadpoolctl
 
 from gala import names
 from gala.errors import describe_exception
+from gala.formats.notices import Notice
 from gala.spec import Environment
 from gala_worker.environments.base import Episode, Observations
 from gala_worker.environments.creation import connections
@@ -38,13 +39,14 @@ from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.notices import Channel
 from gala_worker.system.processes.keeper import STACK_SIGNAL
 from gala_worker.system.user_code import fork_safety, user_program
 
 log = logging.getLogger(__name__)
 
 FORWARDED_LOGGER: Final = "gala_worker.environments"
-"""Its records are logged by the learner, which turns the warnings into notices."""
+"""Its records are logged by the learner, once for all processes."""
 
 OPENMP_VARIABLE: Final = "OMP_NUM_THREADS"
 BLAS_VARIABLES: Final = {"openblas": "OPENBLAS_NUM_THREADS", "mkl": "MKL_NUM_THREADS", "blis": "BLIS_NUM_THREADS"}
@@ -98,7 +100,6 @@ class LogLine(NamedTuple):
     logger: str
     level: int
     text: str
-    notice_kind: str | None
 
 
 class Answer(NamedTuple):
@@ -108,7 +109,7 @@ class Answer(NamedTuple):
     error: Exception | None = None
     """That of a `call` or `set_attr`, after which the process goes on."""
     failure: Failure | None = None
-    logs: tuple[LogLine, ...] = ()
+    logs: tuple[LogLine | Notice, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +152,9 @@ def serve(connection: Connection[Any, Any], *, threads: int | None) -> NoReturn:
         faulthandler.register(STACK_SIGNAL, 2)
     _limit_threads(threads)
     user_program.host()
-    server = _Server(connection)
-    with suppress(EOFError, ConnectionError):
+    channel = Channel()
+    server = _Server(connection, channel)
+    with channel, suppress(EOFError, ConnectionError):
         while server.answer(connection.recv_bytes()):
             pass
     server.close()
@@ -189,21 +191,21 @@ class _LogLines(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self.lines: list[LogLine] = []
+        self.lines: list[LogLine | Notice] = []
         logger = logging.getLogger(FORWARDED_LOGGER)
         logger.handlers, logger.propagate = [self], False
 
     def emit(self, record: logging.LogRecord) -> None:
-        kind = getattr(record, "notice_kind", None)
-        self.lines.append(LogLine(record.name, record.levelno, self.format(record), kind))
+        self.lines.append(LogLine(record.name, record.levelno, self.format(record)))
 
 
 class _Server:
     """One process's simulators."""
 
-    def __init__(self, connection: Connection[Any, Any]) -> None:
+    def __init__(self, connection: Connection[Any, Any], channel: Channel) -> None:
         self._connection = connection
         self._logs = _LogLines().lines
+        channel.connect(self._logs.append)
         self._simulators: VectorSimulators | None = None
         self._journal: Journal
         self._unrelated = connections.list_sockets()

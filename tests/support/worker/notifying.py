@@ -1,8 +1,14 @@
-"""A network for CartPole that gives a notice just before it raises."""
+"""A network and an environment that give notices."""
+
+import logging
+import os
 
 import torch
+from gymnasium.envs.classic_control import CartPoleEnv
 
 from gala_worker.system.notices import notify
+
+_IMPORTER = os.getpid()
 
 
 class Doomed(torch.nn.Linear):
@@ -17,3 +23,13 @@ class Doomed(torch.nn.Linear):
             notify("this explains the error")
             raise KeyError("order")
         return super().forward(observations)
+
+
+class Quiet(CartPoleEnv):
+    """Gives a notice that no handler of `logging` sees, and only in a process of its own."""
+
+    def __init__(self):
+        super().__init__()
+        if os.getpid() != _IMPORTER:
+            logging.getLogger(__name__).disabled = True
+            notify("from a simulator", source=__name__)
