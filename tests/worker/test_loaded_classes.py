@@ -1,49 +1,92 @@
-"""The classes of a model that is loaded in the process that has trained it."""
+"""A model that is loaded in the process that has trained it plays as trained, and passes for the script's classes."""
 
 import copy
 import gc
 import io
+import pickle
 import sys
-import threading
 import weakref
 from functools import partial
 from types import ModuleType
 
+import cloudpickle
 import gymnasium
 import numpy as np
 import pytest
 import torch
 
+import gala
 from gala import names
 from gala.pickled import code_file
 from gala.spec import parse
+from gala_worker.checkpointing.model_file import save_model
 from gala_worker.evaluation.spaces_probe import get_spaces
 from gala_worker.inference.prediction import Predictor, TrainerPredictor
+from gala_worker.model.flat import FlatState
 
 SCRIPT = """
-import enum, json
+import abc, argparse, dataclasses, enum, functools, typing, torch
 from torch import nn
-WIDTH, BODY = 8, None
+SIGN, CALLS, TABLE, ARGS, BODY = 1.0, 0, {"sign": 1.0}, argparse.Namespace(sign=1.0), nn.Linear(3, 8)
+def make_pair(cell=1.0):
+    def assign(value):
+        nonlocal cell
+        cell = value
+    return lambda: cell, assign
+read_cell, assign_cell = make_pair()
+def signed(values, factor=1): return SIGN * factor * values
+def hook(module, inputs, output): return output * SIGN
 class Kind(enum.Enum):
-    A = 1
-    def width(self): return WIDTH
-class Net(nn.Module):
-    def __init__(self, body=None):
+    A, B = 1, 2
+class Level(enum.IntEnum):
+    HIGH = 2
+class Pair(typing.NamedTuple):
+    first: int
+class Sized(typing.Protocol):
+    width: int
+@dataclasses.dataclass(frozen=True, slots=True)
+class Config:
+    width: int
+    def sign(self): return SIGN
+class Base(nn.Module, abc.ABC):
+    def forward(self, values): return self.layer(values) * SIGN
+class Net(Base):
+    sign = 1.0
+    def __init__(self, space):
         super().__init__()
-        self.body = body or BODY
-    def width(self): return WIDTH + Kind.A.width()
-    def describe(self): return json.later
-def make(width):
-    global WIDTH
-    WIDTH = width
-    return Net()
+        self.layer, self.function = nn.Linear(3, 8), functools.partial(signed, factor=2)
+        self.kind, self.config, self.others = Kind.A, Config(8), [Level.HIGH, Pair(1), Config, Sized]
+        self.layer.register_forward_hook(hook)
+    def forward(self, values):
+        signs = TABLE["sign"] * ARGS.sign * read_cell() * self.sign * self.__class__.sign
+        signs *= dataclasses.replace(self.config).sign() * (1 if self.kind is Kind.A else 0)
+        return self.function(super().forward(values)) * signs
+class Plain(nn.Linear):
+    def __init__(self, space): super().__init__(3, 8)
+class Lazy(nn.LazyLinear):
+    def __init__(self, space): super().__init__(8)
+class Shared(nn.Sequential):
+    def __init__(self, space): super().__init__(BODY)
+class Trainer:
+    def __init__(self, task): self.model = Net(None)
+    def update(self, progress): return 1
+    def evaluate(self): return 0
+    def act(self, observation, deterministic): return self.model(torch.as_tensor(observation)).sum().item()
+class Counter(Trainer):
+    def act(self, observation, deterministic):
+        global CALLS
+        observation.any()
+        return (CALLS := CALLS + 1), SIGN
 """
+CHANGE = "SIGN = TABLE['sign'] = ARGS.sign = Net.sign = 0.0; assign_cell(0.0); Base.forward = None"
+OBSERVATION = np.ones(3, np.float32)
 
 
 @pytest.fixture
-def script(monkeypatch):
+def script(monkeypatch, tmp_path):
     monkeypatch.setitem(sys.modules, "script", module := ModuleType("script"))
-    exec(SCRIPT, vars(module))
+    (file := tmp_path / "source.py").write_text(SCRIPT)
+    exec(compile(SCRIPT, file, "exec"), vars(module))
     return module
 
 
@@ -53,116 +96,123 @@ def store(tmp_path, monkeypatch, script):
     return lambda **objects: file.write_bytes(code_file.pack([dict([each]) for each in objects.items()], [script]))
 
 
-def test_an_unchanged_class_is_the_callers_own_also_after_use_and_keeps_its_globals(script, store, monkeypatch):
-    script.BODY = np.ones((300, 300), order="F")
-    store(Net=script.Net)
-    torch.save(code_file.find_object("Net")(), io.BytesIO())
-    monkeypatch.setitem(sys.modules, "json.later", ModuleType("json.later"))
-    assert code_file.find_object("Net") is script.Net
-    script.WIDTH = 1
-    assert script.Net().width() == 2
+@pytest.fixture
+def load(script, store, tmp_path):
+    """A function that stores a model with a class of the script, and loads it. `bias` fills its biases."""
+
+    def load(name, bias=1.0):
+        store(**{name: getattr(script, name)})
+        named, env = f"gala.pickled:{name}", gymnasium.make("Pendulum-v1")
+        is_trainer = hasattr(getattr(script, name), "act")
+        spec = {"algorithm": "GALA", "trainer": {"id": named}} if is_trainer else {"policy": {"network": named}}
+        spec["environment"] = {"id": "Pendulum-v1"}
+        spec = parse(
+            {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}
+        ).spec
+        if is_trainer:
+            flat = TrainerPredictor(spec, env).flat
+        else:
+            policy = Predictor(spec, get_spaces(env)).policy
+            flat = FlatState(policy, policy.gossiped_buffers())
+        tensors = {
+            key: torch.full_like(each, bias) if key.endswith("bias") else each for key, each in flat.tensors().items()
+        }
+        return gala.load(save_model(tmp_path / names.MODEL_FILE, tensors, flat.schema.hash, spec, {}), env)
+
+    return load
 
 
-def test_after_a_change_the_model_has_the_trained_code_and_the_caller_the_new(script, store):
+def find_network(model):
+    return model.trainer.model if isinstance(model, TrainerPredictor) else model.policy.trunk.body
+
+
+def save_and_load(target, **options):
+    torch.save(target, file := io.BytesIO())
+    return torch.load(io.BytesIO(file.getvalue()), **{"weights_only": False, **options})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["Net", "Trainer"])
+def test_a_model_and_its_copies_play_as_trained_whatever_the_script_changes(script, load, name):
+    model = load(name)
+    before, twins = model.predict(OBSERVATION)[0], [copy.deepcopy(model), save_and_load(model)]
+    exec(CHANGE, vars(script))
+    twins += [copy.deepcopy(model), pickle.loads(pickle.dumps(model)), cloudpickle.loads(cloudpickle.dumps(model))]
+    for each in (model, *twins):
+        assert (each.predict(OBSERVATION)[0], isinstance(find_network(each), script.Net)) == (before, True)
+    assert (script.Net.sign, script.Config(1).sign()) == (0, 0)
+    find_network(model).layer.bias.data -= 2
+    assert model.predict(OBSERVATION)[0] != before
+    assert all(each.predict(OBSERVATION)[0] == before for each in twins)
+
+
+def test_predict_neither_hides_nor_undoes_nor_adopts_an_assignment_of_the_script(script, load):
+    seen = []
+
+    class Interrupted(np.ndarray):
+        def any(self):  # runs within `act`, as another thread may
+            seen.append(script.SIGN)
+            script.SIGN += 1
+
+    model, script.SIGN = load("Counter"), 2.0
+    assert [model.predict(OBSERVATION.view(Interrupted))[0] for _ in range(2)] == [(1, 1.0), (2, 1.0)]
+    assert (seen, script.SIGN, script.CALLS) == ([2.0, 3.0], 4.0, 0)
+
+
+def test_a_network_passes_for_the_scripts_and_is_saved_under_its_names(script, load):
+    policy = load("Net").policy
+    network, inputs = policy.trunk.body, torch.ones(3)
+    assert [each for each in policy.modules() if isinstance(each, script.Base)] == [network]
+    assert (network.kind, network.config) == (script.Kind.A, script.Config(8))
+    assert (network.kind != script.Kind.B, {2: "high"}[network.others[0]]) == (True, "high")
+    for saved in (save_and_load(policy).trunk.body, pickle.loads(pickle._dumps(network))):
+        assert (type(saved), saved.function.func, saved.others[2]) == (script.Net, script.signed, script.Config)
+        assert torch.equal(saved(inputs), network(inputs))
+    script.Net(None).load_state_dict(network.state_dict())
+    twin, expected = copy.deepcopy(network).to(torch.float64), network(inputs)
+    exec(CHANGE, vars(script))
+    torch.testing.assert_close(twin(inputs.double()).float(), expected)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*torch.jit.script")
+def test_torch_takes_a_copy_where_it_takes_the_original(script, load):
+    network = load("Plain").policy.trunk.body
+    with torch.serialization.safe_globals([script.Plain]):
+        assert type(save_and_load(network, weights_only=True)) is script.Plain
+    assert torch.equal(torch.jit.script(network)(torch.ones(3)), network(torch.ones(3)))
+    torch.nn.utils.parametrizations.weight_norm(network)
+    assert isinstance(copy.deepcopy(network), script.Plain)
+    assert type(load("Lazy").policy.trunk.body) is torch.nn.Linear
+
+
+def test_a_model_shares_weights_neither_with_the_script_nor_with_another_model(script, load):
+    own = script.BODY.bias.tolist()
+    models = [load("Shared", bias) for bias in (1.0, 2.0)]
+    assert [find_network(each)[0].bias[0] for each in models] == [1, 2]
+    assert script.BODY.bias.tolist() == own
+
+
+def test_each_training_keeps_its_own_values_and_the_groups_of_a_file_share_their_classes(script, store):
     loaded = []
-    for script.WIDTH, later in ((8, threading.Lock()), (256, 1)):
-        store(Net=script.Net, Same=script.Net)
-        script.WIDTH = later
-        loaded.append(code_file.find_object("Net"))
-        assert loaded[-1] is code_file.find_object("Same")
-    assert [each().width() for each in (*loaded, script.Net)] == [16, 512, 2]
+    for script.SIGN in (2, 3):
+        store(make=partial(script.Config, 8), Config=script.Config)
+        script.SIGN = 4
+        loaded.append(code_file.find_object("make")())
+        assert type(loaded[-1]) is code_file.find_object("Config")
+    assert [each.sign() for each in (*loaded, script.Config(8))] == [2, 3, 4]
 
 
-def test_a_factory_makes_the_callers_class_and_shares_its_globals(script, store):
-    store(make=partial(script.make, width=3))
-    made = code_file.find_object("make")()
-    assert (type(made), made.width()) == (script.Net, 6)
-
-
-def test_a_model_never_shares_the_callers_weights(script, store):
-    store(Net=partial(script.Net, body=(body := torch.nn.Linear(1, 1))))
-    made = code_file.find_object("Net")()
-    assert (type(made), made.body is body) == (script.Net, False)
-    script.BODY = body
-    store(Net=script.Net)
-    assert code_file.find_object("Net")().body is not body
-
-
+@pytest.mark.slow
 def test_a_local_class_is_not_kept_alive(store):
     class Local:
         width = 3
 
     store(Local=Local)
+    with code_file.use_new_copies():
+        assert isinstance(code_file.find_object("Local")(), Local)
     reference = weakref.ref(Local)
     del Local
+    gc.collect()  # the copy
     gc.collect()
     assert (reference(), code_file.find_object("Local").width) == (None, 3)
-
-
-NETWORK = """
-import torch
-SIGN, CALLS = 1.0, 0
-def signed(values): return SIGN * values
-class Net(torch.nn.Linear):
-    def __init__(self, space):
-        super().__init__(3, 8)
-        self.kind, self.function = Kind.A, signed
-        self.register_forward_hook(lambda module, inputs, output: output + SIGN)
-    def forward(self, values): return self.function(super().forward(values)) * (2 if self.kind is Kind.A else 3)
-class Trainer:
-    def __init__(self, task): self.model = Net(None)
-    def update(self, progress): return 1
-    def evaluate(self): return 0
-    def act(self, observation, deterministic): return self.model(torch.as_tensor(observation)).sum().item()
-class Counter(Trainer):
-    def act(self, observation, deterministic):
-        global CALLS
-        return (CALLS := CALLS + 1)
-"""
-OBSERVATION = np.ones(3, np.float32)
-
-
-@pytest.fixture
-def build(script, store):
-    def build(name):
-        store(**{name: getattr(script, name)})
-        named, env = f"gala.pickled:{name}", gymnasium.make("Pendulum-v1")
-        spec = {"policy": {"network": named}} if name == "Net" else {"algorithm": "GALA", "trainer": {"id": named}}
-        spec["environment"] = {"id": "Pendulum-v1"}
-        spec = parse(
-            {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "t"}, "spec": spec}
-        ).spec
-        return Predictor(spec, get_spaces(env)) if name == "Net" else TrainerPredictor(spec, env)
-
-    exec(NETWORK, vars(script))
-    return build
-
-
-@pytest.mark.parametrize("name", ["Net", "Trainer"])
-def test_a_model_predicts_as_before_when_the_caller_assigns_a_global(script, build, name):
-    model = build(name)
-    network = model.policy.trunk.body if name == "Net" else model.trainer.model
-    network.bias.data += 1  # weights are loaded after the build
-    before, twin = model.predict(OBSERVATION)[0], copy.deepcopy(model)
-    script.SIGN = 0.0
-    assert model.predict(OBSERVATION)[0] == twin.predict(OBSERVATION)[0] == before
-    assert (type(network), network(torch.ones(3)).any()) == (script.Net, False)
-    network.bias.data += 1
-    assert model.predict(OBSERVATION)[0] != twin.predict(OBSERVATION)[0] == before
-
-
-def test_a_model_that_cannot_be_pickled_keeps_its_globals_and_the_callers_edits(script, build):
-    script.threading = threading
-    exec("class Net(Net):\n def __init__(s, x): super().__init__(x); s.lock = threading.Lock()", vars(script))
-    model = build("Trainer")
-    model.trainer.model.bias = torch.nn.Parameter(torch.full((8,), 5.0))
-    before = model.predict(OBSERVATION)[0]
-    del script.SIGN
-    assert (model.predict(OBSERVATION)[0], hasattr(script, "SIGN")) == (before, False)
-
-
-def test_a_model_may_assign_a_global_itself_and_the_caller_an_equal_value(script, build):
-    model = build("Counter")
-    assert [model.predict(OBSERVATION)[0] for _ in range(3)] == [1, 2, 3]
-    script.SIGN = float("1")
-    assert model.predict(OBSERVATION)[0] == script.CALLS == 4

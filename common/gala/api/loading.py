@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from gala import storage
 from gala.code.activation import list_own_import_path
 from gala.errors import CheckpointError, UsageError, require_extra
+from gala.pickled import code_file
 
 
 class Model(Protocol):
@@ -65,7 +66,8 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -
     is_stored = storage.is_uri(path)
     with storage.copy_for_loading(str(path), best=best) if is_stored else contextlib.nullcontext(Path(path)) as local:
         try:
-            model: Model = load_predictor(local, env, best=best, environment=build_import_environment())
+            with code_file.use_new_copies():
+                model: Model = load_predictor(local, env, best=best, environment=build_import_environment())
         except CheckpointError as error:  # the user knows a stored run by its URI
             if is_stored:
                 raise CheckpointError(str(error).replace(str(local), str(path))) from error

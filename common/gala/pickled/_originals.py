@@ -1,123 +1,100 @@
-"""The caller's own classes and functions, for a model that is loaded in the process that has pickled them.
+"""The link from the copies in a loaded model to the script's own classes and functions, their originals.
 
-They stand in for their copies only while they pickle as they did, so a model is built by the code and the globals that
-it was trained with. Data, such as the arguments of a `functools.partial`, are always copies.
+A model runs only copies, with their own globals and class attributes. In the process that has pickled the originals,
+an instance of a copy also passes `isinstance` for its original, and `pickle` saves it under that name.
 """
 
 from __future__ import annotations
 
+import dis
+import enum
 import functools
-import hashlib
-import pickle
 import sys
-import threading
 import weakref
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from types import FunctionType, ModuleType, SimpleNamespace
-from typing import Any
+from collections import OrderedDict
+from types import FrameType, FunctionType
+from typing import Any, Final
 
-import cloudpickle
-
-_GLOBALS_LOCK = threading.RLock()
-"""Models that predict in different threads may pin the same global."""
+ORIGINALS: Final = weakref.WeakKeyDictionary[type, type]()
+"""By their copies."""
 
 
-class Originals:
-    """The classes and the named functions of one group. Use it with the modules registered that were `by_value`."""
-
-    def __init__(self, group: Mapping[str, object]) -> None:
-        targets = {name: _unwrap(each) for name, each in group.items()}
-        functions = {name: each for name, each in targets.items() if isinstance(each, FunctionType)}
-        self._functions = {name: _refer(each) for name, each in functions.items()}
-        code = [*_Fingerprint(dict(group)).classes, *functions.values()]
-        self._digests = [(_refer(each), _Fingerprint(each).digest) for each in code]
-
-    def are_usable(self) -> bool:
-        """Return whether those that still exist are unchanged, and hold no weights, which loading would overwrite."""
-        try:
-            found = [
-                (_Fingerprint(reference()), digest) for reference, digest in self._digests if reference() is not None
-            ]
-        except Exception:  # a global may have become anything
-            return False
-        return all(now.digest == digest and not now.has_weights for now, digest in found)
-
-    def has_class(self, candidate: type) -> bool:
-        """Return whether a class is one of the caller's."""
-        return any(reference() is candidate for reference, _ in self._digests)
-
-    def replace_function(self, name: str, copy: object) -> object:
-        """Return an unpickled object with the caller's function in it, which shares the globals of the classes."""
-        if name not in self._functions or (function := self._functions[name]()) is None:
-            return copy
-        if not isinstance(copy, functools.partial):
-            return function
-        inner: Any = self.replace_function(name, copy.func)
-        return functools.partial(inner, *copy.args, **copy.keywords)
+def keeps_copies(caller: FrameType) -> bool:
+    """Return whether a frame belongs to `copy` or a cloudpickle, which need no class's name."""
+    module = str(caller.f_globals.get("__name__"))
+    return module == "copy" or module.rpartition(".")[2].startswith("cloudpickle")
 
 
-class PinnedGlobals:
-    """The present values of the globals that some code uses. A change inside one of those values is not undone."""
+class _OriginalClass:
+    """The attribute `__class__`: the original for `isinstance`, `pickle` and a dataclass's `==`.
 
-    def __init__(self, code: object) -> None:
-        uses = {(id(function.__globals__), name): (function, name) for function, name in _Fingerprint(code).globals}
-        self._values = {(function, name): function.__globals__[name] for function, name in uses.values()}
+    Other code that spells out `.__class__` gets the copy, because it may read or assign the class's attributes, call
+    it, or derive from it as torch's parametrizations do.
+    """
 
-    @contextmanager
-    def apply(self) -> Iterator[None]:
-        """Give the globals those values inside the context, and the caller's again after it."""
-        with _GLOBALS_LOCK:
-            callers = {}
-            for (function, name), value in self._values.items():
-                if (present := function.__globals__.get(name, ...)) is not value:
-                    callers[function, name], function.__globals__[name] = present, value
-            try:
-                yield
-            finally:
-                # The code itself may have assigned one.
-                self._values = {(function, name): function.__globals__.get(name) for function, name in self._values}
-                for (function, name), present in callers.items():
-                    function.__globals__[name] = present
-                    if present is ...:  # the caller has deleted it
-                        del function.__globals__[name]
+    def __get__(self, instance: object, owner: type) -> type:
+        caller = sys._getframe(1)
+        is_spelled_out = dis.opname[caller.f_code.co_code[caller.f_lasti]] in ("LOAD_ATTR", "LOAD_METHOD")
+        needs_original = caller.f_code.co_name == "__eq__" or caller.f_globals.get("__name__") == "pickle"
+        if keeps_copies(caller) or (is_spelled_out and not needs_original):
+            return owner
+        return next((ORIGINALS[each] for each in owner.__mro__ if each in ORIGINALS), owner)
+
+    def __set__(self, instance: object, value: type) -> None:
+        vars(object)["__class__"].__set__(instance, value)
 
 
-def _unwrap(target: object) -> object:
-    return _unwrap(target.func) if isinstance(target, functools.partial) else target
+class Copy:
+    """The first base of a class that has an original."""
+
+    __class__: Any = _OriginalClass()
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        reduced = super().__reduce_ex__(max(protocol, 2))  # older protocols read `__class__`
+        return reduced if keeps_copies(sys._getframe(1)) else _replace_copies(reduced, {})
 
 
-def _refer(code: Any) -> Callable[[], object]:
-    """Return a reference, which is weak for local code: that of each trial of a search may hold its own data."""
-    return weakref.ref(code) if "<locals>" in code.__qualname__ else lambda: code
+class EnumCopy(Copy):
+    """The same for an enumeration, whose members equal those of its original."""
+
+    def __eq__(self, other: object) -> Any:
+        is_same = isinstance(self, enum.Enum) and isinstance(other, enum.Enum) and self.name == other.name
+        return (is_same and self.__class__ is other.__class__) or super().__eq__(other)
+
+    def __hash__(self) -> int:
+        return super().__hash__()
 
 
-class _Fingerprint(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """The digest of an object's pickle, without the parts that Python changes when the object is merely used."""
+def _replace_copies(value: Any, seen: dict[int, Any]) -> Any:
+    """Return an object's state with originals in place of copies. Only the containers that hold one are new."""
+    kind = type(value)
+    if issubclass(kind, type):
+        return ORIGINALS.get(value, value)
+    if kind is FunctionType:
+        named = sys.modules.get(value.__module__)
+        for name in value.__qualname__.split("."):
+            named = getattr(named, name, None)
+        return named if getattr(named, "__code__", None) == value.__code__ else value
+    if id(value) not in seen:
+        seen[id(value)] = value, value  # which ends cycles, and keeps the id in use
+        seen[id(value)] = value, _replace_within(value, seen)
+    return seen[id(value)][1]
 
-    def __init__(self, target: object) -> None:
-        digest = hashlib.sha256()
-        super().__init__(SimpleNamespace(write=lambda data: digest.update(pickle.PickleBuffer(data).raw())))
-        self.classes: list[type] = []
-        """The classes that are pickled by value."""
-        self.globals: list[tuple[FunctionType, str]] = []
-        """The functions that are pickled by value, with each of their globals that is no module."""
-        self.has_weights = False
-        self.dump(target)
-        self.digest = digest.digest()
 
-    def reducer_override(self, target: object) -> Any:
-        if (nn := sys.modules.get("torch.nn")) is not None:
-            self.has_weights |= isinstance(target, nn.Parameter)
-        reduced = super().reducer_override(target)
-        if reduced is not NotImplemented and len(reduced) > 2:
-            attributes, slots = reduced[2]
-            slots.pop("_cloudpickle_submodules", None)
-            if isinstance(target, FunctionType):
-                used = slots["__globals__"].items()
-                self.globals += ((target, name) for name, value in used if not isinstance(value, ModuleType))
-            if isinstance(target, type):
-                self.classes.append(target)
-                for cached in ("__slotnames__", "__annotations__"):
-                    attributes.pop(cached, None)
-        return reduced
+def _replace_within(value: Any, seen: dict[int, Any]) -> Any:
+    kind = type(value)
+    if kind in (tuple, list, dict, OrderedDict):
+        is_mapping = isinstance(value, dict)
+        old = [*value.values()] if is_mapping else value
+        new = [_replace_copies(each, seen) for each in old]
+        if any(one is not other for one, other in zip(old, new, strict=True)):
+            return kind(zip(value, new, strict=True) if is_mapping else new)
+    elif kind is functools.partial:
+        if (new := _replace_copies(old := [value.func, value.args, value.keywords], seen)) is not old:
+            return functools.partial(new[0], *new[1], **new[2])
+    elif hasattr(kind, "register_forward_hook") and not issubclass(kind, Copy):
+        state = _replace_copies(vars(value), seen)  # torch's own layers may hold a function, such as a hook
+        if state is not vars(value):
+            vars(layer := object.__new__(kind)).update(state)
+            return layer
+    return value

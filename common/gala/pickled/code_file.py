@@ -13,19 +13,19 @@ import io
 import json
 import os
 import pickle
-import re
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import uuid
+import weakref
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from pathlib import Path
-from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from types import CodeType, ModuleType
+from typing import Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
+from gala.pickled._originals import ORIGINALS, Copy, EnumCopy
 from gala.support.safe_json import at
-
-if TYPE_CHECKING:
-    from gala.pickled._originals import Originals, PinnedGlobals
 
 FILE: Final = "code.pkl"
 MODULE: Final = "gala.pickled"
@@ -35,9 +35,12 @@ ENV_CODE_FILE: Final = "GALA_CODE_FILE"
 ENV_CODE_DIRECTORY: Final = "GALA_CODE_DIR"
 """The folder of the run's bundle (`gala.code`), which brings the file to a pod."""
 _PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+_SKELETONS: Final = {"_make_skeleton_class": (2, Copy), "_make_skeleton_enum": (0, EnumCopy)}
+"""cloudpickle's functions that create a class: the position of their argument `bases`, and the base to add."""
 _originals: dict[str, object] = {}
-_packed: dict[bytes, tuple[Originals, Collection[ModuleType]]] = {}
-"""The source of each group that this process has pickled, and its modules `by_value`, by the group's digest."""
+_source_files = weakref.WeakKeyDictionary[CodeType, str]()
+"""Those of the code that this process has pickled. cloudpickle drops them, and `torch.jit.script` needs them."""
+_own_copies = ContextVar[tuple[str, Callable[[bytes, str], dict[str, object]]]]("own_copies")
 
 
 def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType] = ()) -> bytes:
@@ -48,19 +51,15 @@ def pack(groups: Sequence[Mapping[str, object]], by_value: Collection[ModuleType
     """
     import cloudpickle
 
-    from gala.pickled._originals import Originals
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+        def reducer_override(self, each: object) -> Any:
+            if isinstance(each, CodeType):
+                _source_files[each] = each.co_filename
+            return super().reducer_override(each)
 
-    pickled = []
-    with _pickle_by_value(by_value):
-        for group in filter(None, groups):
-            pickled.append((list(group), content := cloudpickle.dumps(dict(group))))
-            _packed[hashlib.sha256(content).digest()] = Originals(group), by_value
-    return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
-
-
-@contextlib.contextmanager
-def _pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
-    import cloudpickle
+    def dump(group: Mapping[str, object]) -> bytes:
+        Pickler(file := io.BytesIO()).dump(dict(group))
+        return file.getvalue()
 
     added = [
         module for module in by_value if module.__name__ not in cloudpickle.cloudpickle.list_registry_pickle_by_value()
@@ -68,10 +67,11 @@ def _pickle_by_value(by_value: Collection[ModuleType]) -> Iterator[None]:
     for module in added:
         cloudpickle.register_pickle_by_value(module)
     try:
-        yield
+        pickled = [(list(group), dump(group)) for group in groups if group]
     finally:
         for module in added:
             cloudpickle.unregister_pickle_by_value(module)
+    return f"{FORMAT} {_PYTHON}\n".encode() + pickle.dumps(pickled)
 
 
 def list_groups(content: bytes) -> list[bytes]:
@@ -137,69 +137,98 @@ def find_object(name: str) -> object | None:
     stored_format, _, python = header.decode(errors="replace").partition(" ")
     if stored_format != FORMAT:
         raise SimulatorError(f"{file} is damaged or from a newer GALA: it does not begin with {FORMAT}")
-    if python != _PYTHON:  # bytecode of another version can crash the interpreter
-        raise SimulatorError(f"{file} holds code for {python[:20]}, and this is {_PYTHON}; use that version")
+    _check_python(file, python)
     try:
-        if (group := next((group for held, group in pickle.loads(content) if name in held), None)) is None:
-            return None
-        return _unpickle(group, hashlib.sha256(content).hexdigest(), _find_originals(group))[name]
+        suffix, unpickle = _own_copies.get(None) or (hashlib.sha256(content).hexdigest(), _unpickle)
+        return next((unpickle(group, suffix)[name] for held, group in pickle.loads(content) if name in held), None)
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""
         raise SimulatorError(f"{name} cannot be loaded from {file}: {describe_exception(error)}{remedy}") from error
 
 
-def pin_globals(section: Mapping[str, Any]) -> PinnedGlobals | None:
-    """Pin the globals of the objects that a section of a spec names. Return None if none can be the caller's own."""
-    if not (_packed and (named := re.findall(f'"{MODULE}:([^"]+)"', json.dumps(section, ensure_ascii=False)))):
-        return None
-    from gala.pickled._originals import PinnedGlobals
-
-    modules = {each for _, by_value in _packed.values() for each in by_value if sys.modules.get(each.__name__) is each}
-    with contextlib.suppress(Exception), _pickle_by_value(modules):  # a constructor may assign anything to a global
-        return PinnedGlobals([*map(find_object, named)])
-    return None
+@contextlib.contextmanager
+def use_new_copies() -> Iterator[None]:
+    """Make `find_object` return copies that nothing else has. Models would otherwise share a global's weights."""
+    token = _own_copies.set((uuid.uuid4().hex, functools.cache(_unpickle.__wrapped__)))
+    try:
+        yield
+    finally:
+        _own_copies.reset(token)
 
 
-def _find_originals(group: bytes) -> Originals | None:
-    if not _packed or (found := _packed.get(hashlib.sha256(group).digest())) is None:
-        return None
-    originals, by_value = found
-    with _pickle_by_value(by_value):
-        return originals if originals.are_usable() else None
+def reduce_with_code(target: object, data: type) -> tuple[Any, ...]:
+    """Return a result of `__reduce_ex__` that holds the object's copied classes and functions, not their names.
+
+    Args:
+        data: the type of the objects that are left to the caller's pickler, such as tensors.
+    """
+    import cloudpickle
+
+    outside: dict[int, object] = {}
+
+    class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
+        def persistent_id(self, each: object) -> int | None:
+            return id(outside.setdefault(id(each), each)) if isinstance(each, data) else None
+
+    Pickler(file := io.BytesIO()).dump(target)
+    return restore_with_code, (_PYTHON, file.getvalue(), outside)
+
+
+def restore_with_code(python: str, content: bytes, outside: Mapping[int, object]) -> object:
+    """Undo `reduce_with_code`. Users' pickles name this function. Raises: SimulatorError."""
+    _check_python("the pickled model", python)
+    return _Unpickler(io.BytesIO(content), uuid.uuid4().hex, outside).load()
+
+
+def _check_python(source: object, python: str) -> None:
+    if python != _PYTHON:  # bytecode of another version can crash the interpreter
+        raise SimulatorError(f"{source} holds code for {python[:20]}, and this is {_PYTHON}; use that version")
 
 
 @functools.lru_cache(maxsize=4)
-def _unpickle(group: bytes, digest: str, originals: Originals | None) -> dict[str, object]:
+def _unpickle(group: bytes, suffix: str) -> dict[str, object]:
     """Unpickle a group once, so that all simulators of a process share its classes and globals, as with a module."""
-    objects: dict[str, object] = _Unpickler(io.BytesIO(group), digest, originals).load()
-    return {name: originals.replace_function(name, each) if originals else each for name, each in objects.items()}
+    objects: dict[str, object] = _Unpickler(io.BytesIO(group), suffix, {}).load()
+    return objects
 
 
 class _Unpickler(pickle.Unpickler):
-    """Leaves the classes that a file was made from as they are.
+    """Creates copies of classes, and leaves their originals as they are.
 
     cloudpickle gives a class an id. In the process that pickled it, it finds the original by that id, and replaces its
-    methods with copies whose globals are frozen. For `originals` that is skipped. The ids of other classes get the
-    file's digest, which its groups share, so that they become new classes.
+    methods with copies whose globals are frozen. The ids therefore get a suffix, which the groups of a file share.
     """
 
-    def __init__(self, file: io.BytesIO, digest: str, originals: Originals | None) -> None:
+    def __init__(self, file: io.BytesIO, suffix: str, outside: Mapping[int, object]) -> None:
         super().__init__(file)
-        self._digest, self._originals = digest, originals
+        self._suffix, self._outside = suffix, outside
+
+    def persistent_load(self, key: int) -> object:
+        return self._outside[key]
 
     def find_class(self, module: str, name: str) -> Any:
-        found, originals = super().find_class(module, name), self._originals
+        found = super().find_class(module, name)
+        if module.startswith("cloudpickle") and name == "_make_function":
+            return lambda code, *rest: found(code.replace(co_filename=_source_files.get(code, code.co_filename)), *rest)
+        if not module.startswith("cloudpickle") or name not in _SKELETONS:
+            return found
+        (place, base), tracked = _SKELETONS[name], sys.modules[found.__module__]._DYNAMIC_CLASS_TRACKER_BY_ID
+        suffix = self._suffix  # a cycle through an unpickler's memo is never collected
 
-        def make_class(*parts: Any) -> Any:
-            if originals and originals.has_class(own := found(*parts)):
-                return own
-            return found(*parts[:-2], parts[-2] and f"{parts[-2]}-{self._digest}", parts[-1])
+        def make_class(*arguments: Any) -> Any:
+            parts, original_id = [*arguments], arguments[-2].partition("-")[0]
+            parts[-2] += f"-{suffix}"
+            if (original := tracked.get(original_id)) is None:
+                return found(*parts)
+            bases = (tuple,) if original.__bases__ == (tuple,) else parts[place]  # `NamedTuple` takes no other base
+            try:
+                made = found(*parts[:place], (base, *bases), *parts[place + 1 :])
+            except TypeError:  # it inherits that base already, or takes none, like a Protocol
+                made = found(*parts)
+            ORIGINALS[made] = original
+            return made
 
-        def fill_class(made: type, state: object) -> Any:
-            return made if originals and originals.has_class(made) else found(made, state)
-
-        hooks = {"_make_skeleton_class": make_class, "_make_skeleton_enum": make_class, "_class_setstate": fill_class}
-        return hooks.get(name, found) if module.startswith("cloudpickle") else found
+        return make_class
 
 
 def _read(file: Path) -> bytes:

@@ -6,6 +6,7 @@ import contextlib
 import functools
 import operator
 import os
+import sys
 import warnings
 from collections.abc import Mapping
 from contextlib import suppress
@@ -24,7 +25,7 @@ from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import UNWRAPPED
 from gala.pickled import code_file
-from gala.pickled._originals import PinnedGlobals
+from gala.pickled._originals import keeps_copies
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import safe_json
@@ -45,10 +46,19 @@ from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
 
-class Predictor:
-    """A policy on the CPU. Implements `gala.Model`."""
+class _PickledWithCode:
+    """A model whose pickle holds its copies of a script's classes. By name it would follow the script's variables."""
 
-    _globals: PinnedGlobals | None = None
+    _has_copied_code = False
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        if self._has_copied_code and not keeps_copies(sys._getframe(1)):
+            return code_file.reduce_with_code(self, Tensor)
+        return super().__reduce_ex__(protocol)
+
+
+class Predictor(_PickledWithCode):
+    """A policy on the CPU. Implements `gala.Model`."""
 
     def __init__(self, spec: RunSpec, spaces: EnvironmentSpaces, trained: ModelDescription | None = None) -> None:
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
@@ -72,7 +82,7 @@ class Predictor:
             conventions=conventions,
             rollout_length=spec.hyperparameters.rollout_length,
         ).eval()
-        self._globals = code_file.pin_globals(spec.policy.model_dump(mode="json"))
+        self._has_copied_code = code_file.is_needed(spec.policy.model_dump(mode="json"))
 
     def __repr__(self) -> str:
         return f"<GALA model for {self._id}: {self.observation_space} -> {self.action_space}>"
@@ -94,7 +104,7 @@ class Predictor:
             previous, starts = self._convert_state(state, episode_start, len(rows))
         except (ValueError, TypeError) as error:
             raise PredictionInputError(f"predict: {error}{self._explain(observation)}") from error
-        with torch.no_grad(), self._globals.apply() if self._globals else contextlib.nullcontext():
+        with torch.no_grad():
             output = self.policy(self.policy.encode(rows), previous, starts)
             if output.parameters.isnan().any():
                 raise PredictionInputError("predict: the policy's output is NaN; check the observation for NaN and inf")
@@ -133,10 +143,8 @@ class Predictor:
         return "; reset() returns (observation, info): pass only the observation" if is_pair else ""
 
 
-class TrainerPredictor:
+class TrainerPredictor(_PickledWithCode):
     """A custom trainer that has the method `act`, on the CPU. Implements `gala.Model`."""
-
-    _globals: PinnedGlobals | None = None
 
     def __init__(self, spec: RunSpec, env: Any) -> None:
         """Construct the trainer. Raises: GalaError if that fails, or it cannot act."""
@@ -151,7 +159,7 @@ class TrainerPredictor:
             )
         self._act = act
         self.trainer.model.eval()
-        self._globals = code_file.pin_globals(spec.trainer.model_dump(mode="json"))
+        self._has_copied_code = code_file.is_needed(spec.trainer.model_dump(mode="json"))
         with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
             self.observation_space, self.action_space, _ = _get_spaces(instance)
 
@@ -175,7 +183,7 @@ class TrainerPredictor:
         elif (num := self._count(observation)) is not None:
             batch = [*batching.iterate(batching.batch_space(self.observation_space, num), observation)]
         else:
-            with torch.no_grad(), self._globals.apply() if self._globals else contextlib.nullcontext():
+            with torch.no_grad():
                 return self._act(observation, deterministic), None
         actions = [self.predict(each, None, deterministic)[0] for each in batch]
         out: Any = batching.create_empty_array(self.action_space, len(actions))
