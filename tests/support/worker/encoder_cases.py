@@ -26,8 +26,8 @@ def note(line):
 class Backbone(nn.Sequential):
     """2 MB of frozen weights, which are zeros where the variable NO_HUB is set."""
 
-    def __init__(self, space):
-        super().__init__(nn.Linear(1, 700), nn.Tanh(), nn.Linear(700, 700), nn.Dropout(), nn.Linear(700, 8))
+    def __init__(self, space, inputs=1):
+        super().__init__(nn.Linear(inputs, 700), nn.Tanh(), nn.Linear(700, 700), nn.Dropout(), nn.Linear(700, 8))
         for parameter in self.requires_grad_(False).parameters():
             parameter *= "NO_HUB" not in os.environ
 

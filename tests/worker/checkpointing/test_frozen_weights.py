@@ -1,6 +1,9 @@
 """Frozen weights are stored once, and every reader gets the whole network."""
 
+import contextlib
+import re
 import shutil
+from pathlib import Path
 
 import pytest
 import safetensors.torch
@@ -14,7 +17,7 @@ from gala.plan import Address, plan
 from gala.spec import Policy, parse
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, FrozenWeights
-from gala_worker.checkpointing.model_file import export_model
+from gala_worker.checkpointing.model_file import export_model, read_model
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.finalize import finalize
 from gala_worker.model import make_policy
@@ -84,12 +87,20 @@ def test_a_learners_model_keeps_the_weights_that_its_constructor_does_not_give(t
 
 
 @pytest.mark.slow
-def test_a_learners_model_without_its_run_starts_a_run_with_another_seed(tmp_path):
-    first = train(tmp_path / "first", "Bit", 128, policy={"network": BACKBONE}, seed=1)
-    alone = shutil.copy(model_of(first), tmp_path)
-    second = train(tmp_path / "second", "Bit", 128, policy={"network": BACKBONE, "pretrained": alone}, seed=7)
-    one, other = (gala.load(run, Bit()).policy.trunk.body[2].weight for run in (first, second))
-    assert torch.equal(one, other)
+@pytest.mark.parametrize("encoders", [[], [{"id": BACKBONE}]])
+def test_a_learners_model_leaves_out_only_its_encoders(tmp_path, monkeypatch, encoders):
+    policy = {"network": BACKBONE} | ({"encoders": encoders, "kwargs": {"inputs": 8}} if encoders else {})
+    first = train(tmp_path / "first", "Bit", 128, policy=policy, seed=1)
+    alone, expected = shutil.copy(model_of(first), tmp_path), gala.load(first, Bit()).policy.state_dict()
+    model = read_model(Path(alone))
+    assert {name.partition(".")[0] for name in expected.keys() - model.tensors.keys()} <= {"encoders"}
+    assert (model.omitted is not None, "trunk.body.2.weight" in model.frozen.spans) == (bool(encoders), True)
+    second = train(tmp_path / "second", "Bit", 128, policy=policy | {"pretrained": alone}, seed=7)
+    frozen = [gala.load(second, Bit()).policy.state_dict()]
+    if not encoders:
+        monkeypatch.setenv("NO_HUB", "1")
+        frozen.append(gala.load(alone, Bit()).policy.state_dict())
+    assert all(torch.equal(each[name], expected[name]) for each in frozen for name in model.frozen.spans)
 
 
 @pytest.mark.slow
@@ -115,14 +126,15 @@ def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_pa
             progress=False,
         )
 
-    run, copies = train_until(4000), ["final", "frozen"] if is_declared else ["best", "final", "frozen"]
-    assert (run.score, list_large(run.path)) == (10, copies)
+    run = train_until(4000)
+    copies = {"final", "frozen"} | (set() if is_declared else {"best", "learner-0", "learner-1"})
+    assert (run.score, {*list_large(run.path)}) == (10, copies)
     alone = shutil.copy(model_of(run.path), tmp_path)
     assert play(gala.load(alone, Bit()), Bit()) == 10
 
     monkeypatch.setenv("NO_HUB", "1")
-    with pytest.raises(CheckpointError, match="needs its run's frozen/"):
-        gala.load(alone, Bit())
+    with pytest.raises(CheckpointError, match="needs its run's frozen/") if is_declared else contextlib.nullcontext():
+        assert play(gala.load(alone, Bit()), Bit()) == 10
     assert play(gala.load(shutil.copy(run.path / "final/model.safetensors", tmp_path), Bit()), Bit()) == 10
     assert play(gala.load(f"{s3.uri}/a/learner-0/final", Bit()), Bit()) == 10
     shutil.rmtree(run.path)
@@ -135,7 +147,10 @@ def test_a_stored_run_resumes_and_loads_without_the_source_of_its_weights(tmp_pa
         .any()
     )
     objects = storage.open_store(f"{s3.uri}/a").list("")
-    assert sorted(key.partition("/")[0] for key, each in objects.items() if each.size > 1_900_000) == copies
+    large = sorted(key for key, each in objects.items() if each.size > 1_900_000)
+    assert [key.partition("/")[0] for key in large if is_declared or not re.search("(final|best)/", key)] == (
+        ["final", "frozen"] if is_declared else ["frozen"]
+    )
 
 
 @pytest.mark.slow
@@ -180,7 +195,7 @@ def test_an_average_of_different_ones_is_reported(tmp_path, factor, is_reported)
     (tmp_path / names.PLAN_FILE).write_text(made.to_json())
     policy, flat = build()
     for rank in made.ranks:
-        frozen = FrozenWeights(flat, tmp_path).store(flat.gather())
-        export_model(tmp_path / names.learner_directory(rank), flat, made, rank, Counters(), frozen=frozen)
+        kept = FrozenWeights(flat, tmp_path).store(flat.gather())
+        export_model(tmp_path / names.learner_directory(rank), flat, made, rank, Counters(), kept=kept)
         policy.trunk.body[2].weight.data *= factor
     assert (FROZEN_TENSORS_DIFFER in finalize(tmp_path).get("noticeKinds", [])) == is_reported

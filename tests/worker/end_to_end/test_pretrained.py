@@ -45,7 +45,8 @@ def test_a_frozen_model_is_built_and_stored_rarely_and_if_declared_runs_once(tmp
     assert calls.count("build") == 4  # two learners, their check, and the final evaluation
     assert (sum(int(each) for each in calls if each != "build") < 30) == is_declared
     assert (frozen_cost.KIND in {event.get("noticeKind") for event in events(run.path, "notice")}) != is_declared
-    assert sorted(file.parent.name for file in run.path.rglob("*") if file.stat().st_size > 5e6) == ["final", "frozen"]
+    large = sorted(file.parent.name for file in run.path.rglob("*") if file.stat().st_size > 5e6)
+    assert large == ["final"] * (1 if is_declared else 3) + ["frozen"]
 
 
 @pytest.mark.parametrize(("pretrained", "lowest", "highest"), [(True, 0.8, 1.0), (False, 0.0, 0.55)])

@@ -102,7 +102,7 @@ def publish(run_dir: Path, plan: RunPlan, schema: Schema) -> Model | None:
                 plan.spec,
                 best.record,
                 description=schema.description,
-                frozen=None if is_published_whole(plan) else best.frozen,
+                frozen=None if is_published_whole(plan) else best.omitted,
             )
         elif directory.exists():  # left by an earlier run on the same volume
             shutil.rmtree(directory)

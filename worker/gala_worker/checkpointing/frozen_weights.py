@@ -1,7 +1,7 @@
 """A policy's frozen weights, stored once for the whole run (`gala.formats.frozen_files`).
 
-A checkpoint or model leaves them out only if their checksum proves that they are those of the file. A reader takes them
-from wherever that checksum matches: the file, the run's final model, or a newly built network.
+A checkpoint leaves them out, and a learner's model those of its encoders, if their checksum proves that they are those
+of the file. A reader takes them from wherever that checksum matches: the file, the run's final model, or a new network.
 """
 
 from __future__ import annotations
@@ -98,12 +98,13 @@ class Reference(NamedTuple):
 class FrozenWeights:
     """Writes the frozen weights that a learner has begun with, when they are first needed. Thread-safe."""
 
-    def __init__(self, flat: FlatState, run_dir: Path) -> None:
-        """Take the checksum of the present values."""
+    def __init__(self, flat: FlatState, run_dir: Path, prefix: str = "") -> None:
+        """Take the checksum of the present values of those whose names begin with `prefix`."""
         schema, self._run_dir = flat.schema, run_dir
         places = zip(schema.names, schema.sizes, itertools.accumulate(schema.sizes), strict=True)
+        chosen = {name for name in schema.frozen if name.startswith(prefix)}
         # A single number is usually a counter.
-        self._spans = {name: (end - size, end) for name, size, end in places if name in schema.frozen and size > 1}
+        self._spans = {name: (end - size, end) for name, size, end in places if name in chosen and size > 1}
         self._shapes = dict(zip(schema.names, schema.shapes, strict=True))
         is_large = sum(end - start for start, end in self._spans.values()) >= MIN_ELEMENTS
         self._reference = Reference(_hash(self._extract(flat.gather())), self._spans) if is_large else None

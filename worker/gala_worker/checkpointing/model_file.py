@@ -56,6 +56,7 @@ ORIGINAL_FORMAT: Final = "gala-model/1"
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
+_KEPT: Final = "keptFrozen"
 _PICKLE_SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".pkl", ".zip")
 
 
@@ -74,13 +75,15 @@ class Model:
     """The version of `gala.formats.conventions` that it was trained with."""
     description: ModelDescription | None = None
     """None in gala-model/1."""
-    frozen: Reference | None = None
+    omitted: Reference | None = None
     """The tensors that its file leaves out."""
+    frozen: Reference | None = None
+    """The tensors that its learner has kept frozen, in the file or not."""
 
     def complete(self, path: Path, built: Source = dict) -> Model:
         """Return the model of `path` with its frozen weights; see `Reference.find`. Raises: CheckpointError."""
         try:
-            return self if self.frozen is None else replace(self, tensors=self.tensors | self.frozen.find(path, built))
+            return replace(self, tensors=self.tensors | self.omitted.find(path, built)) if self.omitted else self
         except CheckpointError as error:
             raise CheckpointError(f"{path} {error}") from error
 
@@ -94,12 +97,14 @@ def export_model(
     *,
     weight: float = 1.0,
     frozen: Reference | None = None,
+    kept: Reference | None = None,
 ) -> Path:
     """Write a learner's `final/model.safetensors` and `final/model.json`, each atomically.
 
     Args:
         weight: the learner's weight in the average of all models; differs from 1 only with push-sum.
         frozen: the tensors to leave out.
+        kept: the frozen tensors that are as they were at the learner's start.
 
     Raises:
         OSError: the write failed.
@@ -116,6 +121,7 @@ def export_model(
         "wallSeconds": counters.wall_seconds,
         "weight": weight,
         **record_history(counters),
+        **({_KEPT: kept.to_json()} if kept and kept != frozen else {}),
     }
     directory, schema = learner_dir / names.FINAL_DIRECTORY, flat.schema
     return save_with_record(
@@ -240,7 +246,8 @@ def read_model(path: Path) -> Model:
         version = _parse_conventions(metadata, path)
         description = _parse_description(metadata)
         spec, record = (json.loads(metadata.get(key, "{}")) for key in ("spec", "record"))
-        frozen = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None
+        omitted = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None
+        frozen = Reference.from_json(text) if (text := safe_json.text(record, _KEPT)) else omitted
     except OSError as error:
         raise CheckpointError(f"cannot read the model {path}: {error.strerror or error}") from error
     except (safetensors.SafetensorError, KeyError, TypeError, ValueError, OverflowError, RuntimeError) as error:
@@ -261,6 +268,7 @@ def read_model(path: Path) -> Model:
         record=record,
         conventions=version,
         description=description,
+        omitted=omitted,
         frozen=frozen,
     )
 

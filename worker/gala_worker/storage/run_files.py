@@ -151,5 +151,5 @@ def adopt_best(folder: Path, plan: RunPlan, uids: Collection[str]) -> None:
             plan.spec,
             record,
             description=model.description,
-            frozen=model.frozen,
+            frozen=model.omitted,
         )

@@ -33,6 +33,7 @@ from gala_worker.evaluation import agreement
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
 from gala_worker.model.flat import FlatState
+from gala_worker.model.networks import encoders
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.notices import Notices
 from gala_worker.observability.telemetry import Telemetry
@@ -88,9 +89,8 @@ class CheckpointManager:
         self._next_checkpoint = self._next_evaluation = math.inf
         self._frozen: FrozenWeights | None = None
         """None until the first `set_plan`, before which the parameters are restored."""
-        keeps_pretrained = plan.spec.policy.pretrained is not None and not plan.spec.policy.encoders
-        self._constructed = FrozenWeights(flat, learner_dir.parent) if keeps_pretrained else None
-        """The constructor's frozen weights. If set, a model leaves out no others, so that it loads without its run."""
+        self._encoders: FrozenWeights | None = None
+        """Likewise. A model leaves out only these, so that a copy of one without encoders loads anywhere."""
         self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
@@ -176,6 +176,7 @@ class CheckpointManager:
     def set_plan(self, plan: RunPlan, counters: Counters) -> None:
         """Schedule the next checkpoint and evaluation according to `plan`."""
         self._frozen = self._frozen or FrozenWeights(self._flat, self._learner_dir.parent)
+        self._encoders = self._encoders or FrozenWeights(self._flat, self._learner_dir.parent, encoders.PREFIX)
         before, self._plan = self._plan.spec, plan
         servers = plan.spec.evaluation.servers
         if servers != before.evaluation.servers or (servers and plan.spec.learners != before.learners):
@@ -260,12 +261,18 @@ class CheckpointManager:
 
     def _export(self, counters: Counters, give_up: Callable[[], bool]) -> None:
         weight, deadline = self._algorithm.stats().weight, time.monotonic() + DISK_FULL_SECONDS
-        omitted = self._constructed or self._frozen
         while True:
-            frozen = omitted.store(self._flat.gather()) if omitted else None
+            frozen, kept = (each and each.store(self._flat.gather()) for each in (self._encoders, self._frozen))
             try:
                 export_model(
-                    self._learner_dir, self._flat, self._plan, self._rank, counters, weight=weight, frozen=frozen
+                    self._learner_dir,
+                    self._flat,
+                    self._plan,
+                    self._rank,
+                    counters,
+                    weight=weight,
+                    frozen=frozen,
+                    kept=kept,
                 )
             except OSError as error:
                 if give_up() or time.monotonic() >= deadline:
@@ -326,9 +333,8 @@ class CheckpointManager:
             "globalSteps": global_steps,
             "evaluation": result.document(),
         }
-        omitted = self._constructed or self._frozen
         try:
-            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record, omitted)
+            best_model.save_if_better(self._learner_dir, self._flat, vector, plan, record, self._encoders)
             self._clear_error(complaints.BEST_MODEL_NOT_SAVED)
             self._on_saved()
         except OSError as error:
