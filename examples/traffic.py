@@ -50,11 +50,19 @@ class Junction(gymnasium.Env[Observation, np.int64]):
     observation_space = spaces.Box(0, np.inf, (3 * len(ARMS) + 1,), np.float32)
     action_space = spaces.Discrete(2)
 
-    def __init__(self, ports: list[int] | None = None, local_simulator_index: int = 0) -> None:
-        """Start a server of its own, or connect to one of the `ports`, which has one for each simulator of a pod."""
+    def __init__(
+        self, ports: list[int] | None = None, index: int | None = None, local_simulator_index: int = 0, **aliases: int
+    ) -> None:
+        """Start a server of its own, or connect to one of the `ports`, which has one for each simulator of a pod.
+
+        GALA gives `local_simulator_index`. An `index` of your own, also named `dense_simulator_index`, replaces it.
+        """
+        index = aliases.pop("dense_simulator_index", index)  # as a parameter, GALA would always fill it
+        if aliases:
+            raise TypeError(f"Junction got an unexpected keyword argument {next(iter(aliases))!r}")
         self._server: subprocess.Popen[bytes] | None = None
         if ports:
-            self.sumo = connect(ports[local_simulator_index])
+            self.sumo = connect(ports[local_simulator_index if index is None else index % len(ports)])
         else:
             self._server, self.sumo = start_server()
         self._options = ["--net-file", self.sumo.simulation.getOption("net-file"), "--no-step-log", "--no-warnings"]
