@@ -197,7 +197,7 @@ def test_listening_does_not_need_the_host_name_to_resolve() -> None:
 @pytest.mark.parametrize(
     ("host", "has_ipv6", "hosts"),
     [
-        ("10.0.0.7", True, ("0.0.0.0", "::")),  # it may be that of a NAT
+        ("203.0.113.7", True, ("0.0.0.0", "::")),  # it may be that of a NAT
         ("::1", True, ("::1",)),
         ("localhost", True, ("localhost",)),
         ("pong-0.pong.default.svc", True, ("0.0.0.0", "::")),
@@ -209,3 +209,12 @@ def test_a_name_stands_for_all_interfaces_that_there_are(
 ) -> None:
     monkeypatch.setattr(address, "has_ipv6", lambda: has_ipv6)
     assert address.listening_hosts(host) == hosts
+
+
+def test_an_address_of_this_machine_is_listened_on_alone_unless_gala_run_has_detected_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(address, "is_loopback", lambda host: False)  # a machine may have no other address
+    assert address.listening_address("127.0.0.1:7") == "127.0.0.1:7"
+    monkeypatch.setenv("GALA_HOST_RANKS", "0")
+    assert address.ANY_IPV4 in address.listening_hosts("127.0.0.1")

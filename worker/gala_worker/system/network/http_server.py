@@ -20,7 +20,7 @@ class WorkerServer(HttpServer):
     refusal: ClassVar[str] = "this route needs the run's token, or a port-forward as `gala fetch` uses"
 
     def __init__(self, address: str, access: Access = OPEN) -> None:
-        """`address` is `host:port`. Unless the host is loopback, the server listens on all interfaces."""
+        """`address` is `host:port`. `listening_hosts` chooses the interfaces."""
         self._address, self._access = address, access
         host, port = addresses.split(address)
         # The launcher reserves the port with SO_REUSEPORT too, so that no other program takes it during a restart.
