@@ -1,18 +1,18 @@
-"""The meeting of the tasks of one `srun`, through a private folder beside the run folders.
+"""The meeting of the tasks of one `srun`, through a private folder in the run's, which is all that they must share.
 
-    runs/.slurm-<uid>/<step>/task-<task>.<n>   a hash of the document and the folder in a task's n-th `gala run`
-                             run-<hash>.<n>    created by the leader; later its addresses and token, and then "ended"
+    runs/<name>/.slurm-<uid>/<step>/
+        task-<task>.<n>   a hash of the document and the folder in a task's n-th `gala run`; later also its group
+        run-<hash>.<n>    created by the leader; later its addresses and token, and then "ended"
 
 Tasks with the same hash train together, and the first of them leads. Any other task trains alone, as in a sweep over
-`$SLURM_PROCID`. The hashes are also written to the home folder, so that a task with another output folder is not waited
-for. Every step has new folders, so no earlier job can mislead it.
+`$SLURM_PROCID`. It is not waited for once its file is seen in a neighbouring run, or in the home folder, which has a
+copy. Every step has new folders, so no earlier job can mislead it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
-import itertools
 import os
 import shutil
 import time
@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from gala import names
 from gala.errors import RunError, UsageError
 from gala.support import atomic
 
@@ -44,6 +45,8 @@ class Group:
     """Their `describe_task`."""
     is_leader: bool
     file: Path
+    own_file: Path
+    """This task's. A leader removes it with the folder of a run that cannot start."""
 
     def invite(self, addresses: list[str], token: str) -> None:
         """Tell the other tasks where the leader is."""
@@ -60,6 +63,9 @@ class Group:
             if content := _read(self.file):
                 token, *addresses = content.split()
                 return (addresses, token) if addresses else None
+            with contextlib.suppress(OSError):
+                if not self.own_file.exists():
+                    return None
         raise RunError(f"{self.names[0]} has not started the run within {INVITATION_SECONDS:,.0f} s; see its output")
 
 
@@ -83,24 +89,35 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
     if not (size.isdecimal() and own.isdecimal() and int(own) < int(size) > 1) or "SLURM_PTY_PORT" in os.environ:
         return None
     step = ".".join(os.environ.get(name, "0") for name in _STEP_VARIABLES)
-    folder = run_dir.parent / f".slurm-{os.getuid()}" / step
+    within = Path(f"{names.SLURM_PREFIX}{os.getuid()}", step)
     home = Path(os.path.expanduser("~/.cache/gala/slurm"), step)  # noqa: PTH111 - never raises
-    key = hashlib.sha256(ascii((str(run_dir), document)).encode()).hexdigest()[:16]
+    folder, key = run_dir / within, hashlib.sha256(ascii((str(run_dir), document)).encode()).hexdigest()[:16]
+
+    def list_folders() -> list[Path]:
+        return [home, *run_dir.parent.glob(f"*/{within}")]
+
     try:
-        number, home_number = _announce(folder, own, key), 0
+        number, last_group = _recall_last_meeting(list_folders(), own)
+        everyone = [*map(str, range(int(size)))]
+        awaited = last_group or everyone  # after the first command, the tasks of a sweep are no longer in step
+        own_file, announcement = folder / f"task-{own}.{number}", f"{key} {describe_task()}"
+        _announce(own_file, announcement)
         with contextlib.suppress(OSError):
-            home_number = _announce(home, own, key)
-        # After the first command, only the last group is waited for: the tasks of a sweep are no longer in step.
-        last = (_read_tasks(folder, number - 1, size) if number else _read_tasks(home, home_number - 1, size))[0]
-        awaited = [task for task in range(int(size)) if last[task] == last[int(own)]]
+            _announce(home / own_file.name, announcement)
         for _ in _poll(MEETING_SECONDS):
-            (keys, names), elsewhere = _read_tasks(folder, number, size), _read_tasks(home, home_number, size)[0]
-            if not (missing := [str(task) for task in awaited if not keys[task] and elsewhere[task] in ("", key)]):
+            if not own_file.exists():  # another task may have moved the last run's folder away
+                _announce(own_file, announcement)
+            found = {task: _read_task(folder, task, number) for task in everyone} | {own: (key, describe_task())}
+            missing = [task for task in awaited if not found[task][0]]
+            for other in list_folders() if missing else ():
+                missing = [task for task in missing if _read_task(other, task, number)[0] in ("", key)]
+            if not missing:
                 break
-        group, file = (
-            [name for each, name in zip(keys, names, strict=True) if each == key],
-            folder / f"run-{key}.{number}",
-        )
+        members = [task for task in everyone if found[task][0] == key]
+        group, file = [found[task][1] for task in members], folder / f"run-{key}.{number}"
+        for place in (folder, home):
+            with contextlib.suppress(OSError):  # a folder that the leader has removed stays removed
+                atomic.replace(place / own_file.name, f"{announcement}\n{' '.join(members)}".encode())
         is_leader = group[0] == describe_task() and _create(file)  # a late first task finds that another leads
         if is_leader and len(group) == 1:
             atomic.replace(file, _ALONE.encode())
@@ -114,27 +131,36 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
                 f"warning: task {', '.join(missing)} did not appear in {run_dir.parent} within {MEETING_SECONDS:g} s; "
                 "to train together, all tasks must call gala run with an --output folder that the nodes share"
             )
-    return None if _read(file) == _ALONE else Group(names=group, is_leader=is_leader, file=file)
+    return None if _read(file) == _ALONE else Group(names=group, is_leader=is_leader, file=file, own_file=own_file)
 
 
-def _announce(folder: Path, task: str, key: str) -> int:
-    """Write the task's next file, and return its number. Raises: OSError."""
-    folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    folder.parent.chmod(0o700)  # fails for another user's folder
-    folder.mkdir(exist_ok=True)
-    number = next(number for number in itertools.count() if _create(folder / f"task-{task}.{number}"))
-    atomic.replace(folder / f"task-{task}.{number}", f"{key} {describe_task()}".encode())
+def _recall_last_meeting(folders: list[Path], task: str) -> tuple[int, list[str]]:
+    """Return the number of the task's earlier commands, and the tasks that were in its last group."""
+    earlier = {}
+    for folder in folders:
+        with contextlib.suppress(OSError):
+            earlier |= {int(file.suffix[1:]): file for file in folder.glob(f"task-{task}.*[0-9]")}
+    group = _read(earlier[max(earlier)]).partition("\n")[2].split() if earlier else []
+    return max(earlier, default=-1) + 1, group
+
+
+def _announce(file: Path, text: str) -> None:
+    """Write a task's file, and remove old steps. Raises: OSError."""
+    steps = file.parent.parent
+    steps.mkdir(mode=0o700, parents=True, exist_ok=True)
+    steps.chmod(0o700)  # fails for another user's folder
+    file.parent.mkdir(exist_ok=True)
+    atomic.replace(file, text.encode())
     with contextlib.suppress(OSError):
-        for step in folder.parent.iterdir():
+        for step in steps.iterdir():
             if time.time() - step.stat().st_mtime > KEEP_SECONDS:
                 shutil.rmtree(step)
-    return number
 
 
-def _read_tasks(folder: Path, number: int, size: str) -> tuple[list[str], list[str]]:
-    """Return each task's hash and name; empty for one that has not written this file."""
-    tasks = [_read(folder / f"task-{task}.{number}").partition(" ") for task in range(int(size))]
-    return [key for key, _, _ in tasks], [name for _, _, name in tasks]
+def _read_task(folder: Path, task: str, number: int) -> tuple[str, str]:
+    """Return a task's hash and name; empty if it has not written this file."""
+    key, _, name = _read(folder / f"task-{task}.{number}").partition("\n")[0].partition(" ")
+    return key, name
 
 
 def _poll(seconds: float) -> Iterator[None]:

@@ -220,6 +220,8 @@ class RunDirectory:
     def remove(self) -> None:
         """Remove a run that never started, with its folder. The lock must be held, and nothing set aside."""
         self.clear()
+        for meeting in self.path.glob(f"{names.SLURM_PREFIX}*"):
+            shutil.rmtree(meeting, ignore_errors=True)
         if sys.platform == "win32":  # it deletes no file that is open
             self.release()
         (self.path / names.LOCK_FILE).unlink(missing_ok=True)
@@ -283,8 +285,8 @@ class RunDirectory:
         shutil.rmtree(discarded, ignore_errors=True)
 
     def is_empty(self) -> bool:
-        """Return whether the folder holds only the lock, a run set aside, or temporary files of a killed launcher."""
-        ours = (names.LOCK_FILE, _REPLACED, f".{names.RUN_FILE}.")
+        """Return whether the folder holds only the lock, a run set aside, Slurm's meeting or temporary files."""
+        ours = (names.LOCK_FILE, _REPLACED, names.SLURM_PREFIX, f".{names.RUN_FILE}.")
         return all(entry.name.startswith(ours) for entry in self.path.iterdir())
 
     def has_results(self) -> bool:
@@ -304,7 +306,8 @@ class RunDirectory:
     def _entries(self) -> list[Path]:
         assert self._lock is not None, "only the launcher that holds the lock may clear a run"
         ours = (names.LOCK_FILE, _REPLACED, _MOVING, _DISCARDED)
-        return [entry for entry in self.path.iterdir() if entry.name not in ours]
+        entries = (entry for entry in self.path.iterdir() if not entry.name.startswith(names.SLURM_PREFIX))
+        return [entry for entry in entries if entry.name not in ours]
 
     def read_record(self) -> RunRecord | None:
         """Read run.json. Return None if it does not exist.

@@ -1,8 +1,11 @@
 """The grouping of a Slurm step's tasks into runs. tests/hosts has a real Slurm."""
 
+import shutil
+
 import pytest
 
 from gala.hosts import slurm
+from gala.run_folder.rundir import RunDirectory
 
 
 @pytest.fixture
@@ -62,3 +65,32 @@ def test_an_earlier_invitation_misleads_nobody(meet, variables):
         follower.wait_for_invitation()
     leader.close()
     assert follower.wait_for_invitation() is None
+
+
+@pytest.mark.parametrize("second", ["runs/a", "runs/b"])
+def test_tasks_need_only_the_output_folder_and_leave_only_runs_there(meet, tmp_path, second):
+    (tmp_path / "home").touch()
+    groups = meet_both(meet, ("runs/a",), (second,))
+    assert [group is None for group in groups] == [second == "runs/b"] * 2
+    assert not any("warning" in line for line in meet.lines)
+    assert {str(each.relative_to(tmp_path)) for each in tmp_path.glob("runs/*")} == {"runs/a", second}
+    assert RunDirectory(tmp_path / "runs/a").is_empty()
+
+
+@pytest.mark.parametrize("cannot_start", [False, True])
+def test_a_task_outlasts_force_and_ends_with_a_run_that_cannot_start(meet, tmp_path, cannot_start):
+    leader, follower = meet_both(meet)
+    directory = RunDirectory(tmp_path / "a")
+    assert directory.acquire()
+    directory.remove() if cannot_start else directory.set_aside()
+    directory.release()
+    if not cannot_start:
+        leader.invite(["host:1"], "token")
+    assert follower.wait_for_invitation() == (None if cannot_start else (["host:1"], "token"))
+    assert directory.path.exists() != cannot_start
+
+
+def test_tasks_meet_again_after_their_last_run_was_removed(meet, tmp_path):
+    meet_both(meet)
+    shutil.rmtree(tmp_path / "a")
+    assert [group.is_leader for group in meet_both(meet)] == [True, False]
