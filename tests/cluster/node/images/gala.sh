@@ -28,14 +28,30 @@ worker=localhost/gala-worker:of-$({ content "${common[@]}" worker; echo "$torch"
 mkdir -p "$GALA_CACHE"
 exec 9>"$GALA_CACHE/.images-lock"
 flock 9
+# Compiling all packages would be the largest part of the build, so only these imports get bytecode. The pods compile
+# any other module each time that they import it.
+operator_imports=(gala_operator.__main__)
+worker_imports=(
+	gala_worker.{__main__,bootstrap,evaluate,learner.worker,pod.runner,results.pipeline} gala.report.run_figures.plots
+	gymnasium.envs.classic_control obstore
+)
+compile() { # NAME MODULE...
+	local name=$1 container
+	shift
+	container=$(buildah from --pull-never "$name")
+	buildah run --user 0 --env PYTHONDONTWRITEBYTECODE= "$container" python -c "$(printf 'import %s\n' "$@")"
+	buildah commit -q --rm --format docker "$container" "$name" >/dev/null
+}
 build() { # NAME TARGET OPTION...
 	local name=$1 target=$2
+	local -n imports=${target}_imports
 	shift 2
 	! buildah inspect --type image "$name" >/dev/null 2>&1 || return 0
 	log "building $name"
 	SECONDS=0
 	"$GALA_HOME/images/build.sh" "$name" "$project" --target "$target" "$@" \
 		--label "org.opencontainers.image.version=${name##*:}"
+	compile "$name" "${imports[@]}"
 	log "built $name in $SECONDS s"
 	# Remove older images; layers shared with the new one stay.
 	buildah images --format '{{.Name}}:{{.Tag}}' | grep "^${name%:*}:" | { grep -vxF "$name" || true; } | tail -n +3 |
