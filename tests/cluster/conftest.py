@@ -10,6 +10,8 @@ stops with the session. The longest tests come first, so that no lane is left wi
 Each test gets a fresh `namespace`, which enforces the restricted Pod Security Standard. `operator` runs this checkout's
 operator for that namespace as a process inside the node; `deployed` installs it with the chart. `bucket` is an
 empty bucket on a real S3 server inside the node.
+
+`stand_in` makes runs without torch, for tests of the operator. `slow_pole` and `levers` make runs of real learners.
 """
 
 import contextlib
@@ -24,8 +26,9 @@ from typing import Any
 import pytest
 
 import conda_forge
+import stand_in_learner
 from live_cluster import CRD, PROJECT, Cluster, Namespace, Object, Operator, wait_for
-from local_cluster import api_port, find_missing_requirement, read_settings, run_cluster
+from local_cluster import api_port, find_missing_requirement, measure_nodes, read_settings, run_cluster
 from node_storage import Bucket, NodeS3Server
 from worker_nodes import WorkerCluster, run_worker_cluster
 
@@ -61,6 +64,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Iterator[None]:
 
 
 FAILED = pytest.StashKey[bool]()
+NODE_SECONDS = pytest.StashKey[dict[str, float]]()
 
 
 def find_skip_reason() -> str:
@@ -109,6 +113,18 @@ def site() -> Iterator[WorkerCluster]:
         pytest.skip("needs nodes that it can break")
     with run_worker_cluster(3, short_timers=True, name="site", cpu_shares=LANE_CPU_SHARES) as site:
         yield site
+
+
+@pytest.fixture(autouse=True)
+def log_node_time(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[None]:
+    """Appends a line to GALA_TEST_TIMES with the CPU seconds of the cluster's nodes since their start or last test."""
+    yield
+    if cluster.node and (path := os.environ.get("GALA_TEST_TIMES")):
+        logged, now = request.session.stash.setdefault(NODE_SECONDS, {}), measure_nodes(cluster)
+        seconds = sum(max(0.0, value - logged.get(node, 0.0)) for node, value in now.items())
+        logged |= now
+        with Path(path).open("a") as file:
+            file.write(f"{seconds:.2f}\t0.00\t{request.node.nodeid}\n")
 
 
 @pytest.fixture
@@ -208,6 +224,20 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
                 **spec,
             },
         }
+
+    return make
+
+
+@pytest.fixture
+def stand_in(namespace: Namespace, slow_pole: Callable[..., Object]) -> Callable[..., Object]:
+    """`slow_pole` with `stand_in_learner` in place of the learners and the results pod."""
+    files = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "stand-in"}}
+    namespace.apply({**files, "data": {"sitecustomize.py": Path(stand_in_learner.__file__).read_text()}})
+
+    def make(name: str, **options: Any) -> Object:
+        run = slow_pole(name, **options)
+        run["spec"]["worker"]["podTemplate"]["spec"]["volumes"][0]["configMap"]["name"] = "stand-in"
+        return run
 
     return make
 

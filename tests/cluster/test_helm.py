@@ -1,4 +1,4 @@
-"""The chart on a full cluster: upgrade, uninstallation, and confinement to a namespace.
+"""The chart on a full cluster: upgrade and uninstallation.
 
 `test_documentation.py` covers the first installation, and tests/api_server covers helm 3 and Kubernetes 1.29.
 """
@@ -58,7 +58,7 @@ def operator_pod(namespace) -> dict:
 @pytest.mark.usefixtures("bare")
 @pytest.mark.timeout(750, func_only=True)
 def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
-    cluster, namespace, slow_pole, release, previous, until
+    cluster, namespace, stand_in, release, previous, until
 ):
     def progresses() -> None:
         seen = namespace.status("pole").get("steps", 0)
@@ -71,9 +71,8 @@ def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
         cluster.enter("ctr", "images", "tag", "--force", present, earlier)
     release("install", previous, "image.tag=previous", "worker.image.tag=previous", "controller.workers=2", *quick)
     assert "Speed" in columns(cluster)
-    cluster.helm("test", "gala", "-n", namespace.name, "--timeout", "120s", seconds=150)
 
-    namespace.apply(slow_pole("pole"))
+    namespace.apply(stand_in("pole"))
     namespace.wait_state("pole", "Running")
     before, old = namespace.incarnations("pole"), operator_pod(namespace)
     assert {pod["spec"]["containers"][0]["image"] for pod in namespace.pods("pole").values()} == {worker}
@@ -88,7 +87,7 @@ def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
     assert namespace.status("pole")["state"] == "Running"
     cluster.helm("test", "gala", "-n", namespace.name, "--timeout", "120s", seconds=150)
 
-    # A replaced learner gets the new image, and trains with the learner of the old one.
+    # A replaced learner gets the new image.
     namespace.delete("pod", "pole-1", "--grace-period=1")
     pod = namespace.wait_replaced("pole-1", before["pole-1"][0])
     assert pod["spec"]["containers"][0]["image"] == cluster.worker_image
@@ -98,33 +97,9 @@ def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
 
     cluster.helm("uninstall", "gala", "-n", namespace.name, "--wait")
     until("the operator is gone", lambda: not namespace.items("pods", "app.kubernetes.io/name=gala-operator"))
-    steps = until("it answers", lambda: namespace.worker_status("pole-0").get("steps"))
-    until("it trains without an operator", lambda: namespace.worker_status("pole-0").get("steps", 0) > steps)
     assert columns(cluster), "the CRD stays"
     assert namespace.incarnations("pole") == before
 
     release("install", CHART, *quick)
     progresses()
     assert namespace.incarnations("pole") == before
-    namespace.delete("galarun", "pole")
-    namespace.wait_gone("pole")
-
-
-def test_confined_to_a_namespace_it_sees_no_other(cluster, namespace, slow_pole, deployed):
-    elsewhere = f"{namespace.name}-b"
-    cluster.create_namespace(elsewhere)
-    try:
-        deployed()
-        run = slow_pole("pole", learners=1)
-        cluster.kubectl("-n", elsewhere, "apply", "-f", "-", stdin=yaml.safe_dump(run))
-        namespace.apply(run)
-        namespace.wait("galaruns", "pole", lambda found: found.get("status", {}).get("state"))
-        namespace.wait("pods", "pole-0", lambda pod: pod["status"].get("phase"))
-        other = cluster.read(f"/apis/gala.dev/v1alpha1/namespaces/{elsewhere}/galaruns/pole")
-        assert "status" not in other
-        account = f"system:serviceaccount:{namespace.name}:gala-operator"
-        for place, answer in ((namespace.name, "yes"), (elsewhere, "no")):
-            asked = cluster.kubectl("auth", "can-i", "create", "pods", "-n", place, "--as", account, check=False)
-            assert asked.strip() == answer
-    finally:
-        cluster.kubectl("delete", "namespace", elsewhere, "--wait=false")

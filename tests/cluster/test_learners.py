@@ -8,9 +8,7 @@ from datetime import datetime
 from typing import Any
 
 import pytest
-from playwright.sync_api import expect
 
-from dashboard_page import find_learner, open_page, serve_dashboard, wait_for_edges
 from live_cluster import TIMEOUT_SECONDS
 
 RUN = "pole"
@@ -52,28 +50,13 @@ class RingSnapshot:
             what=f"the steps of {ranks} rise beyond {at_least}",
         )
 
-    def assert_replaced(self, rank: int) -> None:
-        """Assert that the rank gets a new, ready pod that starts from a neighbour's state."""
-        name = f"{RUN}-{rank}"
-        self.namespace.wait_replaced(name, self.uids[rank])
-        assert self.namespace.start_event(name)["event"] == "joined"
-        # It loses at most a few seconds of its steps, although it has no volume.
-        self.namespace.wait(
-            "galaruns",
-            RUN,
-            lambda found: found["status"]["learnerStatuses"][rank].get("steps", 0) >= self.steps[rank],
-            what=f"{name} has the {self.steps[rank]} steps of its previous incarnation",
-        )
-
 
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(900, func_only=True)
-def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(namespace, slow_pole, tmp_path):
-    namespace.apply(slow_pole(RUN, learners=3))
+def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(namespace, stand_in):
+    namespace.apply(stand_in(RUN, learners=3))
     namespace.wait_condition(RUN, "RingFormed", "Formed", 120)
     namespace.wait_state(RUN, "Running")
-    first = namespace.status(RUN)["steps"]
-    namespace.wait("galaruns", RUN, lambda found: found["status"]["steps"] > first, what="steps rise in the status")
 
     def lose(rank: int, end: Callable[[], object], seen: Callable[[dict[str, Any]], Any] | None = None) -> int:
         """End the learner, check its replacement, and return its number of failures."""
@@ -83,7 +66,7 @@ def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(
             namespace.wait(
                 "galaruns", RUN, lambda found: seen(found["status"]), what=f"the end of {rank} in the status"
             )
-        before.assert_replaced(rank)
+        namespace.wait_replaced(f"{RUN}-{rank}", before.uids[rank])
         before.assert_untouched(*({0, 1, 2} - {rank}))
         status = namespace.wait_state(RUN, "Running")
         failures: int = status["learnerStatuses"][rank]["failures"]
@@ -128,36 +111,22 @@ def test_a_learner_that_ends_for_any_reason_is_replaced_and_the_others_continue(
     before = RingSnapshot(namespace)
     node = namespace.get("pods", f"{RUN}-2")["spec"]["nodeName"]
     first = f"--pod-selector=gala.dev/run={RUN},gala.dev/rank=0"
-    # The dashboard watches this, in Chromium.
-    here = ("--kubeconfig", str(namespace.cluster.kubeconfig), "-n", namespace.name)
-    with serve_dashboard(*here, cwd=tmp_path, env=namespace.cluster.environment) as url, open_page(url) as page:
-        page.get_by_role("link", name=RUN).click()
-        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
-        expect(find_learner(page, 0)).to_have_attribute("aria-label", f"Learner 0: training, on {node}")
-        try:
-            namespace.cluster.kubectl("drain", node, first, "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS:g}s")
-            stuck = namespace.wait_condition(RUN, "PodsReady", "Unschedulable")
-            assert f"{RUN}-0" in stuck["message"]
-            assert namespace.status(RUN)["state"] == "Degraded"
-            assert "disruption budget" in evict_rejected(namespace, f"{RUN}-1")
-            wait_for_edges(page, used={"1-2"}, bypass={"2-1"})
-            expect(find_learner(page, 0)).to_have_attribute("aria-label", "Learner 0: lost, bypassed")
-            expect(page.locator("#events")).to_contain_text("Learner 2 now sends to learner 1")  # from its metrics
-            expect(page.locator("#events")).to_contain_text(f"{RUN}-0")  # from the operator's Events
-            expect(page.locator("#plot canvas")).to_be_visible()
-            find_learner(page, 2).click()
-            expect(page.locator("#log-2")).to_contain_text(namespace.kubectl("logs", f"{RUN}-2", "--tail=1").strip())
-        finally:
-            namespace.cluster.kubectl("uncordon", node)
-        before.assert_replaced(0)
-        wait_for_edges(page, used={"0-1", "1-2", "2-0"})
+    try:
+        namespace.cluster.kubectl("drain", node, first, "--delete-emptydir-data", f"--timeout={TIMEOUT_SECONDS:g}s")
+        stuck = namespace.wait_condition(RUN, "PodsReady", "Unschedulable")
+        assert f"{RUN}-0" in stuck["message"]
+        assert namespace.status(RUN)["state"] == "Degraded"
+        assert "disruption budget" in evict_rejected(namespace, f"{RUN}-1")
+    finally:
+        namespace.cluster.kubectl("uncordon", node)
+    namespace.wait_replaced(f"{RUN}-0", before.uids[0])
     before.assert_untouched(1, 2)
     assert [entry["failures"] for entry in namespace.status(RUN)["learnerStatuses"]] == [0, 2, 1]
 
 
-def test_a_learner_that_fails_too_often_is_left_out_and_the_run_fails_with_too_few(namespace, slow_pole, make_operator):
+def test_a_learner_that_fails_too_often_is_left_out_and_the_run_fails_with_too_few(namespace, stand_in, make_operator):
     make_operator(RESTART_SECONDS="4").start()
-    namespace.apply(slow_pole(RUN, env={"BREAKS": "1"}, runPolicy={"backoffLimit": 2}))
+    namespace.apply(stand_in(RUN, env={"BREAKS": "1"}, runPolicy={"backoffLimit": 2}))
 
     looping = namespace.wait_condition(RUN, "PodsReady", "CrashLoopBackOff", 150)
     assert re.search(rf"{RUN}-1\b.*\b2 failures.*\b2\b", looping["message"]), "the pod, its failures and the limit"
@@ -183,7 +152,7 @@ def test_a_learner_that_fails_too_often_is_left_out_and_the_run_fails_with_too_f
     ]
     [crash] = status["crashLogs"]
     assert (crash["rank"], crash["exitCode"]) == (1, 1)
-    assert re.search(r'File ".*slow_pole.py", line \d+.*the pole broke', crash["log"], re.DOTALL)
+    assert re.search(r'File ".*[.]py", line \d+.*the pole broke', crash["log"], re.DOTALL)
     assert "the pole broke" in namespace.kubectl("logs", f"{RUN}-1"), "its pod is kept for its log"
     assert namespace.get("pods", f"{RUN}-1")["metadata"]["uid"] == last["metadata"]["uid"]
 

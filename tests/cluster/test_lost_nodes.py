@@ -49,27 +49,27 @@ def stored(slow_pole, bucket):
     return make
 
 
-def wait_training(namespace, bucket, *runs):
-    """Wait until both learners of each run train together, and the storage has the beginning of their histories."""
+def wait_training(namespace, bucket, *runs, learners=2):
+    """Wait until the learners of each run train together, and the storage has the beginning of their histories."""
     for run in runs:
         namespace.wait_state(run, "Running")
-        wait_receiving(namespace, run)
-        for rank in (0, 1):
+        wait_receiving(namespace, run, learners)
+        for rank in range(learners):
             wait_for(
                 f"{run}-{rank} has stored its metrics",
                 lambda run=run, rank=rank: any(each["kind"] == "train" for each in bucket.read_records(run, rank)),
             )
 
 
-def wait_receiving(namespace, run):
-    """Wait until each of the two learners mixes what the other one sends."""
+def wait_receiving(namespace, run, learners=2):
+    """Wait until each learner mixes what another one sends."""
 
     def count_mixes(pod):
         _, metrics = namespace.cluster.ask(f"{namespace.path('pods')}/{pod}:7071/proxy/metrics")
         lines = metrics.decode().splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith("gala_gossip_mixes_total"))
 
-    for pod in (f"{run}-0", f"{run}-1"):
+    for pod in (f"{run}-{rank}" for rank in range(learners)):
         before = count_mixes(pod)
         wait_for(f"{pod} mixes", lambda pod=pod, before=before: count_mixes(pod) > before)
 
@@ -116,11 +116,11 @@ def check_result(bucket, run, status, processes):
         assert steps == sorted(steps), f"{run}-{rank} was set back"
 
 
-def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, slow_pole):
+def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, stand_in):
     broken = workers[2].name
     there = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [broken]}]}
     to_nodes = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": there}]}
-    run = slow_pole(
+    run = stand_in(
         "sick", learners=1, env={"BREAKS": "0", "BREAKS_ON": broken}, worker={"affinity": {"nodeAffinity": to_nodes}}
     )
     run["spec"]["worker"]["env"].append({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}})
@@ -137,6 +137,44 @@ def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, slow_pole)
     assert "the pole broke" in learner["lastFailure"]["message"]
     assert learner["lastFailure"]["node"] == broken
     assert learner["node"] == namespace.get("pods", "sick-0")["spec"]["nodeName"] != broken
+
+
+def test_a_ring_succeeds_although_one_node_dies_and_another_is_cut_off(
+    site, workers, namespace, bucket, stored, stand_in
+):
+    healthy, doomed, remote = workers
+    with site.without_scheduler():
+        namespace.apply(
+            stored("ring", learners=3, runPolicy=SOON),
+            stand_in("volume", checkpoint={"volume": VOLUME}, runPolicy=SOON),
+        )
+        for run, nodes in (("ring", workers), ("volume", (healthy, doomed))):
+            for rank, worker in enumerate(nodes):
+                worker.bind(namespace, f"{run}-{rank}")
+    wait_training(namespace, bucket, "ring", learners=3)
+    namespace.wait_condition("volume", "RingFormed", "Formed")
+    pods = namespace.pods("ring") | namespace.pods("volume")
+    claims = {each["metadata"]["name"]: each["metadata"]["uid"] for each in namespace.items("persistentvolumeclaims")}
+
+    assert doomed.list_processes(pods["ring-1"])
+    remote.cut()
+    doomed.kill()
+    assert not doomed.list_processes(pods["ring-1"])
+    lost = ("ring-1", "ring-2", "volume-1")
+    wait_reported(namespace, "ring-", "volume-1")  # a run's Event names the first of its lost pods
+    for name in lost:
+        wait_successor(namespace, pods[name])
+    assert namespace.get("persistentvolumeclaims", "volume-0")["metadata"]["uid"] == claims["volume-0"]
+    assert namespace.get("persistentvolumeclaims", "volume-1")["metadata"]["uid"] != claims["volume-1"]
+    assert remote.list_processes(pods["ring-2"]), "the old learner lives on"
+    remote.heal()
+    wait_for("the old learner has ended", lambda: not remote.list_processes(pods["ring-2"]))
+    wait_receiving(namespace, "ring", 3)
+    for name in pods.keys() - set(lost):
+        assert namespace.get("pods", name)["metadata"]["uid"] == pods[name]["metadata"]["uid"]
+
+    ring, _ = namespace.finish("ring", "volume")
+    check_result(bucket, "ring", ring, processes=(1, 2, 2))
 
 
 def test_runs_succeed_although_a_node_dies_for_good(site, workers, namespace, bucket, stored, slow_pole, tmp_path):

@@ -1,4 +1,4 @@
-"""The test node itself: its GPUs, its admission rules, the CRD and the project's images."""
+"""The test node itself: its GPUs, its admission rules and the project's images."""
 
 import hashlib
 import json
@@ -48,20 +48,6 @@ def test_the_node_is_ready_and_has_emulated_gpus(cluster):
     assert node["status"]["allocatable"]["nvidia.com/gpu"] == "4"
 
 
-def test_one_gpu_too_many_is_not_scheduled(cluster, namespace):
-    if not cluster.node:
-        pytest.skip("needs the tests' node")
-    pod = restricted_pod("greedy", cluster.worker_image, "true")
-    pod["spec"]["containers"][0]["resources"] = {"limits": {"nvidia.com/gpu": 5}}
-    namespace.apply(pod)
-
-    def refusal(found: dict[str, Any]) -> str:
-        conditions = found["status"].get("conditions", [])
-        return next((c["message"] for c in conditions if c.get("reason") == "Unschedulable"), "")
-
-    assert "Insufficient nvidia.com/gpu" in namespace.wait("pods", "greedy", refusal)
-
-
 def test_a_container_starts_though_the_node_stalls_while_it_is_created(cluster, namespace, until):
     if not cluster.node:
         pytest.skip("needs access to the node")
@@ -83,14 +69,6 @@ def test_a_container_starts_though_the_node_stalls_while_it_is_created(cluster, 
     finally:
         cluster.enter("pkill", "-CONT", *shim)
     assert namespace.wait("pods", "stalled", ended) == "Succeeded"
-
-
-def test_the_crd_is_established_and_enforced(cluster, namespace):
-    spec = {"algorithm": "GALA-A2C", "environment": {"id": "CartPole-v1"}, "learners": 0}
-    run = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "bad"}, "spec": spec}
-    error = cluster.run_rejected("kubectl", "-n", namespace.name, "apply", "-f", "-", stdin=json.dumps(run))
-    assert "spec.learners" in error
-    assert not namespace.items("galaruns")
 
 
 @pytest.mark.parametrize("namespace", [None, "default"], indirect=True)

@@ -65,7 +65,7 @@ def right(request: dict[str, Any]) -> Right:
 
 
 @pytest.mark.timeout(720, func_only=True)
-def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespace, slow_pole, deployed, until):
+def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespace, stand_in, deployed, until):
     if not cluster.node:
         pytest.skip("needs the API server's audit log")
     deployed("leaderElection.enabled=true", "replicas=2")
@@ -74,7 +74,7 @@ def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespa
     # completion, and a TTL.
     mine = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "pole-plan"}}
     namespace.apply(mine)
-    run = slow_pole("pole", learners=1, checkpoint={"everySteps": 1000, "volume": {"size": "1Gi"}})
+    run = stand_in("pole", learners=1, checkpoint={"everySteps": 1000, "volume": {"size": "1Gi"}})
     run["spec"]["runPolicy"] = {"ttlSecondsAfterFinished": 1}
     namespace.apply(run)
 
@@ -107,6 +107,9 @@ def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespa
     assert not refused
     elsewhere = [record for record in made if record["objectRef"].get("namespace") != namespace.name]
     assert not elsewhere
+    account = f"--as=system:serviceaccount:{namespace.name}:gala-operator"
+    for place, answer in ((namespace.name, "yes"), ("default", "no")):
+        assert cluster.kubectl("auth", "can-i", "create", "pods", "-n", place, account, check=False).strip() == answer
     used = {right(record) for record in made}
     assert used - rights == set(), "used without a right: the audit log and the roles are of different accounts?"
     assert rights - used - IF_SLOW == set(NO_REQUEST), "unused rights"

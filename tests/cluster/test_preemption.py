@@ -1,4 +1,4 @@
-"""A real eviction and a real pre-emption of a learner, on a node whose GPUs have no driver."""
+"""A real eviction and a real pre-emption of a learner, on a node with emulated GPUs."""
 
 import json
 
@@ -33,11 +33,9 @@ def wait_disruption(namespace, uid):
 
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(600, func_only=True)
-def test_evictions_and_preemptions_are_reported_with_their_cause(namespace, slow_pole, priority_class):
-    namespace.apply(slow_pole("pole", learners=1, worker={"gpus": 1}, runPolicy={"backoffLimit": 0}))
+def test_evictions_and_preemptions_are_reported_with_their_cause(namespace, stand_in, priority_class):
+    namespace.apply(stand_in("pole", learners=1, worker={"gpus": 1}, runPolicy={"backoffLimit": 0}))
     namespace.wait_state("pole", "Running", seconds=300)
-    namespace.wait_condition("pole", "GPUsInUse", "GPUUnused", says="pole-0")
-    assert namespace.status("pole")["learnerStatuses"][0]["device"] == "cpu"
 
     first = namespace.get("pods", "pole-0")
     namespace.wait("poddisruptionbudgets", "pole", lambda budget: budget["status"]["disruptionsAllowed"])

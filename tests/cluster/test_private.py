@@ -118,6 +118,7 @@ def restore_released_run(namespace):
 
 
 @pytest.mark.usefixtures("slow_pole")
+@pytest.mark.timeout(650, func_only=True)
 def test_an_upgrade_from_a2f1c27c_restarts_no_learner_and_a_replaced_one_rejoins(namespace, deployed):
     restore_released_run(namespace)
     wait_receiving(namespace, "pole-0", 1)
@@ -128,6 +129,10 @@ def test_an_upgrade_from_a2f1c27c_restarts_no_learner_and_a_replaced_one_rejoins
     namespace.wait("galaruns", "pole", lambda run: run["status"]["steps"] > steps, what="the new operator reports")
     assert namespace.wait_state("pole", "Running").get("protections") is None
     assert namespace.incarnations("pole") == before
+
+    # The container's first process reaps orphans.
+    script = "orphan=$(sh -c 'true & echo $!') && while [ -e /proc/$orphan ]; do sleep 0.1; done"
+    namespace.kubectl("exec", "pole-0", "--", "timeout", "60", "sh", "-c", script)
 
     namespace.delete("pod", "pole-1", "--grace-period=1")
     namespace.wait_replaced("pole-1", before["pole-1"][0])

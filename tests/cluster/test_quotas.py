@@ -31,11 +31,11 @@ def wait_handed_over(namespace, learners):
     )
 
 
-def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, make_operator, slow_pole, tmp_path):
+def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, make_operator, stand_in):
     operator = make_operator(REQUIRE_TOKEN="true")  # for the request to the host, and the copy from it
     operator.start()
     set_quota(namespace, {"requests.cpu": "200m", "requests.memory": "400Mi", "limits.memory": "2Gi"})
-    namespace.apply(slow_pole("pole", totalSteps=10**6))
+    namespace.apply(stand_in("pole"))
     namespace.wait_condition("pole", "RingFormed", "Formed", seconds=300)
     namespace.patch("pole", totalSteps=100)
     status = namespace.wait_state("pole", "Succeeded", "Failed")
@@ -44,7 +44,7 @@ def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, make_operator, s
     # The first learner that passes its readiness probe may be either, because the run ends within one probe period.
     assert status["results"]["host"] in ("pole-0", "pole-1")
     wait_handed_over(namespace, 2)
-    assert_fetches(namespace, model, tmp_path)
+    assert namespace.worker_status("pole-results")["sha256"] == model["sha256"]
 
     eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "pole-results"}}
     path = f"{namespace.path('pods')}/pole-results/eviction"

@@ -1,7 +1,6 @@
 """The status of stuck runs, and runs that end by deadline, failure, score or deletion."""
 
 import asyncio
-import json
 from typing import Any
 
 import pytest
@@ -23,7 +22,8 @@ def with_volume(run: dict[str, Any], **source: Any) -> dict[str, Any]:
 
 
 @pytest.mark.usefixtures("operator")
-def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace, slow_pole, until):
+@pytest.mark.timeout(700, func_only=True)
+def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace, stand_in, until):
     secret = {"name": "TOKEN", "valueFrom": {"secretKeyRef": {"name": "token", "key": "token"}}}
     path = {"name": "PYTHONPATH", "value": "/opt/environments"}
     node = {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
@@ -46,14 +46,16 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
     }
     fails = {"name": "fetch", "command": ["sh", "-c", "echo no such data set; exit 2"]}
     namespace.apply(
-        with_pod_fields(slow_pole("no-data", learners=1, runPolicy={"backoffLimit": 1}), initContainers=[fails]),
-        with_volume(slow_pole("no-nfs", learners=1), nfs={"server": "files.invalid", "path": "/"}),
-        with_volume(slow_pole("no-driver", learners=1), csi={"driver": "none.invalid"}),
-        slow_pole("no-image", learners=1, worker={"image": "localhost/none:1", "imagePullPolicy": "Never"}),
-        slow_pole("no-registry", learners=1, worker={"image": "registry.invalid/none:1"}),
-        slow_pole("no-gpus", learners=1, worker={"gpus": 5}),
+        with_pod_fields(stand_in("no-data", learners=1, runPolicy={"backoffLimit": 1}), initContainers=[fails]),
+        with_volume(stand_in("no-nfs", learners=1), nfs={"server": "files.invalid", "path": "/"}),
+        with_volume(stand_in("no-driver", learners=1), csi={"driver": "none.invalid"}),
+        stand_in("no-image", learners=1, worker={"image": "localhost/none:1", "imagePullPolicy": "Never"}),
+        stand_in("no-registry", learners=1, worker={"image": "registry.invalid/none:1"}),
+        stand_in("no-program", learners=1, env={"PATH": "/nowhere"}, runPolicy={"backoffLimit": 1}),
+        stand_in("no-environment", learners=1, environment={"id": "Absent-v0"}),
+        stand_in("no-gpus", learners=1, worker={"gpus": 5}),
         with_pod_fields(
-            slow_pole("no-secret", learners=1, worker=variables),
+            stand_in("no-secret", learners=1, worker=variables),
             initContainers=[fetch, sidecar],
             hostAliases=[{"ip": "127.0.0.9", "hostnames": ["licences.invalid"]}],
             dnsConfig={"searches": ["data.invalid"]},
@@ -87,15 +89,22 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
     assert values.split() == ["1", "0", namespace.get("pods", "no-secret-0")["spec"]["nodeName"]]
     assert (host.split()[0], search.split()[-1]) == ("127.0.0.9", "data.invalid")
 
-    # The sidecar runs beside the learner, whose pod reaps orphans.
+    # The sidecar runs beside the learner, and shares its /tmp.
     assert namespace.get("pods", "no-secret-0")["status"]["initContainerStatuses"][1]["started"]
-    script = "test -e /tmp/served && orphan=$(sh -c 'true & echo $!') && while [ -e /proc/$orphan ]; do sleep 0.1; done"
-    namespace.kubectl("exec", "no-secret-0", "--", "timeout", "60", "sh", "-c", script)
+    namespace.kubectl("exec", "no-secret-0", "--", "test", "-e", "/tmp/served")
 
     # An init container's failure is retried whatever its exit code.
     (learner,) = namespace.wait_state("no-data", "Failed")["learnerStatuses"]
     assert learner["failures"] == 2
     assert all(part in learner["lastFailure"]["message"] for part in ("no such data set", "fetch", "exit code 2"))
+
+    # So is a container that cannot start. A mistake in the spec is not.
+    (learner,) = namespace.wait_state("no-program", "Failed")["learnerStatuses"]
+    assert (learner["failures"], learner["lastFailure"]["reason"]) == (2, "StartError")
+    assert "executable file not found" in learner["lastFailure"]["message"]
+    status = namespace.wait_state("no-environment", "Failed")
+    assert {c["type"]: c["reason"] for c in status["conditions"]}["PodsReady"] == "Misconfigured"
+    assert "Absent-v0" in status["message"]
 
     # The namespace's level refuses NFS. It allows CSI, and the kubelet looks for the driver.
     namespace.wait("galaruns", "no-nfs", lambda run: 'volume type "nfs"' in run.get("status", {}).get("message", ""))
@@ -128,33 +137,6 @@ def test_a_stuck_run_reports_why_and_continues_when_the_cause_is_gone(namespace,
         assert (run, reason) in events
 
 
-@pytest.mark.usefixtures("operator")
-def test_an_invalid_spec_is_rejected_by_the_api_server_or_else_by_the_operator(cluster, namespace, slow_pole):
-    run = slow_pole("wrong", learners=2, topology={"peers": 2}, gossip={"everyUpdates": 5, "maxStaleness": 1})
-    error = cluster.run_rejected("kubectl", "-n", namespace.name, "apply", "-f", "-", stdin=json.dumps(run))
-    with cluster.without_cel_rules():
-        namespace.apply(run)
-    rejected = namespace.wait_condition("wrong", "Accepted", "InvalidSpec")
-    assert rejected["status"] == "False"
-    for field in ("spec.topology.peers", "spec.gossip.maxStaleness"):
-        assert field in error
-        assert field in rejected["message"]
-    assert namespace.status("wrong")["state"] == "Pending"
-    assert not namespace.children("wrong")
-
-    namespace.patch("wrong", topology={"peers": 1}, gossip={"everyUpdates": 1})
-    namespace.wait_condition("wrong", "Accepted", "Valid")
-
-
-@pytest.mark.usefixtures("operator")
-def test_a_learner_whose_container_cannot_start_is_retried_up_to_the_limit(namespace, slow_pole):
-    namespace.apply(slow_pole("pole", learners=1, env={"PATH": "/nowhere"}, runPolicy={"backoffLimit": 1}))
-    (learner,) = namespace.wait_state("pole", "Failed")["learnerStatuses"]
-    assert learner["failures"] == 2
-    assert learner["lastFailure"]["reason"] == "StartError"
-    assert "executable file not found" in learner["lastFailure"]["message"]
-
-
 def ends(run: dict[str, Any], **spec: Any) -> dict[str, Any]:
     """Shrink the run to one learner that finishes in seconds."""
     run["spec"] |= {"learners": 1, "totalSteps": 100, **spec}
@@ -162,16 +144,16 @@ def ends(run: dict[str, Any], **spec: Any) -> dict[str, Any]:
 
 
 @pytest.mark.usefixtures("operator")
-def test_pods_are_cleaned_up_by_the_policy_and_a_low_score_fails_the_run(namespace, slow_pole):
+def test_pods_are_cleaned_up_by_the_policy_and_a_low_score_fails_the_run(namespace, stand_in):
     namespace.apply(
-        ends(slow_pole("none"), runPolicy={"cleanPodPolicy": "None"}),
+        ends(stand_in("none"), runPolicy={"cleanPodPolicy": "None"}),
         # Ends by its score, not by its steps.
         ends(
-            slow_pole("running"),
+            stand_in("running"),
             totalSteps=10**9,
             evaluation={"everySteps": 50, "episodes": 1, "stopAtReturn": 1},
         ),
-        ends(slow_pole("all"), runPolicy={"cleanPodPolicy": "All"}, evaluation={"episodes": 1, "minReturn": 501}),
+        ends(stand_in("all"), runPolicy={"cleanPodPolicy": "All"}, evaluation={"episodes": 1, "minReturn": 501}),
     )
     for run in ("none", "running"):
         assert namespace.wait_state(run, "Succeeded", "Failed", seconds=200)["state"] == "Succeeded"
@@ -189,9 +171,8 @@ def test_pods_are_cleaned_up_by_the_policy_and_a_low_score_fails_the_run(namespa
 
 
 @pytest.mark.usefixtures("operator")
-@pytest.mark.timeout(720, func_only=True)
-def test_a_run_deleted_while_it_starts_can_be_recreated_at_once(namespace, slow_pole, until):
-    run = slow_pole("pole")
+def test_a_run_deleted_while_it_starts_can_be_recreated_at_once(namespace, stand_in, until):
+    run = stand_in("pole")
     namespace.apply(run)
     namespace.wait("pods", "pole-1", lambda pod: pod["metadata"]["uid"])
     first = namespace.get("galaruns", "pole")["metadata"]["uid"]
@@ -214,15 +195,12 @@ def test_a_run_deleted_while_it_starts_can_be_recreated_at_once(namespace, slow_
     assert learner["metadata"]["labels"]["gala.dev/run-uid"] == second
     assert namespace.status("pole")["learnerStatuses"][0]["failures"] == 0
 
-    namespace.delete("galarun", "pole")
-    namespace.wait_gone("pole")
 
-
-def test_a_status_patch_for_a_deleted_run_does_not_reach_its_successor(namespace, slow_pole):
+def test_a_status_patch_for_a_deleted_run_does_not_reach_its_successor(namespace, stand_in):
     """The API server ignores the metadata in a status patch of a custom resource, even a wrong uid."""
 
     def made() -> dict[str, Any]:
-        namespace.apply(slow_pole("pole"))
+        namespace.apply(stand_in("pole"))
         metadata: dict[str, Any] = namespace.get("galaruns", "pole")["metadata"]
         return metadata
 

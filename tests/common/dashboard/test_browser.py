@@ -1,4 +1,4 @@
-"""The dashboard's page in real Chromium. tests/cluster/test_learners.py watches a run in a cluster."""
+"""The dashboard's page in real Chromium. tests/cluster/test_dashboard.py watches a run in a cluster."""
 
 from __future__ import annotations
 

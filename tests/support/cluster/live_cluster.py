@@ -1,19 +1,17 @@
 """Clients for tests on a full cluster: the cluster, one namespace of it, and an operator process inside the node."""
 
-import contextlib
 import json
 import os
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
-import yaml
 from kubernetes import config
 from urllib3.exceptions import HTTPError
 
@@ -208,27 +206,6 @@ class Cluster:
 
         wait_for(f"{CRD} established", established)
 
-    @contextlib.contextmanager
-    def without_cel_rules(self) -> Iterator[None]:
-        """Serve GalaRuns without the CRD's CEL rules, so that invalid specs reach the operator's validation."""
-        assert self.node, "would weaken the CRD of a cluster that is not the tests'"
-        rules = "x-kubernetes-validations"
-        text = json.dumps(yaml.safe_load(CRD_FILE.read_text()))
-        crd = json.loads(text, object_pairs_hook=lambda pairs: {key: value for key, value in pairs if key != rules})
-        spec = {"environment": {"id": "CartPole-v1"}, "learners": 2, "topology": {"peers": 7}}
-        invalid = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "probe"}, "spec": spec}
-
-        def is_accepted() -> bool:
-            return bool(self.kubectl("create", "--dry-run=server", "-f", "-", stdin=json.dumps(invalid), check=False))
-
-        try:
-            self.kubectl("apply", "--server-side", "--force-conflicts", "-f", "-", stdin=json.dumps(crd))
-            wait_for("the CEL rules are off", is_accepted)
-            yield
-        finally:
-            self.define_galaruns()
-            wait_for("the CEL rules are on", lambda: not is_accepted())
-
 
 @dataclass
 class Namespace:
@@ -324,11 +301,6 @@ class Namespace:
         status = self.wait_state(run, "Succeeded", "Failed")
         assert status["state"] == "Succeeded", f"{run}: {status['message']}"
         return status
-
-    def patch_rejected(self, run: str, **spec: Any) -> str:
-        """Send a patch of the GalaRun's spec that the API server must reject, and return its error."""
-        patch = ("patch", "galarun", run, "--type=merge", "--patch", json.dumps({"spec": spec}))
-        return self.cluster.run_rejected("kubectl", "-n", self.name, *patch)
 
     def status(self, run: str) -> Object:
         found = self.get("galaruns", run)

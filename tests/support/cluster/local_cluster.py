@@ -53,6 +53,17 @@ def read_settings(environment: dict[str, str], *names: str) -> list[str]:
     return _run(environment, "bash", "-c", script, "env", *names).splitlines()
 
 
+def measure_nodes(cluster: Cluster) -> dict[str, float]:
+    """Return the CPU seconds of each of the cluster's running nodes, with its pods, by the name of its cgroup."""
+    state = Path(cluster.environment["GALA_STATE"])
+    seconds = {}
+    for folder in (state, *state.parent.glob(f"{state.name}-worker-*")):
+        [cgroup] = read_settings(cluster.environment | {"GALA_STATE": str(folder)}, "GALA_CGROUP")
+        with contextlib.suppress(FileNotFoundError):  # the node was killed
+            seconds[cgroup] = int(Path("/sys/fs/cgroup/cpuacct", cgroup, "cpuacct.usage").read_text()) / 1e9
+    return seconds
+
+
 @contextlib.contextmanager
 def run_cluster(*, reuse: bool = False, **settings: str) -> Iterator[Cluster]:
     """Install what is missing, and run a cluster of one node with this checkout's images until the block ends.

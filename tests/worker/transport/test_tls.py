@@ -206,7 +206,7 @@ def test_a_hub_and_its_actors_talk_over_mutual_tls(hub_group: Any, folder: Path)
 
 
 def test_the_documented_commands_make_a_secret_that_learners_take(tmp_path: Path) -> None:
-    """tests/cluster/test_tls.py has a whole run do it; here kubectl writes the Secret's files into a folder."""
+    """tests/cluster/test_shared_pods.py has a whole run do it; here kubectl writes the Secret's files into a folder."""
     text = (Path(__file__).parents[3] / "docs/admin/security.md").read_text()
     [block] = re.findall(r"^```bash\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
     kubectl = """kubectl() { for word; do case "$word" in
