@@ -185,27 +185,22 @@ def shared_api_server(start_api_server):
         yield get
 
 
-@pytest.fixture(scope="session", params=[conda_forge.OLDEST_KUBERNETES, conda_forge.NEWEST_KUBERNETES])
-def api_server(request, shared_api_server):
-    """The oldest and the newest supported API server in turn."""
-    return shared_api_server(request.param)
-
-
 @pytest.fixture(scope="session")
-def newest_api_server(shared_api_server):
+def api_server(shared_api_server):
+    """The newest supported API server."""
     return shared_api_server(conda_forge.NEWEST_KUBERNETES)
+
+
+@pytest.fixture(scope="session", params=[conda_forge.OLDEST_KUBERNETES, conda_forge.NEWEST_KUBERNETES])
+def each_api_server(request, shared_api_server):
+    """The oldest and the newest supported API server in turn, for tests of what the CRD accepts."""
+    return shared_api_server(request.param)
 
 
 @pytest.fixture
 def api_namespace(api_server):
-    """A fresh namespace on each API server in turn."""
+    """A fresh namespace."""
     return api_server.create_namespace()
-
-
-@pytest.fixture
-def newest_api_namespace(newest_api_server):
-    """A fresh namespace on the newest API server."""
-    return newest_api_server.create_namespace()
 
 
 @pytest.fixture(scope="session")

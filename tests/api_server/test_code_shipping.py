@@ -20,9 +20,9 @@ LARGE = code.MAX_CONFIG_MAP_BYTES + 1
 
 
 @pytest.fixture
-def namespace(newest_api_namespace, monkeypatch):
-    monkeypatch.setenv("KUBECONFIG", str(newest_api_namespace.kubeconfig))
-    return newest_api_namespace
+def namespace(api_namespace, monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", str(api_namespace.kubeconfig))
+    return api_namespace
 
 
 @pytest.fixture

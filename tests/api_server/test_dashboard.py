@@ -8,8 +8,8 @@ NOTICE = "spec.environment never ends an episode"
 ISOLATED = "pole-0 receives from nobody."
 
 
-def test_a_notice_and_a_warning_are_shown_once_and_names_keep_their_case(newest_api_namespace, tmp_path):
-    namespace, spec = newest_api_namespace, {"environment": {"id": "CartPole-v1"}, "learners": 2}
+def test_a_notice_and_a_warning_are_shown_once_and_names_keep_their_case(api_namespace, tmp_path):
+    namespace, spec = api_namespace, {"environment": {"id": "CartPole-v1"}, "learners": 2}
     kind = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun"}
     uid = namespace.create({**kind, "metadata": {"name": "pole"}, "spec": spec}).checked()["metadata"]["uid"]
     about = {**kind, "name": "pole", "namespace": namespace.name, "uid": uid}

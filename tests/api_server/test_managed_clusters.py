@@ -18,10 +18,10 @@ DRA = "/apis/resource.k8s.io/v1"
 
 
 @pytest.fixture(scope="module")
-def namespace(newest_api_server, tmp_path_factory):
+def namespace(api_server, tmp_path_factory):
     """A namespace with the operator. A scheduler of the same name serves the pods that ask for it."""
-    made, log = newest_api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
-    with newest_api_server.run_scheduler(made.name), made.run_operator(log):
+    made, log = api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
+    with api_server.run_scheduler(made.name), made.run_operator(log):
         yield made
     assert "Traceback" not in log.read_text()
 

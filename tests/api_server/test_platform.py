@@ -40,8 +40,8 @@ initContainers:
 
 
 @pytest.fixture(scope="module")
-def namespace(newest_api_server, tmp_path_factory):
-    made, log = newest_api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
+def namespace(api_server, tmp_path_factory):
+    made, log = api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
     with made.run_operator(log, DEFAULT_STORAGE_URI="s3://runs", RUN_DEFAULTS='{"nodeSelector": {"pool": "a"}}'):
         yield made
     assert "Traceback" not in log.read_text()

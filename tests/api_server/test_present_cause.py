@@ -16,10 +16,10 @@ TRACEBACK = 'Traceback (most recent call last):\n  File "maze.py", line 7, in st
 
 
 @pytest.fixture
-def namespace(newest_api_namespace, monkeypatch, tmp_path):
-    monkeypatch.setenv("KUBECONFIG", str(newest_api_namespace.kubeconfig))
-    with newest_api_namespace.run_operator(tmp_path / "operator.log"):
-        yield newest_api_namespace
+def namespace(api_namespace, monkeypatch, tmp_path):
+    monkeypatch.setenv("KUBECONFIG", str(api_namespace.kubeconfig))
+    with api_namespace.run_operator(tmp_path / "operator.log"):
+        yield api_namespace
     assert "Traceback" not in (tmp_path / "operator.log").read_text()
 
 

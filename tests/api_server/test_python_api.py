@@ -29,11 +29,11 @@ print(fetched.state, fetched.score is not None, bool(fetched.metrics and fetched
 """
 
 
-def test_a_run_is_submitted_with_its_callback_finished_and_read(newest_api_namespace, monkeypatch, tmp_path):
-    monkeypatch.setenv("KUBECONFIG", str(newest_api_namespace.kubeconfig))
+def test_a_run_is_submitted_with_its_callback_finished_and_read(api_namespace, monkeypatch, tmp_path):
+    monkeypatch.setenv("KUBECONFIG", str(api_namespace.kubeconfig))
     SyntheticRun(tmp_path, "fetched", learners=1, seconds=60)
     done = run_script(create_environment(tmp_path / "venv", "cluster"), tmp_path, SCRIPT)
     assert done.stdout.splitlines() == ["Pending", "True", "finished True True"]
-    run = newest_api_namespace.get("galaruns", "pole")
+    run = api_namespace.get("galaruns", "pole")
     assert run["spec"]["callbacks"] == [{"id": "gala.pickled:Lessons", "kwargs": {}}]
     assert (run["spec"]["runPolicy"]["finishAtSteps"], run["metadata"]["generation"]) == (1, 2)

@@ -12,8 +12,8 @@ from live_cluster import restricted_pod
 
 
 @pytest.fixture(scope="module")
-def namespace(newest_api_server):
-    return newest_api_server.create_namespace()
+def namespace(api_server):
+    return api_server.create_namespace()
 
 
 @pytest.fixture(scope="module")

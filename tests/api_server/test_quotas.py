@@ -87,8 +87,8 @@ def set_quota(namespace, **hard):
 
 
 @pytest.mark.timeout(400, func_only=True)
-def test_runs_take_turns_and_keep_their_models(newest_api_namespace, tmp_path, monkeypatch, capfd):
-    namespace, log, loop = newest_api_namespace, tmp_path / "operator.log", LoopThread()
+def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypatch, capfd):
+    namespace, log, loop = api_namespace, tmp_path / "operator.log", LoopThread()
     monkeypatch.setenv("KUBECONFIG", str(namespace.kubeconfig))
     namespace.create({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "team"}}).checked()
     with contextlib.ExitStack() as stack:

@@ -25,11 +25,11 @@ POD_GROUP_SPECS = {
 
 
 @pytest.fixture(scope="module")
-def namespace(newest_api_server, tmp_path_factory):
+def namespace(api_server, tmp_path_factory):
     """A namespace with the operator. A scheduler of the same name serves the pods that ask for it."""
-    made, log = newest_api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
+    made, log = api_server.create_namespace(), tmp_path_factory.mktemp("operator") / "log"
     settings = {"VOLCANO_SCHEDULER": "volcano", "COSCHEDULING_SCHEDULER": "plugins", "RESTART_SECONDS_MAX": "1"}
-    with newest_api_server.run_scheduler(made.name), made.run_operator(log, **settings):
+    with api_server.run_scheduler(made.name), made.run_operator(log, **settings):
         yield made
     assert "Traceback" not in log.read_text()
 

@@ -114,9 +114,9 @@ IN_THE_CRD = tuple(rule["message"].partition("; ")[0] for rule in admission_rule
 
 
 @pytest.fixture(scope="module")
-def namespace(api_server: BareApiServer) -> ApiNamespace:
+def namespace(each_api_server: BareApiServer) -> ApiNamespace:
     """A namespace for dry runs, which leave it empty."""
-    return api_server.create_namespace()
+    return each_api_server.create_namespace()
 
 
 def errors(response: ApiResponse) -> list[str]:

@@ -207,11 +207,11 @@ def problems(document: dict[str, Any]) -> tuple[Problem, ...]:
 
 
 @pytest.fixture(scope="module")
-def namespace(api_server: BareApiServer) -> ApiNamespace:
+def namespace(each_api_server: BareApiServer) -> ApiNamespace:
     """A namespace without Pod Security, so that only the settings under test can be refused."""
-    namespace = api_server.create_namespace()
+    namespace = each_api_server.create_namespace()
     patch = {"metadata": {"labels": None}}
-    api_server.request("PATCH", f"/api/v1/namespaces/{namespace.name}", patch).checked()
+    each_api_server.request("PATCH", f"/api/v1/namespaces/{namespace.name}", patch).checked()
     return namespace
 
 

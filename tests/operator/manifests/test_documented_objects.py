@@ -31,8 +31,8 @@ def with_init_container(**container: Any) -> dict[str, Any]:
     return {"podTemplate": {"spec": {"initContainers": [{"name": "fetch", **container}]}}}
 
 
-def test_the_image_policy_admits_only_the_named_registry(newest_api_namespace):
-    namespace, server = newest_api_namespace, newest_api_namespace.server
+def test_the_image_policy_admits_only_the_named_registry(api_namespace):
+    namespace, server = api_namespace, api_namespace.server
     policy = {**OBJECTS["ValidatingAdmissionPolicy"], "metadata": {"name": namespace.name}}
     binding = {**OBJECTS["ValidatingAdmissionPolicyBinding"], "metadata": {"name": namespace.name}}
     # Bound to this namespace only, because other tests share the server.

@@ -37,8 +37,8 @@ UNRELATED_TO_SECURITY = (
 
 
 @pytest.fixture(scope="module")
-def namespace(newest_api_server):
-    return newest_api_server.create_namespace()
+def namespace(api_server):
+    return api_server.create_namespace()
 
 
 def find_violations(namespace, pod):
@@ -73,8 +73,8 @@ def test_no_run_gets_a_pod_beyond_the_restricted_standard(
 
 
 @pytest.mark.parametrize(("level", "is_admitted"), [("restricted", False), ("baseline", True)])
-def test_the_namespaces_level_decides_about_an_nfs_volume(newest_api_namespace, level: str, is_admitted: bool) -> None:
-    namespace = newest_api_namespace
+def test_the_namespaces_level_decides_about_an_nfs_volume(api_namespace, level: str, is_admitted: bool) -> None:
+    namespace = api_namespace
     labels = {f"pod-security.kubernetes.io/{mode}": level for mode in ("enforce", "warn")}
     namespace.server.request(
         "PATCH", f"/api/v1/namespaces/{namespace.name}", {"metadata": {"labels": labels}}
