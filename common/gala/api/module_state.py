@@ -1,7 +1,4 @@
-"""A description of a module's globals and class attributes that can be compared between processes.
-
-As a program, it imports the modules that its standard input names, and writes their descriptions for `script_settings`.
-"""
+"""A description of a module's globals and class attributes that can be compared between processes."""
 
 from __future__ import annotations
 
@@ -10,12 +7,11 @@ import functools
 import hashlib
 import importlib
 import itertools
-import json
 import math
 import os
 import sys
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePath
 from types import FunctionType, MethodType, ModuleType
@@ -106,17 +102,10 @@ def _describe(value: Any, counter: Iterator[int], depth: int) -> str:
     return text if len(text) <= 80 else hashlib.sha256(text.encode(errors="replace")).hexdigest()
 
 
-def main() -> None:
-    """Import the modules as a learner does, and write the descriptions of those whose import succeeds."""
-    request = json.load(sys.stdin)
+def import_and_describe(names: Sequence[str]) -> dict[str, dict[str, str]]:
+    """Import the modules as a learner does, and describe those whose import succeeds. For a new process."""
     sys.path.append(str(Path.cwd()))
-    for name in request["modules"]:
+    for name in names:
         with suppress(Exception, SystemExit):
             importlib.import_module(name)
-    state = {name: describe_module(sys.modules[name]) for name in request["modules"] if name in sys.modules}
-    Path(request["output"]).write_text(json.dumps(state), encoding="utf-8")
-
-
-if __name__ == "__main__":
-    main()
-    os._exit(0)  # a normal exit would wait for threads that a module has started
+    return {name: describe_module(sys.modules[name]) for name in names if name in sys.modules}

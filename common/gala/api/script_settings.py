@@ -9,11 +9,9 @@ that says that a simulator is connected.
 
 from __future__ import annotations
 
-import json
 import os
 import pickletools
 import re
-import subprocess
 import sys
 import sysconfig
 import tempfile
@@ -28,8 +26,8 @@ from gala.api import module_state
 from gala.api.loading import build_import_environment
 from gala.code import modules
 from gala.pickled import code_file
+from gala.processes.child import Child
 from gala.spec import RunSpec
-from gala.support.safe_json import json_file, mapping
 
 IMPORT_SECONDS: Final = 120.0
 MAX_SHOWN: Final = 8
@@ -110,7 +108,7 @@ def _list_changes(found: Mapping[str, ModuleType]) -> list[str]:
     fresh = _read_fresh_state(sorted(found)) if found else {}
     changes = []
     for name in sorted(found.keys() & fresh.keys()):
-        here, there = module_state.describe_module(found[name]), mapping(fresh, name)
+        here, there = module_state.describe_module(found[name]), fresh[name]
         for path in sorted(path for path in {*here, *there} if here.get(path) != there.get(path)):
             values = here.get(path, ""), there.get(path, "")
             is_shown = all(_SCALAR.fullmatch(value) for value in values)
@@ -118,23 +116,14 @@ def _list_changes(found: Mapping[str, ModuleType]) -> list[str]:
     return changes
 
 
-def _read_fresh_state(module_names: list[str]) -> Mapping[str, object]:
+def _read_fresh_state(module_names: list[str]) -> dict[str, dict[str, str]]:
     """Return the state of each module that a new process can import. The learners report the others."""
-    with tempfile.TemporaryDirectory(prefix="gala-settings-") as folder:
-        output = Path(folder, "state.json")
+    with tempfile.TemporaryDirectory(prefix="gala-settings-") as folder, suppress(OSError):
         # With this variable, a module that calls `gala.train` when it is imported starts no run.
-        environment = {**os.environ, **build_import_environment(), names.ENV_OUTPUT_DIR: folder}
-        with suppress(subprocess.TimeoutExpired, OSError):
-            subprocess.run(
-                [sys.executable, "-P", "-m", module_state.__name__],
-                input=json.dumps({"modules": module_names, "output": os.fspath(output)}).encode(),
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                env=environment,
-                timeout=IMPORT_SECONDS,
-                check=False,
-            )
-        return json_file(output)
+        variables = {**os.environ, **build_import_environment(), names.ENV_OUTPUT_DIR: folder}
+        describe = module_state.import_and_describe
+        return Child.call(describe, module_names, timeout_seconds=IMPORT_SECONDS, variables=variables, is_quiet=True)
+    return {}
 
 
 def _list_variables(found: Iterable[ModuleType]) -> set[str]:

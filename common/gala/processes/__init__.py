@@ -1,1 +1,1 @@
-"""Starting, supervising and stopping worker processes, for `gala run` and for a pod with several learners."""
+"""Starting, supervising and stopping processes: the workers of `gala run` and of a pod, and a `child` for one call."""

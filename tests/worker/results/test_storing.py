@@ -151,7 +151,7 @@ def test_a_learner_that_has_gone_is_read_from_the_storage_and_one_that_is_refuse
     best = storage.download_model(run.store.uri, run.directory / "stored", best=True)
     assert model_file.load_model(best).record["rank"] == 2
     assert run.store.size("report.html") is None
-    assert "without a report: RunError: its process ended with code" in caplog.text
+    assert "without a report: RunError: its process ended with exit code" in caplog.text
 
 
 def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes_none(run, monkeypatch):

@@ -6,8 +6,8 @@ The environment is made in a child process, because it may share process-wide st
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, Final
 
 import gymnasium
@@ -17,7 +17,7 @@ from gala.formats import conventions
 from gala.spec import Environment
 from gala_worker.environments import make_simulators
 from gala_worker.model.flat import ModelDescription
-from gala_worker.system.processes.child_process import call_in_child
+from gala_worker.system.processes.child_process import UserCodeChild
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ def find_bounds(stored: Mapping[str, Any], current: Environment) -> ModelDescrip
         _warn(f"its environment {old.id} is not from this run's module")
         return None
     try:
-        found = call_in_child(partial(_read_bounds, old), start_method="spawn", timeout_seconds=TIMEOUT_SECONDS)
+        found = UserCodeChild.call(_read_bounds, old, timeout_seconds=TIMEOUT_SECONDS, import_path=sys.path)
     except ChildProcessError as error:
         found = str(error)
     if isinstance(found, ModelDescription):

@@ -13,9 +13,9 @@ import argparse
 import json
 import logging
 import os
+import pkgutil
 import sys
 import time
-from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -26,16 +26,12 @@ from gala.spec import Environment, Evaluation, RunSpec
 from gala_worker.environments.atari.atari_ids import is_atari
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.readiness import is_outage
-from gala_worker.environments.creation.registry import (
-    has_vector_entry,
-    prepare_start_method,
-    with_task,
-)
+from gala_worker.environments.creation.registry import has_vector_entry, with_task
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.system.lifecycle.slow_imports import exit_now
-from gala_worker.system.processes.child_process import call_in_child
-from gala_worker.system.user_code import user_program
+from gala_worker.system.processes.child_process import UserCodeChild
+from gala_worker.system.user_code import fork_safety, user_program
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -78,7 +74,7 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
 def _check_in_new_interpreter(spec: RunSpec) -> None:
     """Check the evaluation's environment elsewhere, since a process may be able to create only one scene."""
     alone = {"environment": spec.evaluation_environment, "evaluation": Evaluation()}
-    check_in_subprocess(spec.model_copy(update=alone), start_method="spawn")
+    check_in_subprocess(spec.model_copy(update=alone), may_fork=False)
 
 
 def check_environment(environment: Environment, seed: int = 0) -> None:
@@ -127,7 +123,7 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
         return
 
 
-def check_in_subprocess(spec: RunSpec, rank: int = 0, *, start_method: str | None = None) -> None:
+def check_in_subprocess(spec: RunSpec, rank: int = 0, *, may_fork: bool = True) -> None:
     """Run `check_run` in a child process. A child that dies or hangs proves nothing, and passes with a warning.
 
     Raises:
@@ -135,11 +131,10 @@ def check_in_subprocess(spec: RunSpec, rank: int = 0, *, start_method: str | Non
     """
     if spec.trainer is not None:
         return
-    check = partial(_find_error_quietly, spec, rank)
+    # Under `python -m`, a new interpreter would look for the function in its own `__main__`.
+    check, fork = pkgutil.resolve_name(f"{__spec__.name}:_find_error_quietly"), may_fork and fork_safety.is_fork_safe()
     try:
-        error = call_in_child(
-            check, start_method=start_method or prepare_start_method(), timeout_seconds=TIMEOUT_SECONDS
-        )
+        error = UserCodeChild.call(check, spec, rank, timeout_seconds=TIMEOUT_SECONDS, fork=fork, import_path=sys.path)
     except ChildProcessError:
         log.warning("the check of %s did not finish; training starts without it", spec.environment.id)
         return

@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import hashlib
 import os
-import pickle
-import subprocess
 import sys
 from contextlib import closing, suppress
-from typing import Final, NoReturn
+from typing import Final
 
 import numpy as np
 
@@ -19,8 +17,7 @@ from gala.formats.notices import Notice
 from gala.spec import RunSpec
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.factory import make_simulators
-from gala_worker.system.lifecycle.slow_imports import exit_now
-from gala_worker.system.user_code import user_program
+from gala_worker.system.processes.child_process import UserCodeChild
 
 KIND: Final = "EnvironmentDependsOnHashSeed"
 VARIABLE: Final = "PYTHONHASHSEED"
@@ -38,7 +35,7 @@ def is_seed_fixed() -> bool:
 
 def check_hash_order(spec: RunSpec) -> list[Notice]:
     """Return a notice if the hash seed changes the episodes, and nothing else does. A failed trial proves nothing."""
-    with suppress(OSError, subprocess.SubprocessError):
+    with suppress(OSError):
         first = _run_trial(spec, HASH_SEEDS[0])
         if any(_run_trial(spec, seed) != first for seed in HASH_SEEDS[1:]) and _run_trial(spec, HASH_SEEDS[0]) == first:
             message = (
@@ -51,32 +48,14 @@ def check_hash_order(spec: RunSpec) -> list[Notice]:
 
 
 def _run_trial(spec: RunSpec, hash_seed: int) -> bytes:
-    return subprocess.run(
-        [sys.executable, "-P", "-c", f"from {__name__} import print_digest; print_digest()"],
-        input=pickle.dumps((sys.path, spec)),
-        env=os.environ | {VARIABLE: str(hash_seed)},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        timeout=TIMEOUT_SECONDS,
-        check=True,
-    ).stdout
-
-
-def print_digest() -> NoReturn:
-    """Run one trial of the spec on the standard input, and write a hash of its observations and rewards."""
-    user_program.host()
-    sys.path[:], spec = pickle.load(sys.stdin.buffer)
-    code = 1
-    try:
-        with os.fdopen(os.dup(1), "wb") as output:
-            os.dup2(2, 1)  # a user's code may print
-            output.write(_play(spec))
-        code = 0
-    finally:
-        exit_now(code)
+    variables = os.environ | {VARIABLE: str(hash_seed)}
+    return UserCodeChild.call(
+        _play, spec, timeout_seconds=TIMEOUT_SECONDS, variables=variables, import_path=sys.path, is_quiet=True
+    )
 
 
 def _play(spec: RunSpec) -> bytes:
+    """Return a hash of the observations and rewards of one trial."""
     raw, rng = spec.policy.needs_raw_rows, np.random.default_rng(spec.seed)
     with closing(make_simulators(spec.evaluation_environment, 1, seed=spec.seed, raw=raw)) as simulators:
         digest = hashlib.sha256(simulators.reset(spec.seed).tobytes())

@@ -7,11 +7,8 @@ from __future__ import annotations
 
 import os
 import pickle
-import subprocess
-import sys
-import tempfile
 from collections.abc import Mapping
-from pathlib import Path
+from contextlib import closing
 from typing import Any, Final, NamedTuple
 
 import cloudpickle
@@ -19,15 +16,15 @@ import gymnasium
 
 from gala import code, names
 from gala.errors import GalaError, SimulatorError, describe_exception
-from gala.spec import Environment
+from gala.processes.child import ChildDied, ChildTimedOut, send_to_parent
+from gala.spec import Environment, Supervision
+from gala.spec.supervision import DEFAULT_START_SECONDS
 from gala_worker.environments.attributes import read_attribute
 from gala_worker.environments.base import Simulators
 from gala_worker.environments.creation.games import is_game
 from gala_worker.environments.factory import make_simulators
-from gala_worker.system.lifecycle.slow_imports import exit_now
-from gala_worker.system.user_code import user_program
+from gala_worker.system.processes.child_process import UserCodeChild
 
-_PROGRAM: Final = f"import sys, {__name__} as probe; probe.answer(sys.argv[1])"
 _REMEDY: Final = "or pass an instance of the environment: gala.load(path, env)"
 
 
@@ -62,48 +59,39 @@ def get_simulator_spaces(simulators: Simulators) -> EnvironmentSpaces:
     return EnvironmentSpaces(adapter.environment_observation_space, adapter.environment_action_space, adapter.masked)
 
 
-def read_spaces(environment: Environment, variables: Mapping[str, str]) -> EnvironmentSpaces:
+def read_spaces(
+    environment: Environment, variables: Mapping[str, str], supervision: Supervision | None = None
+) -> EnvironmentSpaces:
     """Create one simulator in a subprocess with the additional environment `variables`, and return its spaces.
 
-    Raises: SimulatorError if it cannot be created.
+    Raises: SimulatorError if it cannot be created, or takes longer than the training allows a simulator to start.
     """
     inherited = {key: value for key, value in os.environ.items() if key != names.ENV_OUTPUT_DIR}
     variables = {**inherited, **variables}
     if packages := variables.get(code.ENV_PACKAGES):  # the requirements of the run's spec.code
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, (packages, variables.get("PYTHONPATH"))))
-    with tempfile.TemporaryDirectory() as folder:
-        file = Path(folder, "spaces")
-        done = subprocess.run(
-            [sys.executable, "-P", "-c", _PROGRAM, file],
-            input=pickle.dumps(environment),
-            env=variables,
-            cwd=variables.get(code.ENV_DIRECTORY) or None,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            check=False,
-        )
-        try:
-            result: EnvironmentSpaces | str = pickle.loads(file.read_bytes())
-        except FileNotFoundError:
-            reason = done.stderr.decode(errors="replace").strip().rpartition("\n")[2] or f"exit code {done.returncode}"
-            result = f"{environment.id} cannot be created: {reason[:300]}; correct that"
-        except Exception as error:  # a custom space's module may fail to import here
-            result = f"the spaces of {environment.id} cannot be read: {describe_exception(error)}; correct that"
+    seconds = max(DEFAULT_START_SECONDS, (supervision or Supervision()).start_timeout_seconds or 0)
+    options = {"variables": variables, "directory": variables.get(code.ENV_DIRECTORY) or None, "is_quiet": True}
+    try:
+        answer: Any = UserCodeChild.call(_send_spaces, environment, timeout_seconds=seconds, **options)
+        result: EnvironmentSpaces | str = pickle.loads(answer) if isinstance(answer, bytes) else answer
+    except ChildDied as error:
+        result = f"{environment.id} cannot be created: {error.reason[:300]}; correct that"
+    except ChildTimedOut:
+        result = f"{environment.id} has not started within {seconds:g} s; check its constructor"
+    except Exception as error:  # a custom space's module may fail to import here
+        result = f"the spaces of {environment.id} cannot be read: {describe_exception(error)}; correct that"
     if isinstance(result, str):
         raise SimulatorError(f"{result}, {_REMEDY}")
     return result
 
 
-def answer(file: str) -> None:
-    """Read an `Environment` from stdin, and write its spaces or an error message to `file`. Runs in the subprocess."""
-    user_program.host()
+def _send_spaces(environment: Environment) -> None:
+    """Send the pickled spaces or an error message. That precedes the simulator's `close`, which may crash."""
     try:
-        simulators = make_simulators(pickle.load(sys.stdin.buffer), 1, for_evaluation=True)
+        simulators = make_simulators(environment, 1, for_evaluation=True)
     except GalaError as error:
-        Path(file).write_bytes(pickle.dumps(str(error)))
-        exit_now(0)
-    try:
-        Path(file).write_bytes(cloudpickle.dumps(get_simulator_spaces(simulators)))
-    finally:
-        simulators.close()
-    exit_now(0)
+        send_to_parent(str(error))
+        return
+    with closing(simulators):
+        send_to_parent(cloudpickle.dumps(get_simulator_spaces(simulators)))

@@ -7,14 +7,10 @@ variables, which hides what differs between processes and can disturb the networ
 from __future__ import annotations
 
 import logging
-import os
-import pickle
-import signal
-import subprocess
 import sys
-import tempfile
+import threading
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
@@ -23,16 +19,16 @@ import torch
 from torch import Tensor
 
 from gala.errors import describe_exception
+from gala.processes.child import receive_from_parent, send_to_parent
 from gala.spec import RunSpec
 from gala_worker.model import ActorCritic, make_policy
 from gala_worker.model.flat import FlatState
-from gala_worker.system.lifecycle.slow_imports import exit_now
-from gala_worker.system.user_code import user_program
+from gala_worker.system.processes.child_process import UserCodeChild
 
 log = logging.getLogger(__name__)
 
 TIMEOUT_SECONDS: Final = 300
-"""Time for the new interpreter to import torch, build the network and answer."""
+"""Time for the new interpreter to import torch and build the network, and then for each answer."""
 
 _Answer = TypeVar("_Answer")
 
@@ -72,8 +68,9 @@ class FreshPolicy:
 
     def __init__(self, blueprint: Blueprint) -> None:
         self.blueprint = blueprint
-        self._child: subprocess.Popen[bytes] | None = None
-        self._resources = ExitStack()
+        self._child: UserCodeChild | None = None
+        self._in_use = threading.Lock()
+        """Held during a question, since the learner may call `close` from another thread."""
 
     def ask(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
         """Return `question(policy)`, or None after a logged failure. Both must be picklable."""
@@ -90,49 +87,35 @@ class FreshPolicy:
         with suppress(Exception):
             self._open_child()
 
-    def _open_child(self) -> subprocess.Popen[bytes]:
-        if self._child is None or self._child.poll() is not None:
-            blueprint = pickle.dumps(sys.path) + pickle.dumps(self.blueprint)
-            self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 the stack closes it
-            child = subprocess.Popen(
-                [sys.executable, "-P", "-c", f"from {__name__} import serve; serve()"],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=self._errors,
-                cwd=self.blueprint.directory,
+    def _open_child(self) -> UserCodeChild:
+        if self._child is None or self._child.exit_code is not None:
+            self.close()
+            directory = self.blueprint.directory
+            self._child = UserCodeChild(
+                _serve, self.blueprint, directory=directory, import_path=sys.path, is_quiet=True
             )
-            self._child = self._resources.enter_context(child)
-            self._resources.callback(child.kill)
-            _send(child, blueprint)
         return self._child
 
     def _ask_child(self, question: Callable[[ActorCritic], _Answer]) -> _Answer | None:
-        request, child = pickle.dumps(question), self._open_child()
-        assert child.stdout is not None
+        child = self._open_child()
         try:
-            _send(child, request)
-            answer: _Answer = pickle.load(child.stdout)
-        except (EOFError, ValueError):
-            if self._child is None:  # the learner is stopping
+            with self._in_use:
+                child.receive(TIMEOUT_SECONDS)  # a large question would block for as long as the build hangs
+                child.send(question)
+                answer: _Answer = child.receive(TIMEOUT_SECONDS)
+        except (ChildProcessError, ValueError):
+            if self._child is None:  # the learner is stopping, and has closed it
                 return None
-            code = child.wait(TIMEOUT_SECONDS)
-            self._errors.seek(0)
-            last_line = self._errors.read().decode(errors="replace").strip().rpartition("\n")[2]
-            raise ChildProcessError(last_line or f"exit code {code}") from None
+            raise
         return answer
 
     def close(self) -> None:
         """End the interpreter, if any. A later question starts another."""
-        self._child = None
-        with suppress(BrokenPipeError):
-            self._resources.pop_all().close()
-
-
-def _send(child: subprocess.Popen[bytes], content: bytes) -> None:
-    assert child.stdin is not None
-    with suppress(BrokenPipeError):  # its answer is then missing
-        child.stdin.write(content)
-        child.stdin.flush()
+        child, self._child = self._child, None
+        if child is not None:
+            child.kill()
+            with self._in_use:
+                child.close()
 
 
 def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, policy: ActorCritic) -> Tensor:
@@ -142,19 +125,9 @@ def compute_stored_outputs(tensors: Mapping[str, Tensor], observations: Tensor, 
         return policy.forward(observations).parameters
 
 
-def serve() -> NoReturn:
-    """Answer the questions on the standard input."""
-    signal.alarm(TIMEOUT_SECONDS)  # also ends a child whose learner has died
-    user_program.host()
-    with os.fdopen(os.dup(1), "wb") as answers, os.fdopen(os.dup(0), "rb") as questions:
-        os.dup2(2, 1)  # a user's code may print
-        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # or ask for input
-        sys.path[:] = pickle.load(questions)
-        torch.set_num_threads(1)
-        policy = pickle.load(questions).build()
-        while questions.peek(1):
-            signal.alarm(TIMEOUT_SECONDS)
-            pickle.dump(pickle.load(questions)(policy), answers)
-            answers.flush()
-            signal.alarm(0)
-    exit_now(0)
+def _serve(blueprint: Blueprint) -> NoReturn:
+    torch.set_num_threads(1)
+    policy = blueprint.build()
+    while True:
+        send_to_parent("ready")
+        send_to_parent(receive_from_parent()(policy))
