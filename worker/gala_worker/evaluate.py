@@ -79,7 +79,7 @@ def _evaluate(options: argparse.Namespace) -> None:
     with exit_on_ctrl_c():
         from gala_worker.evaluation import video
         from gala_worker.evaluation.evaluators import Player, make_standalone_evaluator, require_policy
-        from gala_worker.evaluation.scheduler import Occasion
+        from gala_worker.evaluation.scheduler import Context
         from gala_worker.players import (
             enter_code_folder,
             evaluation_seed,
@@ -105,8 +105,8 @@ def _evaluate(options: argparse.Namespace) -> None:
             require_policy(plan, option)
     episodes = options.episodes or EPISODES
     seed = evaluation_seed(plan) if options.seed is None else options.seed
-    endless_steps, occasion = find_endless_steps(run_dir, plan), Occasion(on_wait=functools.cache(_print_wait))
-    with make_standalone_evaluator(plan.spec, episodes, endless_steps=endless_steps, occasion=occasion) as evaluator:
+    endless_steps, context = find_endless_steps(run_dir, plan), Context(on_wait=functools.cache(_print_wait))
+    with make_standalone_evaluator(plan.spec, episodes, endless_steps=endless_steps, context=context) as evaluator:
         source = (load_best if options.best else load_newest)(evaluator, run_dir, plan).words
         with Console(stderr=True).status("evaluating") as status:  # shown on terminals only
             on_progress = throttle(PROGRESS_SECONDS, lambda progress: status.update(progress.description))

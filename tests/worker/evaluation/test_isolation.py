@@ -13,11 +13,9 @@ from ended_run import Run, make_plan
 from gala.errors import SimulatorError
 from gala.formats import worker_status
 from gala.formats.notices import read_notices
-from gala.spec import Environment
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
-from gala_worker.evaluation import episodes, evaluators, process, scheduler
-from gala_worker.evaluation.isolation import has_independent_instances
+from gala_worker.evaluation import choice, episodes, process, scheduler
 from gala_worker.learner.worker import Worker
 from gala_worker.players import MIN_ENDLESS_STEPS, Player, evaluation_seed
 from waiting import eventually
@@ -49,27 +47,10 @@ def stored_card(run):
     return json.loads((run.directory / "final/card.json").read_text())
 
 
-@pytest.mark.parametrize(
-    ("document", "expected"),
-    [
-        ({"id": "ALE/Pong-v5"}, True),
-        ({"id": "CartPole-v1", "kwargs": {"max_episode_steps": 50}}, True),
-        ({"id": "FrozenLake-v1"}, True),
-        ({"id": "CartPole-v1", "wrappers": [{"id": "mine:Wrapper"}]}, False),
-        ({"id": "CartPole-v1", "kwargs": {"vectorization_mode": "async"}}, False),
-        ({"id": "mine:CartPole-v1"}, False),
-        ({"id": "Hopper-v5"}, False),
-        (environment("SharedClock"), False),
-    ],
-)
-def test_only_known_environments_are_evaluated_in_the_learners_process(document, expected):
-    assert has_independent_instances(Environment.model_validate(document)) == expected
-
-
 @pytest.mark.parametrize("mode", ["greedy", "sampled"])
 @pytest.mark.parametrize("num", [3, 13])
 def test_one_simulator_plays_the_same_episodes_as_several(mode, num, monkeypatch):
-    monkeypatch.setattr(evaluators, "has_independent_instances", lambda environment: False)
+    monkeypatch.setattr(choice, "has_independent_instances", lambda environment: False)
     with Player(make_plan().spec, num) as player:
         in_turn = player.evaluate(mode=mode, seed=5)
         options = {"environment_id": "CartPole-v1", "episodes": num, "mode": mode, "seed": 5}

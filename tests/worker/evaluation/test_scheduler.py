@@ -10,8 +10,7 @@ from gala.spec import RunSpec
 from gala_worker.environments.check import check_run
 from gala_worker.evaluation import episodes, scheduler
 from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.evaluation.isolation import are_apart_in_processes
-from gala_worker.evaluation.scheduler import Occasion
+from gala_worker.evaluation.scheduler import Context
 
 pytestmark = pytest.mark.slow
 
@@ -60,20 +59,9 @@ def test_instances_that_are_declared_apart_play_the_same_episodes_at_once(tmp_pa
     assert at_once == score(describe("Crowd", None, folder=str(tmp_path)))
 
 
-@pytest.mark.parametrize(
-    ("wrappers", "parallel", "expected"), [([], None, True), ([{"id": "mine:Days"}], None, False), ([], False, False)]
-)
-def test_gymnasiums_own_tasks_are_apart(wrappers, parallel, expected):
-    fields = {"environment": {"id": "Hopper-v5", "wrappers": wrappers}, "evaluation": {"parallel": parallel}}
-    assert are_apart_in_processes(RunSpec.model_validate(fields), has_tasks=False, has_own_servers=False) == expected
-
-
-@pytest.mark.parametrize(("parallel", "is_periodic"), [(None, False), (None, True), (False, False), (True, False)])
-def test_a_long_final_evaluation_in_turn_names_the_field_unless_it_is_set(monkeypatch, parallel, is_periodic):
+def test_a_long_final_evaluation_in_turn_names_the_field(monkeypatch):
     monkeypatch.setattr(episodes, "SLOW_SECONDS", 0.0)
-    result = score(describe("Cue", None, {"parallel": parallel}), 2, occasion=Occasion(is_periodic))[0]
-    advice = result.describe_problems().get("EvaluationInTurn", "")
-    assert ("spec.evaluation.parallel" in advice) == (parallel is None and not is_periodic)
+    assert "spec.evaluation.parallel" in score(describe("Cue", None), 2)[0].describe_problems()["EvaluationInTurn"]
 
 
 @pytest.mark.parametrize("processes", [None, 3])
@@ -87,7 +75,7 @@ def test_tasks_whose_servers_are_gone_are_named_and_waited_for_once(
     whole = score(describe("Tracks", None, folder=str(tmp_path)), 6)[1].returns
     for task in (0, 4):
         (tmp_path / f"{fault}-{task}").write_text("always")
-    with make_evaluator(spec, 6, occasion=Occasion(is_periodic, waits=True)) as player:
+    with make_evaluator(spec, 6, context=Context(is_periodic, waits_for_servers=True)) as player:
         first = player.evaluate(mode="sampled", seed=7)
         monkeypatch.setattr(scheduler.readiness, "pause", lambda *_: pytest.fail("it waits again"))
         monkeypatch.setattr(scheduler, "ABSENT_SECONDS", 1000.0)
@@ -108,13 +96,13 @@ def test_late_servers_play_their_own_episodes(tmp_path, processes, late):
     expected = score(describe("Tracks", None, folder=str(tmp_path)), 6)
     for task in late:
         (tmp_path / f"late-{task}").write_text("always")
-    occasion = Occasion(on_wait=start_servers, waits=True)
-    assert score(describe("Tracks", processes, folder=str(tmp_path)), 6, occasion=occasion) == expected
+    context = Context(on_wait=start_servers, waits_for_servers=True)
+    assert score(describe("Tracks", processes, folder=str(tmp_path)), 6, context=context) == expected
 
 
 def test_without_any_server_there_is_an_error_and_a_wait_can_be_stopped(tmp_path):
     spec, stop = describe("Tracks", folder=str(tmp_path)), threading.Event()
-    with make_evaluator(spec, 6, occasion=Occasion(on_wait=lambda awaited: awaited and stop.set())) as player:
+    with make_evaluator(spec, 6, context=Context(on_wait=lambda awaited: awaited and stop.set())) as player:
         for task in range(6):
             (tmp_path / f"late-{task}").write_text("always")
         with pytest.raises(episodes.EvaluationInterrupted):
@@ -140,11 +128,9 @@ def test_a_failed_episode_is_played_again_and_a_simulator_that_cannot_start_is_d
 
 
 @pytest.mark.parametrize("processes", [None, 3])
-@pytest.mark.parametrize(("is_beside_training", "tracks"), [(True, [6, 7]), (False, list(range(6)))])
-def test_periodic_evaluations_keep_to_the_servers_after_the_trainings(tmp_path, processes, is_beside_training, tracks):
-    spec = describe("Tracks", processes, {"servers": 2}, folder=str(tmp_path))
-    score(spec, 2, occasion=Occasion(is_beside_training))
-    assert list_tracks(tmp_path) == tracks
+def test_periodic_evaluations_keep_to_the_servers_after_the_trainings(tmp_path, processes):
+    score(describe("Tracks", processes, {"servers": 2}, folder=str(tmp_path)), 2, context=Context(is_periodic=True))
+    assert list_tracks(tmp_path) == [6, 7]
 
 
 def test_a_learners_check_uses_its_own_server(tmp_path):

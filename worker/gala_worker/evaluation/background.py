@@ -23,13 +23,12 @@ from torch import Tensor
 from gala.errors import GalaError, RunError, describe_exception
 from gala.spec import RunSpec
 from gala_worker.environments.creation import connections
+from gala_worker.evaluation.choice import Traits, choose_evaluation
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult
 from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, make_evaluator
-from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess
 from gala_worker.model.flat import Schema
-from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import disable_global_seeding
 
 log = logging.getLogger(__name__)
@@ -81,15 +80,14 @@ class BackgroundEvaluator:
         self._on_notice = on_notice
         self._has_succeeded = False
         self._process: EvaluationProcess | None = None
-        # On a thread, the breakpoints of a custom network would compete with the learner's for the terminal.
-        if spec.trainer or debugging.is_active() or not has_independent_instances(spec.evaluation_environment):
+        if choose_evaluation(spec, spec.evaluation.episodes, Traits.guess(spec)).needs_child:
             self._process = EvaluationProcess(
                 spec,
                 threads=torch.get_num_threads(),
                 device=device,
                 directory=directory,
                 has_timeout=spec.trainer is None,  # a trainer may take any time for one score
-                is_beside_training=True,
+                is_periodic=True,
             )
         self._stop = threading.Event()
         self._waiting: queue.SimpleQueue[tuple[Tensor, int] | None] = queue.SimpleQueue()

@@ -210,7 +210,7 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int 
     """
     return make_simulators(
         spec.evaluation_environment,
-        count_rows(episodes),
+        count_simulators(episodes),
         for_evaluation=True,
         seed=spec.seed,
         raw=spec.policy.needs_raw_rows,
@@ -218,7 +218,7 @@ def make_evaluation_simulators(spec: RunSpec, episodes: int, *, batch_size: int 
     )
 
 
-def count_rows(episodes: int) -> int:
+def count_simulators(episodes: int) -> int:
     """Return the number of simulators among which `episodes` episodes are divided."""
     return max(1, min(episodes, MAX_PARALLEL_EPISODES))
 
@@ -235,7 +235,7 @@ def evaluate(
     on_progress: ProgressCallback | None = None,
     max_episode_steps: int = MAX_EPISODE_STEPS,
     on_episode: Callable[[PlayedEpisode], None] | None = None,
-    row: tuple[int, int] | None = None,
+    position: tuple[int, int] | None = None,
     with_info: bool = False,
     as_scene: bool = False,
     batch_check: BatchCheck | None = None,
@@ -255,7 +255,7 @@ def evaluate(
         max_episode_steps: a longer episode is cut here and counted, unless the environment declares a longer limit.
             Its remainder counts as the next episode.
         on_episode: called with each episode when it ends.
-        row: `(i, rows)` for a single simulator that stands in for simulator i of `rows`. It is seeded with `seed + i`
+        position: `(i, n)` for a single simulator that stands in for simulator i of n. It is seeded with `seed + i`
             and gets the sampled actions of that simulator.
         with_info: take `is_success` and the `info` numbers from the simulators' episode log, which empties it.
         as_scene: for a batched environment. Its simulators may have different tasks, so all play the same number of
@@ -273,7 +273,7 @@ def evaluate(
         episodes += -episodes % num
     tracker = _EpisodeTracker(num // agents, episodes, max_steps=max_steps, skips_first=as_scene)
 
-    observations = simulators.reset(seed if row is None else seed + row[0])
+    observations = simulators.reset(seed if position is None else seed + position[0])
     # Other environments keep the plain seed, with which stored models have their recorded scores.
     may_share = isinstance(simulators, VectorSimulators | RemoteSimulator) and simulators.may_use_torch_seed(seed)
     generator = torch.Generator(device=device).manual_seed(derive_action_seed(seed) if may_share else seed)
@@ -302,11 +302,11 @@ def evaluate(
         state = output.state
         if mode == "greedy":
             actions = policy.actions.mode(output.parameters)
-        elif row is None:
+        elif position is None:
             actions = policy.actions.sample(output.parameters, generator=generator)
         else:
-            actions = policy.actions.sample(output.parameters.repeat(row[1], 1), generator=generator)
-            actions = actions[row[0] * num : (row[0] + 1) * num]
+            actions = policy.actions.sample(output.parameters.repeat(position[1], 1), generator=generator)
+            actions = actions[position[0] * num : (position[0] + 1) * num]
         transition = simulators.step(policy.actions.to_environment(actions))
         if atari and (stuck := loops.update(transition, ~tracker.done)).any():
             atari.truncate(stuck, transition)
@@ -366,7 +366,7 @@ class _EpisodeTracker:
             episode = replace(
                 details.get(i, Episode(0.0, 0)), return_=float(self._returns[i]), steps=int(self._lengths[i])
             )
-            self.played[i].append(PlayedEpisode(episode, is_cut=not over[i], is_stuck=bool(stuck[i]), row=int(i)))
+            self.played[i].append(PlayedEpisode(episode, is_cut=not over[i], is_stuck=bool(stuck[i]), job=int(i)))
             self._returns[i] = self._lengths[i] = 0
             self.done[i] = len(self.played[i]) == self._quotas[i]
             if on_episode is not None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import sys
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -22,43 +21,31 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Episode, Simulators
-from gala_worker.environments.creation.registry import has_vector_entry, takes_dense_index
-from gala_worker.environments.factory import is_native_atari
-from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.batch_dependence import BatchCheck
+from gala_worker.evaluation.choice import Traits, choose_evaluation
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
     EvaluationResult,
     Mode,
-    count_rows,
+    count_simulators,
     evaluate,
     make_evaluation_policy,
 )
-from gala_worker.evaluation.isolation import are_apart_in_processes, has_independent_instances
-from gala_worker.evaluation.outcomes import (
-    Attempt,
-    FailedEpisode,
-    Outcome,
-    PlayedEpisode,
-    require_score,
-)
+from gala_worker.evaluation.outcomes import Attempt, FailedEpisode, Outcome, PlayedEpisode, require_score
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
-from gala_worker.evaluation.scheduler import Occasion, Row, Scheduler
+from gala_worker.evaluation.scheduler import Context, Job, Scheduler
 from gala_worker.evaluation.slots import LocalSlot, Slot, is_batched, make_remote_slots
 from gala_worker.model.flat import FlatState, Schema
 from gala_worker.system.hardware.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer
 
 CPU: Final = torch.device("cpu")
-
-
-ON_REQUEST: Final = Occasion()
+DEFAULT_CONTEXT: Final = Context()
 
 
 class Evaluator(ABC):
@@ -121,13 +108,7 @@ class _Endless(EvaluationInterrupted):
 
 
 class Player(Evaluator):
-    """Evaluates a policy on complete episodes, on the CPU.
-
-    One simulator plays the rows of the `scheduler` in turn, unless the instances are known to be apart (`isolation`),
-    or come from a vector entry point that training uses for at least as many. A batched environment is played as a
-    whole scene, of the size that it has in training, because it may assign terrain and objects by index. For the same
-    reason, an environment that takes `dense_simulator_index` plays each index of the training equally often.
-    """
+    """Evaluates a policy on complete episodes, on the CPU, in the way that `choose_evaluation` decides."""
 
     def __init__(
         self,
@@ -136,7 +117,7 @@ class Player(Evaluator):
         *,
         endless_steps: int | None = None,
         opens_scene: bool = False,
-        occasion: Occasion = ON_REQUEST,
+        context: Context = DEFAULT_CONTEXT,
     ) -> None:
         """Create the policy and the simulators for evaluations of `episodes` episodes.
 
@@ -149,32 +130,19 @@ class Player(Evaluator):
             SimulatorError: the environment cannot be made.
         """
         self._spec, self._episodes, self._endless_steps = spec, episodes, endless_steps
-        environment, parallel, rows = spec.evaluation_environment, spec.evaluation.parallel, count_rows(episodes)
-        size, is_independent = environment.simulators, has_independent_instances(environment)
-        may_be_batched = not is_independent and has_vector_entry(environment, spec.seed)
-        servers = spec.evaluation.servers if occasion.is_beside_training else None
-        tasks = _list_tasks(spec, servers)
-        is_vector = is_independent or (may_be_batched and (size >= rows or parallel))
-        num = rows if is_vector and parallel is not False else 1
-        self._local = LocalSlot(spec)
-        self._remote: list[RemoteSimulator] = []
-        self._could_be_parallel = False
-        if opens_scene and endless_steps is None and not (is_independent or may_be_batched):
-            most = min(len(tasks) or rows, servers or sys.maxsize)
-            is_apart = are_apart_in_processes(spec, has_tasks=bool(tasks), has_own_servers=bool(servers))
-            self._remote = make_remote_slots(spec, most if is_apart else 1)
-            is_undecided = parallel is None and not occasion.is_beside_training
-            self._could_be_parallel = is_undecided and len(self._remote) < 2 <= min(
-                most, environment.num_processes or size
-            )
-        self._scheduler = Scheduler(spec, self._remote or [self._local], occasion)
-        open_local = partial(self._local.open_scene if may_be_batched and opens_scene else self._local.open, num=num)
+        traits = Traits.inspect(spec)._replace(is_periodic=context.is_periodic)
+        traits = traits._replace(may_fork=traits.may_fork and opens_scene and endless_steps is None)
+        choice = choose_evaluation(spec, episodes, traits)
+        self._could_be_parallel = choice.could_be_parallel
+        self._local, self._remote = LocalSlot(spec), make_remote_slots(spec, choice.processes)
+        self._scheduler = Scheduler(spec, self._remote or [self._local], context)
+        open_local = self._local.open_scene if traits.is_batched and opens_scene else self._local.open
+        open_task = self._remote[0].open if self._remote else partial(open_local, num=choice.vector_size)
         try:
-            candidates = tasks[:: size if may_be_batched else 1] or [None]
-            simulators = self._scheduler.open_any(candidates, self._remote[0].open if self._remote else open_local)
+            simulators = self._scheduler.open_any(choice.tasks or [None], open_task)
             self._is_scene = is_batched(simulators)
-            self._tasks = tasks[::size] if self._is_scene else tasks
-            self._width = self._local.scene_size if self._is_scene else 1 if tasks else num
+            self._tasks = choose_evaluation(spec, episodes, traits._replace(is_batched=self._is_scene)).tasks
+            self._width = self._local.scene_size if self._is_scene else 1 if self._tasks else choice.vector_size
             """The simulators that step together."""
             self._has_batches = self._width > 1 or getattr(simulators, "num_agents", 1) > 1
             if spec.supervision and spec.environment.num_processes and not self._has_batches:
@@ -189,7 +157,7 @@ class Player(Evaluator):
     @property
     def simulators(self) -> Simulators:
         """One simulator for each episode, up to `MAX_PARALLEL_EPISODES`, for the caller to step. Made on first use."""
-        return self._local.open(None, count_rows(self._episodes))
+        return self._local.open(None, count_simulators(self._episodes))
 
     def evaluate(
         self,
@@ -228,73 +196,75 @@ class Player(Evaluator):
         earlier: Sequence[Outcome],
         on_outcome: Callable[[Outcome | Attempt], None],
     ) -> EvaluationResult:
-        environment_id, rows, began = self._spec.environment.id, self._plan_rows(seed), time.monotonic()
+        environment_id, jobs, began = self._spec.environment.id, self._list_jobs(seed), time.monotonic()
         for outcome in earlier:
-            rows[outcome.row].outcomes.append(outcome)
-        progress = EvaluationProgress(0, sum(row.quota for row in rows))
+            jobs[outcome.job].outcomes.append(outcome)
+        progress = EvaluationProgress(0, sum(job.episodes for job in jobs))
 
-        def play(slot: Slot, row: Row, seed: int) -> None:
-            # A vector of simulators plays all rows at once. If that fails, one simulator plays them in turn.
-            is_vector = not self._is_scene and self._width > 1 and not rows[0].outcomes
+        def play(slot: Slot, job: Job, seed: int) -> None:
+            # A vector of simulators plays all jobs at once. If that fails, one simulator plays them one by one.
+            is_vector = not self._is_scene and self._width > 1 and not jobs[0].outcomes
             is_single, last = not (is_vector or self._is_scene), EvaluationProgress(0)
-            place = row.index if seed == row.seed and not self._tasks else 0
+            place = job.index if seed == job.seed and not self._tasks else 0
             batch: list[PlayedEpisode] = []
 
             def report(update: EvaluationProgress) -> None:
                 nonlocal progress, last
                 self._scheduler.check_stop()
                 if is_single:
-                    row.unfinished = _continue_episode(row.unfinished, last, update)
-                row.has_started, progress, last = True, progress.advance(last, update), update
+                    job.unfinished = _continue_episode(job.unfinished, last, update)
+                job.has_reset, progress, last = True, progress.advance(last, update), update
                 if on_progress is not None:
                     on_progress(progress)
 
             def add(episode: PlayedEpisode) -> None:
-                is_endless = self._endless_steps and episode.is_cut and all(each.missing == each.quota for each in rows)
-                row.outcomes.append(episode._replace(row=row.index))
-                on_outcome(row.outcomes[-1])
+                is_endless = (
+                    self._endless_steps and episode.is_cut and all(each.missing == each.episodes for each in jobs)
+                )
+                job.outcomes.append(episode._replace(job=job.index))
+                on_outcome(job.outcomes[-1])
                 if is_endless:
                     raise _Endless
 
-            on_outcome(Attempt(seed, row.index))
+            on_outcome(Attempt(seed, job.index))
             evaluate(
                 self.policy,
-                slot.open(row.task) if is_single else self._local.open(row.task, self._width),
+                slot.open(job.task) if is_single else self._local.open(job.task, self._width),
                 environment_id=environment_id,
-                episodes=self._episodes if is_vector else row.missing,
+                episodes=self._episodes if is_vector else job.missing,
                 mode=mode,
                 seed=seed - place,
                 stop=stop,
                 on_progress=report,
                 max_episode_steps=self._endless_steps or MAX_EPISODE_STEPS,
                 on_episode=add if is_single else batch.append,
-                row=(place, count_rows(self._episodes)) if is_single else None,
+                position=(place, count_simulators(self._episodes)) if is_single else None,
                 with_info=True,
                 as_scene=self._is_scene,
                 batch_check=self._batch_check,
             )
-            for episode in sorted(batch, key=lambda each: each.row):
-                (rows[episode.row] if is_vector else row).outcomes.append(episode)
+            for episode in sorted(batch, key=lambda each: each.job):
+                (jobs[episode.job] if is_vector else job).outcomes.append(episode)
 
         left_out: dict[int, str] = {}
         with contextlib.suppress(_Endless):
-            self._scheduler.run(rows, play, stop, on_outcome)
-            left_out = {row.task: row.error for row in rows if row.task is not None and row.missing}
-        outcomes = [outcome for row in rows for outcome in row.outcomes]
-        require_score(outcomes or [FailedEpisode(row.seed, row.error, False) for row in rows])
+            self._scheduler.run(jobs, play, stop, on_outcome)
+            left_out = {job.task: job.error for job in jobs if job.task is not None and job.missing}
+        outcomes = [outcome for job in jobs for outcome in job.outcomes]
+        require_score(outcomes or [FailedEpisode(job.seed, job.error, False) for job in jobs])
         result = EvaluationResult.from_outcomes(environment_id, mode, outcomes)
         seconds = time.monotonic() - began if self._could_be_parallel and not (left_out or result.failures) else 0.0
         return replace(result, scene_problem=self._local.scene_problem, left_out=left_out, seconds_in_turn=seconds)
 
-    def _plan_rows(self, seed: int) -> list[Row]:
+    def _list_jobs(self, seed: int) -> list[Job]:
         episodes, tasks = self._episodes, self._tasks
         if self._is_scene:
             quota = episodes + -episodes % self._width
-            return [Row(i, tasks[i] if tasks else None, seed, quota) for i in range(len(tasks) or 1)]
+            return [Job(i, tasks[i] if tasks else None, seed, quota) for i in range(len(tasks) or 1)]
         if tasks:
-            return [Row(i, task, seed + i, math.ceil(episodes / len(tasks))) for i, task in enumerate(tasks)]
-        num = count_rows(episodes)
-        return [Row(i, None, seed + i, episodes // num + (i < episodes % num)) for i in range(num)]
+            return [Job(i, task, seed + i, math.ceil(episodes / len(tasks))) for i, task in enumerate(tasks)]
+        num = count_simulators(episodes)
+        return [Job(i, None, seed + i, episodes // num + (i < episodes % num)) for i in range(num)]
 
     def close(self) -> None:
         """Close the simulators. The policy stays usable."""
@@ -310,15 +280,6 @@ def _continue_episode(episode: Episode | None, before: EvaluationProgress, after
     earned, steps = (episode.return_, episode.steps) if episode else (0.0, 0)
     is_over = after.ended > before.ended
     return None if is_over else Episode(earned + after.score - before.score, steps + after.steps - before.steps)
-
-
-def _list_tasks(spec: RunSpec, servers: int | None) -> range:
-    """Return the values of `dense_simulator_index` to play; none if the environment does not take it."""
-    environment, end = spec.evaluation_environment, spec.learners * spec.environment.simulators
-    if is_native_atari(environment) or not takes_dense_index(environment):
-        return range(0)
-    acting = ALGORITHMS[spec.algorithm].count_acting_ranks(spec.learners)
-    return range(end, end + servers) if servers else range(end - acting * environment.simulators, end)
 
 
 class TrainerEvaluator(Evaluator):
@@ -363,7 +324,7 @@ def make_evaluator(
     *,
     device: torch.device = CPU,
     endless_steps: int | None = None,
-    occasion: Occasion = ON_REQUEST,
+    context: Context = DEFAULT_CONTEXT,
 ) -> Evaluator:
     """Create the evaluator for a run, with `episodes` episodes for each evaluation.
 
@@ -375,7 +336,7 @@ def make_evaluator(
     """
     if spec.trainer is not None:
         return TrainerEvaluator(spec, device)
-    return Player(spec, episodes, endless_steps=endless_steps, opens_scene=True, occasion=occasion)
+    return Player(spec, episodes, endless_steps=endless_steps, opens_scene=True, context=context)
 
 
 def make_standalone_evaluator(
@@ -384,7 +345,7 @@ def make_standalone_evaluator(
     *,
     device: torch.device | None = None,
     endless_steps: int | None = None,
-    occasion: Occasion = ON_REQUEST,
+    context: Context = DEFAULT_CONTEXT,
 ) -> Evaluator:
     """Create an evaluator for a process that only evaluates, and configure torch for that.
 
@@ -404,7 +365,7 @@ def make_standalone_evaluator(
     device = device or (CPU if spec.trainer is None else choose_device(0, spec.worker.gpus))
     if device.type == "cuda" and (spec.trainer is not None or device.index):
         configure_torch(device)
-    return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps, occasion=occasion)
+    return make_evaluator(spec, episodes, device=device, endless_steps=endless_steps, context=context)
 
 
 def require_policy(plan: RunPlan, what: str) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import gymnasium
 
-from gala.spec import Environment, RunSpec
+from gala.spec import Environment
 from gala_worker.environments.factory import is_native_atari
 
 _PACKAGES: Final = ("gymnasium.envs.classic_control.", "gymnasium.envs.toy_text.", "gymnasium.envs.box2d.lunar_lander:")
@@ -22,14 +22,8 @@ def has_independent_instances(environment: Environment) -> bool:
     )
 
 
-def are_apart_in_processes(spec: RunSpec, *, has_tasks: bool, has_own_servers: bool) -> bool:
-    """Return whether instances in separate processes are known or declared to play the episodes of one in turn."""
-    if spec.evaluation.parallel is not None:
-        return spec.evaluation.parallel
-    environment = spec.evaluation_environment
-    # Tasks run at once in the training. Other kwargs may send them all to one server.
-    if has_tasks:
-        return has_own_servers or environment.kwargs == spec.environment.kwargs
+def is_gymnasium_task(environment: Environment) -> bool:
+    """Return whether it is one of Gymnasium's own, whose instances share nothing if they are in separate processes."""
     return _find_entry_point(environment).startswith("gymnasium.envs.")
 
 

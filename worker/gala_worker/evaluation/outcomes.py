@@ -22,8 +22,8 @@ class PlayedEpisode(NamedTuple):
     """Whether the evaluation's step limit ended it."""
     is_stuck: bool = False
     """Whether it was ended because it was stuck in a loop; see `loops`."""
-    row: int = 0
-    """The simulator that played it, or its row in the `scheduler`."""
+    job: int = 0
+    """The index of its job in the `scheduler`, or of the simulator that played it."""
 
 
 class FailedEpisode(NamedTuple):
@@ -33,7 +33,7 @@ class FailedEpisode(NamedTuple):
     error: str
     has_stepped: bool = True
     """False if the simulator could not be made or reset."""
-    row: int = 0
+    job: int = 0
     earned: float | None = None
     """Its return so far, if it is known to have failed in a step."""
     is_scored: bool = False
@@ -44,7 +44,7 @@ class Attempt(NamedTuple):
     """The announcement of episodes that follow one seeded reset, in case they kill their process."""
 
     seed: int
-    row: int
+    job: int
 
 
 Outcome = PlayedEpisode | FailedEpisode

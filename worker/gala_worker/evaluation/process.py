@@ -50,7 +50,8 @@ from gala_worker.evaluation.outcomes import (
     require_score,
 )
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
-from gala_worker.evaluation.scheduler import Occasion, Scheduler
+from gala_worker.evaluation.retries import Failure, Streak, choose_retry
+from gala_worker.evaluation.scheduler import Context, Scheduler
 from gala_worker.evaluation.slots import find_start_seconds
 from gala_worker.model.flat import Schema
 from gala_worker.system.lifecycle import stop_signals
@@ -61,8 +62,6 @@ log = logging.getLogger(__name__)
 
 HUNG_SECONDS: Final = 300.0
 """Time without a step after which the child counts as hung and is killed."""
-MAX_DEATHS: Final = 3
-"""Deaths of the child in a row, with no episode finished between them, after which an evaluation is given up."""
 
 Parameters = Tensor | Mapping[str, Tensor]
 """A flat vector [N], or named tensors."""
@@ -74,7 +73,7 @@ class _Setup(NamedTuple):
     device: torch.device | None
     threads: int
     is_fork: bool
-    is_beside_training: bool
+    is_periodic: bool
 
 
 class _Request(NamedTuple):
@@ -116,7 +115,7 @@ class EvaluationProcess:
         fork: bool = False,
         directory: Path | None = None,
         has_timeout: bool = True,
-        is_beside_training: bool = False,
+        is_periodic: bool = False,
     ) -> None:
         """Store the settings.
 
@@ -127,11 +126,11 @@ class EvaluationProcess:
             fork: fork the caller, which must have used neither gRPC, CUDA nor several compute threads.
             directory: the working directory of a child that is not forked; by default the caller's.
             has_timeout: whether the child is killed after `HUNG_SECONDS` without progress.
-            is_beside_training: see `Occasion`. Unless it has `spec.evaluation.servers`, it then waits for no server,
+            is_periodic: see `Context`. Unless it has `spec.evaluation.servers`, it then waits for no server,
                 since one that training occupies may refuse a second client.
         """
         self._spec, self._timeout_seconds = spec, HUNG_SECONDS if has_timeout else math.inf
-        setup = _Setup(spec, endless_steps, device, threads, fork, is_beside_training)
+        setup = _Setup(spec, endless_steps, device, threads, fork, is_periodic)
         self._launch = partial(UserCodeChild, _serve, setup, fork=fork, directory=directory, import_path=list(sys.path))
         self._child: UserCodeChild | None = None
         self._schema: Schema | None = None
@@ -175,8 +174,8 @@ class EvaluationProcess:
         """
         spec = self._spec
         outcomes: list[Outcome] = []
-        deaths, attempt = 0, Attempt(seed, 0)
-        while deaths < MAX_DEATHS:
+        streak, is_over, attempt = Streak(), False, Attempt(seed, 0)
+        while not is_over:
             self.start(stop)
             assert self._child is not None
             try:
@@ -189,14 +188,14 @@ class EvaluationProcess:
                         attempt = message
                     else:
                         outcomes.append(message)
-                        deaths = 0 if isinstance(message, PlayedEpisode) else deaths
+                        streak = Streak() if isinstance(message, PlayedEpisode) else streak
                 return message
             except _ChildDied as error:
                 if spec.trainer is not None:
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
-                outcomes.append(FailedEpisode(attempt.seed, str(error), row=attempt.row))
-                deaths += 1
+                outcomes.append(FailedEpisode(attempt.seed, str(error), job=attempt.job))
+                _, streak, is_over = choose_retry(Failure("death"), streak)
         require_score(outcomes)
         return EvaluationResult.from_outcomes(spec.environment.id, mode, outcomes)
 
@@ -242,7 +241,7 @@ def _serve(setup: _Setup) -> None:
             shown.add(awaited)
             log.warning("%s", awaited)
 
-    waits = not setup.is_beside_training or bool(spec.evaluation.servers)
+    waits = not setup.is_periodic or bool(spec.evaluation.servers)
     with stop_signals.reserve(), contextlib.ExitStack() as stack:
         if waits and spec.trainer is not None:  # it has no scheduler
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
@@ -252,7 +251,7 @@ def _serve(setup: _Setup) -> None:
                 spec.evaluation.episodes,
                 device=setup.device,
                 endless_steps=setup.endless_steps,
-                occasion=Occasion(setup.is_beside_training, on_wait, waits),
+                context=Context(setup.is_periodic, on_wait, waits),
             )
             send_to_parent(stack.enter_context(evaluator).schema)
             while True:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Final
 
 from gala.errors import SimulatorError
-from gala.plan import EVALUATION_INDICES
 from gala.spec import RunSpec, Supervision
-from gala.spec.environment import MAX_DEFAULT_PROCESSES
 from gala_worker.environments import Simulators
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.creation.registry import find_evaluation_index, list_offered, takes_dense_index, with_task
@@ -77,19 +74,14 @@ def find_start_seconds(spec: RunSpec, default: float = TIMEOUT_SECONDS) -> float
     return (spec.supervision or Supervision()).start_timeout_seconds or default
 
 
-def make_remote_slots(spec: RunSpec, most: int) -> list[RemoteSimulator]:
-    """Return up to `most` slots, if the run asks for worker processes. The calling thread must outlive them."""
-    environment, num = spec.evaluation_environment, spec.environment.num_processes
-    if spec.evaluation.parallel:
-        num = num or min(environment.simulators, MAX_DEFAULT_PROCESSES)
-    if not num or sys.platform == "win32":  # it cannot fork
+def make_remote_slots(spec: RunSpec, num: int) -> list[RemoteSimulator]:
+    """Return `num` slots with a worker process each. The calling thread must outlive them."""
+    if not num:
         return []
+    environment = spec.evaluation_environment
     step_seconds = (spec.supervision or Supervision()).step_timeout_seconds or TIMEOUT_SECONDS
     limits = Limits(step_seconds=step_seconds, start_seconds=find_start_seconds(spec), max_restarts=0, waits=False)
-    offered, first = list_offered(environment), find_evaluation_index(environment)
+    first = find_evaluation_index(environment)
     # With one `simulator_seed`, instances of the same task might all play the same episodes.
-    stride = "simulator_seed" in offered and not takes_dense_index(environment)
-    return [
-        RemoteSimulator(spec, limits, seed=spec.seed + n * stride, index=first + n)
-        for n in range(min(num, most, EVALUATION_INDICES if "simulator_index" in offered else most))
-    ]
+    stride = "simulator_seed" in list_offered(environment) and not takes_dense_index(environment)
+    return [RemoteSimulator(spec, limits, seed=spec.seed + n * stride, index=first + n) for n in range(num)]
