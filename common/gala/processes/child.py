@@ -19,12 +19,11 @@ import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from functools import partial
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from multiprocessing.reduction import ForkingPickler
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 from gala.errors import describe_exception
 from gala.processes import descendants
@@ -35,8 +34,9 @@ CLOSE_SECONDS: Final = 25.0
 """Time for a child to close its simulator and exit before it is killed."""
 
 T = TypeVar("T")
+_Pipe: TypeAlias = "Connection[Any, Any]"
 
-_parent: Connection[Any, Any]
+_parent: _Pipe
 """In a child, its end of the connection."""
 
 
@@ -87,9 +87,8 @@ class Child:
             files.enter_context(self._connection)
             self._stderr = files.enter_context(tempfile.TemporaryFile()) if is_quiet else None
             if fork:
-                call = partial(self._call_in_fork, function, arguments)
-                context = multiprocessing.get_context("fork")
-                self._process = context.Process(target=self._run, args=(theirs, os.getpid(), call))
+                start = theirs, os.getpid(), lambda: function(*arguments), self._connection
+                self._process = multiprocessing.get_context("fork").Process(target=self._run, args=start)
                 self._process.start()
             else:
                 # Windows passes no descriptors, but any of its processes can unpickle a pipe.
@@ -178,10 +177,6 @@ class Child:
         self._stderr.seek(0)
         return self._stderr.read().decode(errors="replace").strip().rpartition("\n")[2]
 
-    def _call_in_fork(self, function: Callable[..., object], arguments: Sequence[object]) -> object:
-        self._connection.close()  # this copy would hide that the parent has closed its own
-        return function(*arguments)
-
     @classmethod
     def main(cls, handle: int | str, parent: int) -> NoReturn:
         """Run the child in a new interpreter, on the connection that it has inherited."""
@@ -197,9 +192,11 @@ class Child:
         cls._run(Connection(handle), parent, call_function)
 
     @classmethod
-    def _run(cls, connection: Connection[Any, Any], parent: int, function: Callable[[], object]) -> NoReturn:
+    def _run(cls, connection: _Pipe, parent: int, function: Callable[[], object], *inherited: _Pipe) -> NoReturn:
         global _parent
         _parent = connection
+        for parents_end in inherited:  # a fork's copy would hide that the parent has closed its own
+            parents_end.close()
         signal.set_wakeup_fd(-1)  # a fork inherits the parent's handlers and event loop
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.signal(signal.SIGINT, lambda number, frame: None)
@@ -247,6 +244,6 @@ def receive_from_parent() -> Any:
     return pickle.loads(content)
 
 
-def _send(connection: Connection[Any, Any], message: object) -> None:
+def _send(connection: _Pipe, message: object) -> None:
     # Not `Connection.send`, whose pickler moves tensors to shared memory, of which a pod has little.
     connection.send_bytes(pickle.dumps(message))

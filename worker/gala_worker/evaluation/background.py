@@ -82,12 +82,7 @@ class BackgroundEvaluator:
         self._process: EvaluationProcess | None = None
         if choose_evaluation(spec, spec.evaluation.episodes, Traits.guess(spec)).needs_child:
             self._process = EvaluationProcess(
-                spec,
-                threads=torch.get_num_threads(),
-                device=device,
-                directory=directory,
-                has_timeout=spec.trainer is None,  # a trainer may take any time for one score
-                is_periodic=True,
+                spec, threads=torch.get_num_threads(), device=device, directory=directory, is_periodic=True
             )
         self._stop = threading.Event()
         self._waiting: queue.SimpleQueue[tuple[Tensor, int] | None] = queue.SimpleQueue()

@@ -1,13 +1,13 @@
 """An `Evaluator` in a child process, so that a simulator's process-wide state, crash or hang cannot reach the caller.
 
-    caller                                    child
-    start()                                   make the evaluator
-                <-- Schema | _Error --
-    evaluate()  -- _Request -->               load the parameters and evaluate them
+    caller                                              child
+    start()                                             make the evaluator
+                <-- Schema | EvaluationFailed --
+    evaluate()  -- parameters, mode, seed, outcomes --> load the parameters and evaluate them
                 <-- EvaluationProgress, Attempt, PlayedEpisode, FailedEpisode ... --
-                <-- EvaluationResult | _Error --
-    (any time)  <-- None --                   it waits for a simulator, within a timeout of its own
-    close()     closes the connection         close the simulator and exit
+                <-- EvaluationResult | EvaluationFailed --
+    (any time)  <-- None --                             it waits for a simulator, within a timeout of its own
+    close()     closes the connection                   close the simulator and exit
 
 The child is a new interpreter, unless the caller allows a fork, which saves the seconds that importing torch takes.
 """
@@ -22,20 +22,13 @@ import threading
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import torch
 from torch import Tensor
 
 from gala.errors import CheckpointError, GalaError
-from gala.processes.child import (
-    CLOSE_SECONDS,
-    POLL_SECONDS,
-    ChildDied,
-    ChildTimedOut,
-    receive_from_parent,
-    send_to_parent,
-)
+from gala.processes.child import CLOSE_SECONDS, ChildDied, ChildTimedOut, receive_from_parent, send_to_parent
 from gala.spec import RunSpec
 from gala_worker.environments.creation.readiness import allow_waiting
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, Mode
@@ -62,30 +55,10 @@ log = logging.getLogger(__name__)
 
 HUNG_SECONDS: Final = 300.0
 """Time without a step after which the child counts as hung and is killed."""
+PROGRESS_SECONDS: Final = 0.1
 
 Parameters = Tensor | Mapping[str, Tensor]
 """A flat vector [N], or named tensors."""
-
-
-class _Setup(NamedTuple):
-    spec: RunSpec
-    endless_steps: int | None
-    device: torch.device | None
-    threads: int
-    is_fork: bool
-    is_periodic: bool
-
-
-class _Request(NamedTuple):
-    parameters: Parameters
-    mode: Mode
-    seed: int
-    earlier: list[Outcome]
-
-
-class _Error(NamedTuple):
-    message: str
-    has_stepped: bool
 
 
 class _ChildDied(EvaluationFailed):
@@ -114,7 +87,6 @@ class EvaluationProcess:
         endless_steps: int | None = None,
         fork: bool = False,
         directory: Path | None = None,
-        has_timeout: bool = True,
         is_periodic: bool = False,
     ) -> None:
         """Store the settings.
@@ -125,13 +97,13 @@ class EvaluationProcess:
             endless_steps: see `Player`.
             fork: fork the caller, which must have used neither gRPC, CUDA nor several compute threads.
             directory: the working directory of a child that is not forked; by default the caller's.
-            has_timeout: whether the child is killed after `HUNG_SECONDS` without progress.
-            is_periodic: see `Context`. Unless it has `spec.evaluation.servers`, it then waits for no server,
-                since one that training occupies may refuse a second client.
+            is_periodic: see `Context`. Unless it has `spec.evaluation.servers`, it then waits for no server, since one
+                that training occupies may refuse a second client. A custom trainer may then take any time for a score.
         """
-        self._spec, self._timeout_seconds = spec, HUNG_SECONDS if has_timeout else math.inf
-        setup = _Setup(spec, endless_steps, device, threads, fork, is_periodic)
-        self._launch = partial(UserCodeChild, _serve, setup, fork=fork, directory=directory, import_path=list(sys.path))
+        self._spec, self._timeout_seconds = spec, math.inf if is_periodic and spec.trainer else HUNG_SECONDS
+        serve = partial(_serve, is_fork=fork, is_periodic=is_periodic, device=device, endless_steps=endless_steps)
+        options: dict[str, Any] = {"fork": fork, "directory": directory, "import_path": list(sys.path)}
+        self._launch = partial(UserCodeChild, serve, spec, threads, **options)
         self._child: UserCodeChild | None = None
         self._schema: Schema | None = None
         """The schema of the child's model; None until the child has made its evaluator."""
@@ -172,14 +144,13 @@ class EvaluationProcess:
             EvaluationFailed: no episode has succeeded, or the child hangs or cannot be started.
             EvaluationInterrupted: `stop` was set.
         """
-        spec = self._spec
         outcomes: list[Outcome] = []
         streak, is_over, attempt = Streak(), False, Attempt(seed, 0)
         while not is_over:
             self.start(stop)
             assert self._child is not None
             try:
-                self._child.send(_Request(parameters, mode, seed, outcomes))
+                self._child.send((parameters, mode, seed, outcomes))
                 while not isinstance(message := self._receive(stop), EvaluationResult):
                     if isinstance(message, EvaluationProgress):
                         if on_progress is not None:
@@ -191,13 +162,13 @@ class EvaluationProcess:
                         streak = Streak() if isinstance(message, PlayedEpisode) else streak
                 return message
             except _ChildDied as error:
-                if spec.trainer is not None:
+                if self._spec.trainer is not None:
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
                 outcomes.append(FailedEpisode(attempt.seed, str(error), job=attempt.job))
                 _, streak, is_over = choose_retry(Failure("death"), streak)
         require_score(outcomes)
-        return EvaluationResult.from_outcomes(spec.environment.id, mode, outcomes)
+        return EvaluationResult.from_outcomes(self._spec.environment.id, mode, outcomes)
 
     def close(self, timeout_seconds: float = CLOSE_SECONDS) -> None:
         """Let the child close its simulator, and kill it if it is still starting or takes longer than the timeout."""
@@ -222,18 +193,18 @@ class EvaluationProcess:
         except ChildTimedOut:
             self.close()
             raise EvaluationHung(f"the evaluation made no progress for {HUNG_SECONDS:g} s and was stopped") from None
-        if isinstance(message, _Error):
-            raise EvaluationFailed(*message)
+        if isinstance(message, EvaluationFailed):
+            raise message
         return message
 
 
-def _serve(setup: _Setup) -> None:
+def _serve(spec: RunSpec, threads: int, *, is_fork: bool, is_periodic: bool, **options: Any) -> None:
     """Make the evaluator in the child, and answer requests until the connection is closed."""
-    if not setup.is_fork:
+    if not is_fork:
         user_program.configure_logging(logging.WARNING, "%(asctime)s %(levelname)s evaluation: %(message)s")
     logging.getLogger(Scheduler.__module__).setLevel(logging.INFO)  # the tracebacks of failed episodes
-    torch.set_num_threads(setup.threads)
-    spec, shown = setup.spec, {""}
+    torch.set_num_threads(threads)
+    shown = {""}
 
     def on_wait(awaited: str) -> None:
         send_to_parent(None)
@@ -241,30 +212,30 @@ def _serve(setup: _Setup) -> None:
             shown.add(awaited)
             log.warning("%s", awaited)
 
-    waits = not setup.is_periodic or bool(spec.evaluation.servers)
+    waits = not is_periodic or bool(spec.evaluation.servers)
     with stop_signals.reserve(), contextlib.ExitStack() as stack:
         if waits and spec.trainer is not None:  # it has no scheduler
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
         with _send_errors():
-            evaluator = make_standalone_evaluator(
-                spec,
-                spec.evaluation.episodes,
-                device=setup.device,
-                endless_steps=setup.endless_steps,
-                context=Context(setup.is_periodic, on_wait, waits),
-            )
+            context = Context(is_periodic, on_wait, waits)
+            evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
             send_to_parent(stack.enter_context(evaluator).schema)
             while True:
-                _answer(evaluator, receive_from_parent())
+                _answer(evaluator, *receive_from_parent())
 
 
-def _answer(evaluator: Evaluator, request: _Request) -> None:
+def _answer(evaluator: Evaluator, parameters: Parameters, mode: Mode, seed: int, earlier: list[Outcome]) -> None:
     with _send_errors():
-        _load(evaluator, request.parameters)
+        if isinstance(parameters, Tensor):
+            evaluator.load_vector(parameters)
+        elif difference := evaluator.schema.describe_mismatch(parameters):
+            raise CheckpointError(f"the model is of another network than the evaluation's: {difference}")
+        else:
+            evaluator.load(parameters)
         options: dict[str, Any] = {"on_progress": _thin_out(send_to_parent)}
         if isinstance(evaluator, Player):
-            options |= {"earlier": request.earlier, "on_outcome": send_to_parent}
-        send_to_parent(evaluator.evaluate(mode=request.mode, seed=request.seed, **options))
+            options |= {"earlier": earlier, "on_outcome": send_to_parent}
+        send_to_parent(evaluator.evaluate(mode=mode, seed=seed, **options))
 
 
 @contextlib.contextmanager
@@ -275,12 +246,12 @@ def _send_errors() -> Iterator[None]:
         if not isinstance(error, GalaError):
             log.error("the evaluation failed", exc_info=error)
         message = str(error) if isinstance(error, GalaError) else describe_error(error)
-        send_to_parent(_Error(message, not isinstance(error, EvaluationFailed) or error.has_stepped))
+        send_to_parent(EvaluationFailed(message, not isinstance(error, EvaluationFailed) or error.has_stepped))
 
 
 def _thin_out(send: ProgressCallback) -> ProgressCallback:
     """Return a callback that sends the start, each episode's end, and enough steps to show that the child is alive."""
-    send_some, ended = throttle(POLL_SECONDS, send), -1
+    send_some, ended = throttle(PROGRESS_SECONDS, send), -1
 
     def on_progress(progress: EvaluationProgress) -> None:
         nonlocal ended
@@ -288,12 +259,3 @@ def _thin_out(send: ProgressCallback) -> ProgressCallback:
         ended = progress.ended
 
     return on_progress
-
-
-def _load(evaluator: Evaluator, parameters: Parameters) -> None:
-    if isinstance(parameters, Tensor):
-        evaluator.load_vector(parameters)
-    elif difference := evaluator.schema.describe_mismatch(parameters):
-        raise CheckpointError(f"the model is of another network than the evaluation's: {difference}")
-    else:
-        evaluator.load(parameters)
