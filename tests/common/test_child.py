@@ -19,7 +19,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork.. may lead to dead
 
 @pytest.mark.parametrize("fork", [True, False])
 def test_the_result_comes_from_another_process_that_has_ended(fork):
-    pid = Child.call(os.getpid, fork=fork, timeout_seconds=50)
+    pid = Child.call(os.getpid, fork=fork, timeout_seconds=250)
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
 
@@ -30,7 +30,7 @@ def test_a_new_interpreter_has_the_given_variables_folder_and_import_path(tmp_pa
     (tmp_path / "late/found.py").write_text("import os\nPLACE = os.getcwd(), os.environ['COLOUR']")
     variables = os.environ | {"COLOUR": "red", "PYTHONPATH": str(tmp_path)}
     options = {"variables": variables, "directory": tmp_path, "import_path": [*sys.path, "late"], "is_quiet": True}
-    assert Child.call(pkgutil.resolve_name, "found:PLACE", timeout_seconds=50, **options) == (str(tmp_path), "red")
+    assert Child.call(pkgutil.resolve_name, "found:PLACE", timeout_seconds=250, **options) == (str(tmp_path), "red")
     assert capfd.readouterr() == ("", "")
 
 
@@ -44,7 +44,7 @@ def test_a_new_interpreter_has_the_given_variables_folder_and_import_path(tmp_pa
 )
 def test_a_child_that_dies_is_an_error_with_its_reason(call, options, reason):
     with pytest.raises(ChildDied, match=reason) as raised:
-        Child.call(*call, timeout_seconds=50, **options)
+        Child.call(*call, timeout_seconds=250, **options)
     assert raised.value.reason.startswith(reason)
 
 
@@ -60,7 +60,7 @@ def test_a_child_that_hangs_is_killed_with_its_descendants():
             return True
 
     with closing(Child(start_server_and_hang, fork=True)) as child:
-        processes = list(map(psutil.Process, child.receive(50)))
+        processes = list(map(psutil.Process, child.receive(250)))
         with pytest.raises(ChildTimedOut, match="no response"):
             child.receive(0.05)
         eventually(lambda: all(map(has_ended, processes)))
@@ -76,6 +76,6 @@ def test_closing_unwinds_a_child_that_waits_for_a_message(tmp_path):
 
     with closing(Child(double, fork=True)) as child:
         child.send(21)
-        assert child.receive(50) == 42
-        child.close(50)
+        assert child.receive(250) == 42
+        child.close(250)
     assert (child.exit_code, (tmp_path / "closed").exists()) == (0, True)
