@@ -30,33 +30,25 @@ from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
 from gala.formats import model_card, simulator_restarts, worker_status
 from gala.formats.notices import (
-    GENERAL,
     MAX_KEPT_NOTICES,
     MAX_NOTICES,
+    Kind,
     Notice,
     parse_notice,
     select_notices,
     write_notices,
 )
-from gala.formats.simulator_restarts import (
-    LARGE_SHARE,
-    REMEDY,
-    RISE_KIND,
-    SHARE_KIND,
-    RestartTally,
-    describe_rise,
-    split_training,
-)
+from gala.formats.simulator_restarts import LARGE_SHARE, REMEDY, RestartTally, describe_rise, split_training
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, model_file
-from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, ROUNDING
+from gala_worker.checkpointing.frozen_weights import ROUNDING
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels
 from gala_worker.environments import hash_order
-from gala_worker.evaluation import agreement, batch_dependence
+from gala_worker.evaluation import agreement
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.isolation import has_independent_instances
@@ -151,7 +143,7 @@ def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Ten
                     f"the learners had different frozen weights, such as {name}, so their average is wrong; repeat the "
                     "run, and keep the constructor's weights and spec.policy.pretrained unchanged until it has ended"
                 )
-                return [Notice(FROZEN_TENSORS_DIFFER, message)]
+                return [Notice(Kind.FROZEN_TENSORS_DIFFER, message)]
     return []
 
 
@@ -164,9 +156,9 @@ def _add_restarts(card: dict[str, Any], files: Sequence[Path]) -> list[Notice]:
     histories = [[RestartTally(), *map(RestartTally.read, read_records(file, "train"))] for file in files]
     card[simulator_restarts.KEY][simulator_restarts.LATE_SHARE] = split_training(histories, 0.5)[1].share
     if rise := describe_rise(histories, MIN_RISE_ERRORS):
-        return [Notice(RISE_KIND, rise)]
+        return [Notice(Kind.CUT_EPISODES_RISE, rise)]
     message = f"{tally.describe()}, and no score counts them; {REMEDY}"
-    return [Notice(SHARE_KIND, message)] if tally.share >= LARGE_SHARE else []
+    return [Notice(Kind.MANY_EPISODES_CUT, message)] if tally.share >= LARGE_SHARE else []
 
 
 def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:
@@ -174,7 +166,7 @@ def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:
     if plan.spec.trainer is not None or has_independent_instances(plan.spec.evaluation_environment):
         return False
     kinds = {notice.kind for notice in notices}
-    return hash_order.is_seed_fixed() or (agreement.KIND in kinds and batch_dependence.KIND not in kinds)
+    return hash_order.is_seed_fixed() or (Kind.SCORE_DIFFERS in kinds and Kind.DEPENDS_ON_BATCH not in kinds)
 
 
 def _add_scores(
@@ -207,7 +199,7 @@ def _add_scores(
             if mode == "greedy" and not card["evaluation"]:
                 card[worker_status.EVALUATION_ERROR] = str(error)
             elif card["evaluation"]:
-                notices.append(Notice(GENERAL, f"no score for the {what}: {error}"))
+                notices.append(Notice(Kind.GENERAL, f"no score for the {what}: {error}"))
             can_continue = error.has_stepped and not isinstance(error, EvaluationHung)
             return None
         progress({"event": "evaluated", **result.document()})
@@ -220,7 +212,7 @@ def _add_scores(
             card["evaluation"][mode] = result.document()
             notices += filter(None, itertools.starmap(parse_notice, result.describe_problems().items()))
             shared = filter(result.servers.get, result.servers)
-            notices += (Notice(servers.KIND, servers.describe_shared(server)) for server in shared)
+            notices += (Notice(Kind.SHARED_SERVER, servers.describe_shared(server)) for server in shared)
     if not any(result.left_out for result in results.values()):  # scores on other tasks cannot be compared
         notices += agreement.check_final_score(run_dir, plan, card["averaged"], results.get("sampled"))
         notices += agreement.check_modes(results.get("greedy"), results.get("sampled"))

@@ -21,7 +21,6 @@ KINDS: Final = "noticeKinds"
 EVENT_KIND: Final = "noticeKind"
 """The key of a `notice` event for its kind; absent if that is `GENERAL`."""
 GENERAL: Final = "General"
-SAMPLED_IS_BETTER: Final = "SampledScoreIsHigher"
 MAX_NOTICES: Final = 16
 MAX_KEPT_NOTICES: Final = 64
 """The limit in a card and a report, which cover the whole run."""

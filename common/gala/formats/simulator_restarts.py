@@ -18,8 +18,6 @@ KEY: Final = "simulatorFailures"
 """Absent without restarts."""
 LATE_SHARE: Final = "lateCutShare"
 """In a card, under `KEY`: the share in the second half of the training."""
-RISE_KIND: Final = "CutEpisodesRise"
-SHARE_KIND: Final = "ManyEpisodesCut"
 LARGE_SHARE: Final = 0.1
 REMEDY: Final = (
     "fix the cause in the learner's log or, if the agent's actions are at fault, set spec.supervision.failurePenalty"

@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 import torch
 
-from gala.formats.notices import read_notices
+from gala.formats.notices import Kind, read_notices
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.evaluation import agreement
-from gala_worker.evaluation.agreement import KIND, LastEpisodes, check_modes, disagrees
+from gala_worker.evaluation.agreement import LastEpisodes, check_modes, disagrees
 from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.finalize import finalize
 from gala_worker.learner.worker import Worker
@@ -119,7 +119,7 @@ def callback(name: str) -> dict[str, Any]:
 @pytest.mark.slow
 @pytest.mark.parametrize("fields", [{}, callback("Reader"), {"evaluation": {"kwargs": {"raise_after": 12}}}])
 def test_a_run_reports_that_its_simulators_have_drifted_from_the_evaluations(tmp_path, fields) -> None:
-    message = train_and_finalize(tmp_path, {"raise_after": 12}, **fields)[KIND]
+    message = train_and_finalize(tmp_path, {"raise_after": 12}, **fields)[Kind.SCORE_DIFFERS]
     assert all(part in message for part in ("2 ± 0 over 10", "6 ± 0", "environment keeps state"))
 
 
@@ -129,7 +129,7 @@ def test_a_run_reports_that_its_simulators_have_drifted_from_the_evaluations(tmp
     [({}, {}), ({}, callback("Promoter")), ({"wage": 3}, {"evaluation": {"kwargs": {"wage": 1}}})],
 )
 def test_a_run_that_agrees_or_has_another_task_on_purpose_has_no_notice(tmp_path, kwargs, fields) -> None:
-    assert KIND not in train_and_finalize(tmp_path, kwargs, **fields)
+    assert Kind.SCORE_DIFFERS not in train_and_finalize(tmp_path, kwargs, **fields)
 
 
 @pytest.mark.parametrize(

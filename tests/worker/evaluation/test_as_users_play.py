@@ -18,9 +18,8 @@ import gala
 from batched_environments import make_spec
 from ended_run import Run, make_plan
 from gala import names
-from gala.formats.notices import read_notices
+from gala.formats.notices import Kind, read_notices
 from gala_worker.environments import hash_order
-from gala_worker.evaluation import agreement, batch_dependence
 from gala_worker.evaluation.evaluators import Player
 from gala_worker.finalize import finalize
 from set_order import Orders
@@ -102,7 +101,7 @@ def test_a_network_that_depends_on_its_batch_is_scored_as_predict_plays(tmp_path
     returns = card["evaluation"]["greedy"]["returns"]
     assert returns == pytest.approx([expected] * len(returns), rel=1e-3)
     ((kind, message),) = read_notices(card)
-    assert (kind, "spec.policy.network" in message, "axis 0" in message) == (batch_dependence.KIND, True, True)
+    assert (kind, "spec.policy.network" in message, "axis 0" in message) == (Kind.DEPENDS_ON_BATCH, True, True)
 
 
 @pytest.mark.parametrize(("scaling", "problem"), [("fixed", ""), ("noise", ""), ("squeeze", "IndexError")])
@@ -187,9 +186,11 @@ def test_a_model_that_needs_the_learners_hash_seed_gets_a_low_score_and_the_caus
     assert run.process.wait() == 1, run.log.read_text()
     assert (run.records(0, "train")[-1]["meanReturn"], run.card()["evaluation"]["greedy"]["meanReturn"]) == (5, 0)
     notices = dict(read_notices(run.card()))
-    assert notices.keys() - {"General"} == {agreement.KIND, hash_order.KIND}
-    assert all(part in notices[hash_order.KIND] for part in ("spec.environment", "set_order:Mastered", "sorted()"))
-    assert notices[hash_order.KIND] in run.log.read_text()
+    assert notices.keys() - {"General"} == {Kind.SCORE_DIFFERS, Kind.DEPENDS_ON_HASH_SEED}
+    assert all(
+        part in notices[Kind.DEPENDS_ON_HASH_SEED] for part in ("spec.environment", "set_order:Mastered", "sorted()")
+    )
+    assert notices[Kind.DEPENDS_ON_HASH_SEED] in run.log.read_text()
 
 
 @pytest.mark.processes
@@ -204,7 +205,7 @@ def test_a_learner_that_hosts_the_results_evaluates_under_another_hash_seed(tmp_
 def test_a_fixed_hash_seed_is_kept_and_the_dependence_is_reported(tmp_path, monkeypatch):
     monkeypatch.setenv(hash_order.VARIABLE, "0")
     write_run(tmp_path, "set_order:Orders")
-    assert [notice.kind for notice in read_notices(finalize(tmp_path))] == [hash_order.KIND]
+    assert [notice.kind for notice in read_notices(finalize(tmp_path))] == [Kind.DEPENDS_ON_HASH_SEED]
 
 
 @pytest.mark.processes

@@ -30,6 +30,7 @@ from gala_worker.environments.creation.registry import has_vector_entry, with_ta
 from gala_worker.environments.factory import make_simulators
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.system.lifecycle.slow_imports import exit_now
+from gala_worker.system.notices import Channel
 from gala_worker.system.processes.child_process import UserCodeChild
 from gala_worker.system.user_code import fork_safety, user_program
 from gala_worker.system.user_code.seeding import seed_global_rngs
@@ -168,15 +169,6 @@ def sample_actions(simulators: Simulators, rng: np.random.Generator) -> Any:
     return actions
 
 
-class _WarningCollector(logging.Handler):
-    def __init__(self) -> None:
-        super().__init__(logging.WARNING)
-        self.messages: dict[str, None] = {}
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.messages[record.getMessage()] = None
-
-
 def main() -> None:
     """Check the spec on stdin, and exit."""
     parser = argparse.ArgumentParser(description="Check the environment of a run's spec, given as JSON on stdin.")
@@ -184,12 +176,10 @@ def main() -> None:
     conventions = parser.parse_args().conventions
     spec = RunSpec.model_validate_json(sys.stdin.read())
     user_program.host()
-    collector = _WarningCollector()
-    logging.getLogger("gala_worker").addHandler(collector)
-    with os.fdopen(os.dup(1), "w") as results:
+    with os.fdopen(os.dup(1), "w") as results, Channel() as channel:
         os.dup2(2, 1)
         error = _find_error(spec if conventions is None else spec.with_conventions(conventions))
-        json.dump({"error": error, "warnings": list(collector.messages)}, results)
+        json.dump({"error": error, "warnings": [notice.message for notice in channel.pending]}, results)
     exit_now(0 if error is None else SimulatorError.exit_code)
 
 

@@ -13,13 +13,12 @@ from typing import Final
 
 import numpy as np
 
-from gala.formats.notices import Notice
+from gala.formats.notices import Kind, Notice
 from gala.spec import RunSpec
 from gala_worker.environments.check import sample_actions
 from gala_worker.environments.factory import make_simulators
 from gala_worker.system.processes.child_process import UserCodeChild
 
-KIND: Final = "EnvironmentDependsOnHashSeed"
 VARIABLE: Final = "PYTHONHASHSEED"
 HASH_SEEDS: Final = (1, 2, 3, 4)
 """Several, because a small set often has the same order under two of them."""
@@ -43,7 +42,7 @@ def check_hash_order(spec: RunSpec) -> list[Notice]:
                 f"another hash seed ({VARIABLE}), so a model works only in processes like the one that trained it. "
                 "Look for the order of a set or for hash() of a string; use sorted(), and train again"
             )
-            return [Notice(KIND, message)]
+            return [Notice(Kind.DEPENDS_ON_HASH_SEED, message)]
     return []
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from gala import names
-from gala.formats.notices import SAMPLED_IS_BETTER, Notice
+from gala.formats.notices import Kind, Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.scores import format_score
@@ -23,8 +23,6 @@ from gala.spec import RunSpec
 from gala.support.safe_json import at, number
 from gala_worker.evaluation.episodes import EvaluationResult
 
-KIND: Final = "ScoreDiffersFromTraining"
-PERIODIC_KIND: Final = "EvaluationBelowTraining"
 RECORD_KEY: Final = "lastEpisodes"
 """The key of `LastEpisodes` in the last `train` record of a learner that has finished."""
 
@@ -107,7 +105,7 @@ def check_final_score(
         f"{len(result.returns):,} episodes, but the last {len(training):,} training episodes scored "
         f"{training.mean():.4g} ± {training.std():.2g}; likely causes: {'; '.join(causes)}"
     )
-    return [Notice(KIND, message)]
+    return [Notice(Kind.SCORE_DIFFERS, message)]
 
 
 def check_modes(greedy: EvaluationResult | None, sampled: EvaluationResult | None) -> list[Notice]:
@@ -123,7 +121,7 @@ def check_modes(greedy: EvaluationResult | None, sampled: EvaluationResult | Non
         f"{format_score(greedy.mean_return)} with greedy ones, which the run's score and the defaults use; play it "
         "with predict(observation, deterministic=False) or gala evaluate --sampled"
     )
-    return [Notice(SAMPLED_IS_BETTER, message)]
+    return [Notice(Kind.SAMPLED_IS_BETTER, message)]
 
 
 def check_periodic_score(spec: RunSpec, last: LastEpisodes | None, result: EvaluationResult) -> list[Notice]:
@@ -139,7 +137,7 @@ def check_periodic_score(spec: RunSpec, last: LastEpisodes | None, result: Evalu
         "same ones, so set spec.evaluation.servers; otherwise the tasks differ, or the network acts differently in "
         "evaluation mode"
     )
-    return [Notice(PERIODIC_KIND, message)]
+    return [Notice(Kind.EVALUATION_BELOW_TRAINING, message)]
 
 
 def disagrees(learners: Sequence[LastEpisodes], result: EvaluationResult, rollout_length: int) -> bool:

@@ -16,7 +16,6 @@ from gala_worker.evaluation.outcomes import describe_error
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActOutput
 
-KIND: Final = "NetworkDependsOnBatch"
 ROWS_PER_STEP: Final = 4
 MIN_ROWS: Final = 32
 """Observations are kept at every step until there are this many, and then whenever the steps have doubled."""

@@ -14,6 +14,7 @@ import numpy as np
 import torch
 
 from gala import scores
+from gala.formats.notices import Kind
 from gala.spec import RunSpec
 from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
@@ -22,7 +23,6 @@ from gala_worker.environments.base import Flags
 from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.evaluation import batch_dependence
 from gala_worker.evaluation.batch_dependence import BatchCheck, act_singly
 from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
 from gala_worker.evaluation.outcomes import FailedEpisode, Outcome, PlayedEpisode, summarise_info
@@ -147,19 +147,19 @@ class EvaluationResult:
         return document
 
     def describe_problems(self) -> dict[str, str]:
-        """Return a sentence, by topic, about each problem. A topic in CamelCase is also the kind of its notice."""
+        """Return a sentence, by topic, about each problem. A topic that is a `Kind` is that of the card's notice."""
         problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
         if self.batch_problem:
-            problems[batch_dependence.KIND] = self.batch_problem
+            problems[Kind.DEPENDS_ON_BATCH] = self.batch_problem
         if tasks := list(map(str, self.left_out)):
             more = f" and {len(tasks) - MAX_LISTED_TASKS:,} more" if len(tasks) > MAX_LISTED_TASKS else ""
-            problems["TasksLeftOut"] = (
+            problems[Kind.TASKS_LEFT_OUT] = (
                 f"the score lacks episodes of tasks with dense_simulator_index {', '.join(tasks[:MAX_LISTED_TASKS])}"
                 f"{more}; check their simulators, or raise {readiness.FIELD} for a late server; the error was: "
                 f"{next(filter(None, self.left_out.values()), 'a timeout')}"
             )
         if self.seconds_in_turn > SLOW_SECONDS:
-            problems["EvaluationInTurn"] = (
+            problems[Kind.EVALUATION_IN_TURN] = (
                 f"the {self.mode} evaluation took {self.seconds_in_turn:,.0f} s in one simulator; if instances share "
                 "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
             )

@@ -10,11 +10,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from gala.formats.notices import Notice
+from gala.formats.notices import Kind, Notice
 from gala.support.safe_json import text
 
 EVENT: Final = "server"
-KIND: Final = "SimulatorsShareServer"
 
 
 def describe_shared(server: str) -> str:
@@ -30,4 +29,6 @@ def check_learners(learners: Iterable[Iterable[Mapping[str, Any]]]) -> list[Noti
     """Return the notice if the events of two learners name one server on another machine."""
     used = ({text(event, "address") for event in events if event.get("event") == EVENT} for events in learners)
     users = Counter(server for servers in used for server in servers if not server.startswith(("127.", "::1:")))
-    return [Notice(KIND, describe_shared(server)) for server, number in users.most_common(1) if number > 1]
+    return [
+        Notice(Kind.SHARED_SERVER, describe_shared(server)) for server, number in users.most_common(1) if number > 1
+    ]
