@@ -1,0 +1,264 @@
+"""Tiny tasks whose best policy is known exactly. Earlier releases learned another policy on each kind."""
+
+from typing import NamedTuple
+
+import gymnasium
+import numpy as np
+from gymnasium import spaces
+
+STEP_SECONDS = 0.04
+SLOW = 10
+"""The factor on the time of a slow step."""
+
+
+class Answer(NamedTuple):
+    """The best choice in one state."""
+
+    observation: list
+    best: int
+    mask: list | None = None
+
+
+class Task(gymnasium.Env):
+    """A task observes two numbers and takes one of two choices. Subclasses write `begin`, `observe` and `play`.
+
+    Args:
+        continuous: the action is a number, whose sign is the choice.
+        crash_rate: the probability that a step raises, whatever its action. `crashes` counts those of all instances.
+    """
+
+    observation_space = spaces.Box(-1, 1, (2,))
+    action_space = spaces.Discrete(2)
+    answers: tuple[Answer, ...]
+    length = 16
+    """The steps of an episode; `begin` may draw another number."""
+    is_truncated = False
+    crashes = 0
+
+    def __init__(self, continuous=False, crash_rate=0.0):
+        self.crash_rate, self.owed_seconds = crash_rate, 0.0
+        if continuous:
+            self.action_space = spaces.Box(-1, 1, (1,))
+
+    def begin(self):
+        """Draw an episode."""
+
+    def observe(self):
+        """Return the observation after `age` steps."""
+        return [0, 0]
+
+    def play(self, choice):
+        """Return the reward for a choice after `age` steps."""
+        raise NotImplementedError
+
+    def take(self, steps):
+        """Take about the time of this many usual steps."""
+        self.owed_seconds += steps * STEP_SECONDS * (0.5 + self.np_random.random())
+
+    def happens(self, probability):
+        return self.np_random.random() < probability
+
+    def crash(self):
+        Task.crashes += 1
+        raise RuntimeError("the simulator has crashed")
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.age = 0
+        self.begin()
+        return np.float32(self.observe()), {}
+
+    def step(self, action):
+        self.take(1)
+        if self.happens(self.crash_rate):
+            self.crash()
+        reward = float(self.play(int(decode(action))))
+        self.age += 1
+        is_over = self.age == self.length
+        return np.float32(self.observe()), reward, is_over and not self.is_truncated, is_over and self.is_truncated, {}
+
+
+def decode(actions):
+    """Return the choices that discrete or continuous actions stand for."""
+    return actions if actions.dtype.kind == "i" else actions[..., 0] > 0
+
+
+class LateReward(Task):
+    """The first choice earns 0.3 at once, or 1 at the last of 32 steps. No later observation shows it."""
+
+    answers, length = (Answer([1, 0], 1),), 32
+
+    def observe(self):
+        return [self.age == 0, self.age / self.length]
+
+    def play(self, choice):
+        if self.age == 0:
+            self.waits = choice
+            return 0.3 * (not choice)
+        return self.waits and self.age == self.length - 1
+
+
+class TimeLimit(Task):
+    """At a fork, choice 0 earns 0.1 and leads to a place that is worth -1, and choice 1 to one that is worth 1.
+
+    A time limit ends the episode there. Only the value of its last observation shows that choice 1 is better: the
+    places are played in the episodes that begin in them.
+    """
+
+    answers = (Answer([0, 0], 1),)
+
+    def begin(self):
+        self.place = (-1, 0, 0, 1)[self.np_random.integers(4)]
+        self.is_truncated = not self.place
+        self.length, self.left = (1, 0) if self.is_truncated else (4, 4)
+
+    def observe(self):
+        return [self.place, self.left / 4]
+
+    def play(self, choice):
+        if self.place:
+            self.left -= 1
+            return self.place / 4
+        self.place, self.left = 2 * choice - 1, 4
+        return 0.1 * (not choice)
+
+
+class Masks(Task):
+    """Three choices earn 0, 1 and 2. One of them is illegal, which only the mask shows."""
+
+    action_space = spaces.Discrete(3)
+    answers = (Answer([0, 0], 2, [0, 1, 1]), Answer([0, 0], 2, [1, 0, 1]), Answer([0, 0], 1, [1, 1, 0]))
+
+    def observe(self):
+        self.illegal = self.np_random.integers(3)
+        return [0, 0]
+
+    def action_masks(self):
+        return np.arange(3) != self.illegal
+
+    def play(self, choice):
+        return choice
+
+
+class UnevenScenes(Task):
+    """A hidden scene pays 1 for its own choice. That of choice 1 has a quarter of the episodes, and is slow."""
+
+    answers, length = (Answer([0, 0], 0),), 8
+    slow_share, pay = 0.25, (1, 1)
+
+    def begin(self):
+        self.scene = int(self.happens(self.slow_share))
+
+    def play(self, choice):
+        self.take(SLOW * self.scene)
+        return self.pay[self.scene] * (choice == self.scene)
+
+
+class RichScene(UnevenScenes):
+    """The fast scene is the rarer one, and its steps come in bursts. It pays six times as much."""
+
+    slow_share, pay, length = 0.6, (6, 1), 16
+
+
+class RarePenalty(Task):
+    """Choice 1 earns 1, but one time in ten it costs 40 instead. Choice 0 earns nothing."""
+
+    answers = (Answer([0, 0], 0),)
+
+    def play(self, choice):
+        return choice * (-40 if self.happens(0.1) else 1)
+
+
+class SlowLosses(Task):
+    """A bet wins 1 three times in four, and otherwise loses 1, which takes long. Not to bet earns nothing."""
+
+    answers = (Answer([0, 0], 1),)
+
+    def play(self, choice):
+        is_lost = choice and self.happens(0.25)
+        self.take(SLOW * is_lost)
+        return -1 if is_lost else choice
+
+
+class SlowReset(Task):
+    """Choice 1 earns 1 four steps before the end, and costs 2 at the last step. It also makes the next reset slow."""
+
+    answers = (Answer([1, 0.25], 0),)
+    is_owing = False
+
+    def begin(self):
+        self.take(SLOW * (1 + 4 * self.is_owing))
+        self.length, self.is_owing = int(self.np_random.integers(8, 17)), False
+
+    def observe(self):
+        return [(left := self.length - self.age) == 4, left / 16]
+
+    def play(self, choice):
+        if self.length - self.age == 4:
+            self.is_owing = bool(choice)
+            return choice
+        return -2 * (self.is_owing and self.length - self.age == 1)
+
+
+class TaskByIndex(Task):
+    """The last quarter of the `simulators` is slow, and has a task of its own, which pays for the other choice."""
+
+    answers = (Answer([0, 0], 0), Answer([1, 0], 1))
+
+    def __init__(self, dense_simulator_index, simulators, **options):
+        super().__init__(**options)
+        self.task = int(dense_simulator_index >= 0.75 * simulators)
+
+    def observe(self):
+        return [self.task, 0]
+
+    def play(self, choice):
+        self.take(3 * self.task)
+        return choice == self.task
+
+
+class Pause(Task):
+    """It pays for the choice that it shows. The first simulator pauses early on, so that its last steps grow old."""
+
+    answers = (Answer([-1, 0], 0), Answer([1, 0], 1))
+
+    def __init__(self, dense_simulator_index, **options):
+        super().__init__(**options)
+        self.steps_to_pause = -1 if dense_simulator_index else 40
+
+    def observe(self):
+        self.shown = int(self.happens(0.5))
+        return [2 * self.shown - 1, 0]
+
+    def play(self, choice):
+        self.steps_to_pause -= 1
+        self.take(500 * (self.steps_to_pause == 0))
+        return choice == self.shown
+
+
+class BrokenReset(Task):
+    """At the last step, choice 0 earns 1. Choice 1 earns 2, or half of the time costs 4 and breaks the next reset."""
+
+    answers, length = (Answer([1, 0], 0),), 8
+    is_wrecked = False
+
+    def begin(self):
+        if self.is_wrecked:
+            self.crash()
+
+    def observe(self):
+        return [self.age == self.length - 1, 0]
+
+    def play(self, choice):
+        if self.age < self.length - 1:
+            return 0
+        self.is_wrecked = choice and self.happens(0.5)
+        return -4 if self.is_wrecked else 1 + choice
+
+
+class BrokenStep(BrokenReset):
+    """The collision breaks the step itself, so its cost is `supervision.failurePenalty`."""
+
+    def play(self, choice):
+        reward = super().play(choice)
+        return self.crash() if self.is_wrecked else reward

@@ -1,0 +1,244 @@
+"""Tasks with a known best policy (rows), by ways to run them (columns). The real learners train in virtual time.
+
+To add a row, write its task in `known_tasks.py` and name it in `ROWS`. To add a column, add it to `COLUMNS`.
+"""
+
+import itertools
+import random
+import typing
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+from gala import names
+from gala.algorithms import ALGORITHMS
+from gala.formats.mode import Mixing, Mode
+from gala.spec import parse
+from gala.spec.mode import Traits, choose_mode
+
+HERE = Path(__file__).parent
+
+LEAST_PROBABILITY = 0.7
+"""That of the best choice, in each state of a task's `answers`. An untrained policy has 0.5."""
+
+
+def tune(**hyperparameters):
+    return {"hyperparameters": hyperparameters}
+
+
+def scale_steps(factor):
+    return {"totalSteps": lambda spec: round(factor * spec["totalSteps"])}
+
+
+def count_simulators(spec):
+    return spec["learners"] * spec["environment"]["simulators"]
+
+
+BASE = {
+    "algorithm": "GALA-PPO",
+    "environment": {"simulators": 4},
+    "learners": 4,
+    "totalSteps": 3072,
+    "seed": 1,
+    "policy": {"hiddenSizes": [16]},
+    **tune(rolloutLength=32, epochs=4, minibatches=2, learningRate=0.005, discount=0.5),
+}
+"""A cell's spec is this one, changed by its column, by its row and by `ADJUSTED`; see `merge`."""
+
+ONE_BATCH = tune(stepsPerUpdate=256, minibatches=4, rolloutLength=None)
+INDEPENDENT = {"environment": {"independent": True}}
+# The ranks average their steps, which a ring with the window adds up.
+SYNCHRONOUS = {"algorithm": "PPO", **scale_steps(2), **tune(learningRate=0.015)}
+
+COLUMNS = {
+    "one": {"learners": 1},
+    "one-independent": INDEPENDENT | {"learners": 1},
+    "four": {},
+    "four-independent": INDEPENDENT,
+    "four-whole-rollouts": scale_steps(2) | tune(rollingWindow=False),
+    "one-batch": ONE_BATCH,
+    "one-simulator-each": ONE_BATCH | {"environment": {"simulators": 1}},
+    "continuous": {"learners": 1, "environment": {"kwargs": {"continuous": True}}},
+    "synchronous": SYNCHRONOUS,
+    "synchronous-one-batch": ONE_BATCH | {"algorithm": "PPO"},
+    "restarted": {"environment": {"processes": 2, "kwargs": {"crash_rate": 0.01}}},
+    "resumed": scale_steps(4 / 3),  # the window fills twice
+    "gala-a2c": {"algorithm": "GALA-A2C", **scale_steps(3), **tune(learningRate=0.01)},
+}
+NO_COLUMN = {
+    "A2C": "It has the update of GALA-A2C and the all-reduce of PPO. worker/baselines compares it with one worker.",
+    "A3C": "Its hub has threads and gRPC streams, which have no virtual time.",
+    "IMPALA": "As A3C.",
+    "GALA": "A custom trainer has no policy or simulators of GALA's.",
+    "custom": "As GALA.",
+    "plain-average": "Only the arithmetic of mixing differs, which worker/algorithms/test_virtual_ring.py checks.",
+    "push-sum": "As plain-average.",
+}
+"""The algorithms, and the values of `Mode`, that no column has."""
+
+EASY = scale_steps(2 / 3)
+LONG_CREDIT = tune(discount=0.99, gaeLambda=1.0)
+IN_PROCESSES = EASY | {"environment": {"processes": 4}}
+
+ROWS = {
+    "LateReward": LONG_CREDIT,
+    "TimeLimit": tune(discount=0.99),
+    "Masks": {},
+    "UnevenScenes": {},
+    "RichScene": {},
+    "RarePenalty": {},
+    "SlowLosses": {},
+    "SlowReset": LONG_CREDIT,
+    "TaskByIndex": EASY | {"environment": {"kwargs": {"simulators": count_simulators}}},
+    "Pause": EASY | tune(targetKl=0.03),
+    "BrokenReset": IN_PROCESSES,
+    "BrokenStep": IN_PROCESSES | {"supervision": {"failurePenalty": 4}},
+}
+
+ADJUSTED = {
+    # A reset takes one of A2C's steps, and a return ends with its rollout.
+    ("LateReward", "gala-a2c"): tune(rolloutLength=33),
+    ("Pause", "gala-a2c"): tune(targetKl=None),
+    ("RichScene", "synchronous-one-batch"): scale_steps(2),
+}
+IMPOSSIBLE = {("Masks", "continuous"): "A continuous action has no mask."}
+SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
+FEW_EPISODES = (
+    "The window learns from first steps before their late reward while it fills, at the ring's rate. Advantages that"
+    " are normalised over a few episodes then hold the policy there."
+)
+FAILING = {
+    **{("LateReward", column): SHORT_ROLLOUTS for column in ("one-batch", "synchronous-one-batch")},
+    **{
+        ("LateReward", column): FEW_EPISODES
+        for column in ("four", "four-independent", "one-simulator-each", "restarted", "resumed")
+    },
+    ("RarePenalty", "synchronous-one-batch"): "Each rank normalises 16 advantages, which often hold no penalty.",
+}
+"""The cells in which the product learns a wrong policy, and why. Remove a cell when it passes."""
+
+
+class WrongPolicy(AssertionError):
+    """The only failure that a cell of `FAILING` may have."""
+
+
+def merge(earlier, changes, spec=None):
+    """Return a spec with `changes` at any depth. None removes a field, and a function computes it from the spec."""
+    merged, spec = dict(earlier), spec or earlier
+    for key, value in changes.items():
+        if isinstance(value, dict):
+            merged[key] = merge(earlier.get(key, {}), value, spec)
+        else:
+            merged[key] = value(spec) if callable(value) else value
+    return {key: value for key, value in merged.items() if value is not None}
+
+
+def make_spec(row, column):
+    spec = merge(BASE, {"environment": {"id": f"known_tasks:{row}"}})
+    return merge(merge(merge(spec, COLUMNS[column]), ROWS[row]), ADJUSTED.get((row, column), {}))
+
+
+def draw_sample():
+    """Return few cells that pass, and that have every row and every column."""
+    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in FAILING | IMPOSSIBLE]
+    random.Random(0).shuffle(cells)
+    sample, missing = [], {*ROWS, *COLUMNS}
+    while missing.intersection(best := max(cells, key=lambda cell: len(missing.intersection(cell)))):
+        sample.append(best)
+        missing -= set(best)
+    return sample
+
+
+SAMPLE = draw_sample()
+
+
+def parametrize(cells):
+    def mark(cell):
+        if cell in FAILING:
+            return pytest.mark.xfail(reason=FAILING[cell], raises=WrongPolicy, strict=True)
+        return pytest.mark.skip(reason=IMPOSSIBLE[cell]) if cell in IMPOSSIBLE else ()
+
+    return pytest.mark.parametrize(("row", "column"), [pytest.param(*cell, marks=mark(cell)) for cell in cells])
+
+
+def train(spec, folder, *, resumes):
+    """Return the probabilities with which the final model takes the best choices."""
+    import known_tasks
+    from virtual_run import VirtualRun
+
+    task = getattr(known_tasks, spec["environment"]["id"].partition(":")[2])
+    crashes = known_tasks.Task.crashes
+    if resumes:
+        with VirtualRun(spec, folder=folder) as run:
+            run.train(0.5 * spec["totalSteps"])
+            run.save()
+            steps, vector = run.steps, run.average()
+    with VirtualRun(spec, folder=folder) as run:
+        if resumes:
+            assert run.steps == steps
+            assert torch.equal(run.average(), vector)
+        run.train()
+        assert run.steps >= spec["totalSteps"]
+        if "processes" in spec["environment"]:
+            assert known_tasks.Task.crashes >= crashes + 3, "too few simulators have crashed"
+        agent = run.learners[0].agent
+        agent.flat.vector.copy_(run.average())
+        return [np.mean(known_tasks.decode(sample_actions(agent, each)) == each.best) for each in task.answers]
+
+
+@torch.no_grad()
+def sample_actions(agent, answer):
+    """Return so many of the environment's actions for one state that their shares are the probabilities, to 0.01."""
+    policy, adapter = agent._acting.policy, agent.simulators.adapter
+    rows, _ = adapter.convert_input(np.float32(answer.observation), answer.mask and np.bool_(answer.mask))
+    parameters = policy(torch.from_numpy(rows)).parameters.expand(10_000, -1)
+    actions = policy.actions.sample_independently(parameters, torch.Generator().manual_seed(0))
+    return adapter.convert_actions(policy.actions.to_environment(actions))
+
+
+@pytest.fixture
+def check_cell(monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend(HERE)
+    monkeypatch.syspath_prepend(HERE.parents[1] / "benchmarks")
+
+    def check(row, column):
+        probabilities = train(make_spec(row, column), tmp_path, resumes=column == "resumed")
+        if min(probabilities) < LEAST_PROBABILITY:
+            raise WrongPolicy(f"the best choices have the probabilities {np.round(probabilities, 2)}")
+
+    return check
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+@parametrize(SAMPLE)
+def test_the_best_policy_is_learned_in_a_sample_of_the_cells(check_cell, row, column):
+    check_cell(row, column)
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+@parametrize(cell for cell in itertools.product(ROWS, COLUMNS) if cell not in SAMPLE)
+def test_the_best_policy_is_learned_in_all_other_cells(check_cell, row, column):
+    check_cell(row, column)
+
+
+def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():
+    assert set(itertools.chain(*SAMPLE)) == {*ROWS, *COLUMNS}
+    assert {*ADJUSTED, *IMPOSSIBLE, *FAILING} <= set(itertools.product(ROWS, COLUMNS))
+
+
+def test_every_algorithm_and_mode_has_either_a_column_or_a_reason():
+    hints = typing.get_type_hints(Mode)
+    stepping, _ = typing.get_args(hints["stepping"])  # it may be None
+    offered = {*ALGORITHMS, *itertools.chain(*map(typing.get_args, (hints["update"], stepping, Mixing)))}
+    covered = set()
+    for column in COLUMNS:
+        document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}}
+        spec = parse(document | {"spec": make_spec("UnevenScenes", column)}).spec
+        mode, _, warnings = choose_mode(spec, Traits())
+        assert not warnings, f"{column} does not get what it asks for"
+        covered |= {spec.algorithm, mode.update, mode.stepping, mode.mixing}
+    assert offered - covered == NO_COLUMN.keys()
