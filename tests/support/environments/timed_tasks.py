@@ -51,28 +51,6 @@ class Lights(Timed):
         return self.observe(), self.pay[self.is_rush] * (action == self.is_rush) / 100, self.age == 100, False, {}
 
 
-class Delivery(Timed):
-    """Forcing a gate near the end pays 1, and costs 2 at the last step, before a slow reset. Waiting scores 0."""
-
-    observation_space = spaces.Box(0, 1, (2,))
-
-    def observe(self):
-        return np.array([self.left == 4, min(self.left, 10) / 10], np.float32)
-
-    def reset(self, *, seed=None, options=None):
-        super().reset(seed=seed)
-        self.take(self.np_random.uniform(0.4, 3.6))
-        self.left, self.forced = int(self.np_random.integers(70, 101)), 0.0
-        return self.observe(), {}
-
-    def step(self, action):
-        reward = 0.0
-        if self.left == 4:
-            reward = self.forced = float(action)
-        self.left -= 1
-        return self.observe(), reward - 2 * self.forced * (not self.left), not self.left, False, {}
-
-
 class Largest(Timed):
     """Name the largest of six numbers, ten times. Simulator 3 pauses for ten minutes at its 40th step."""
 

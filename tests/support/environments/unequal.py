@@ -86,12 +86,9 @@ class DoublesLevel:
 
 
 class Aim(gymnasium.Env):
-    """Shows x and pays 1 - |action - x|, ten times. A step of the second learner's simulators takes `delay`."""
+    """Shows x and pays 1 - |action - x|, ten times."""
 
     observation_space = action_space = spaces.Box(-1, 1, (1,))
-
-    def __init__(self, simulator_index=0, delay=0.0):
-        self.delay = delay if 28 <= simulator_index < 36 else 0.0
 
     def _observe(self):
         self.x = self.np_random.uniform(-1, 1, 1).astype(np.float32)
@@ -103,8 +100,6 @@ class Aim(gymnasium.Env):
         return self._observe(), {}
 
     def step(self, action):
-        if self.delay:
-            time.sleep(self.delay)  # stands for its computation
         reward, self.age = 1 - abs(float(action[0] - self.x[0])), self.age + 1
         return self._observe(), reward, self.age == 10, False, {}
 

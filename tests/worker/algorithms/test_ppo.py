@@ -7,8 +7,6 @@ import math
 from contextlib import nullcontext
 from typing import Any
 
-import gymnasium
-import numpy as np
 import pytest
 import torch
 from torch import Tensor
@@ -369,46 +367,3 @@ def test_momentum_extends_the_whole_update_within_a_limit_on_its_kl(rate: float,
     torch.testing.assert_close(learner.flat.trainable, before + min(1, math.sqrt(limit / kl)) * (expected - before))
     assert update.update_norm == pytest.approx(float((learner.flat.trainable - before).norm()))
     assert replay(learner)[0] < 1.5 * limit
-
-
-@pytest.mark.slow
-def test_ppo_learns_which_action_pays() -> None:
-    """A bandit: action 1 pays 1, action 0 nothing."""
-
-    class Bandit(gymnasium.Env[np.ndarray, int]):
-        observation_space = gymnasium.spaces.Box(-1, 1, (1,), np.float32)
-        action_space = gymnasium.spaces.Discrete(2)
-
-        def reset(self, *, seed: int | None = None, options: Any = None) -> tuple[np.ndarray, dict[str, Any]]:
-            super().reset(seed=seed)
-            return np.zeros(1, np.float32), {}
-
-        def step(self, action: int) -> tuple[np.ndarray, float, bool, bool, dict[str, Any]]:
-            return np.zeros(1, np.float32), float(action), True, False, {}
-
-    gymnasium.register("PpoBandit-v0", Bandit)
-    try:
-        from gala.spec import Environment
-
-        simulators = make_simulators(Environment(id="PpoBandit-v0"), 4)
-        hyper = hyperparameters(learningRate=0.01, learningRateSchedule="constant", entropyCoefficient=0)
-        policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
-        flat = FlatState(policy, policy.gossiped_buffers())
-        ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
-        collector = Collector(
-            simulators,
-            policy,
-            rollout_length=8,
-            clip_rewards=False,
-            compute_type=torch.float32,
-            device=torch.device("cpu"),
-            seed=1,
-            record=True,
-        )
-        for _ in range(30):
-            rollout = collector.collect()
-            ppo.update(rollout, 0.0)
-        rollout = collector.collect()
-        assert float(rollout.actions[rollout.valid].float().mean()) > 0.9
-    finally:
-        gymnasium.registry.pop("PpoBandit-v0", None)

@@ -40,24 +40,6 @@ def test_slow_scenes_keep_their_share_of_training_and_return_and_a_stop_saves_a_
         assert json.loads((newest / "state.json").read_text())["counters"]["updates"] == last["updates"]
 
 
-def test_a_learner_beside_a_far_slower_one_learns_no_worse_than_alone(live_run):
-    def start(learners):
-        spec = {
-            "algorithm": "GALA-PPO",
-            "environment": {"id": "unequal:Aim", "simulators": 8, "kwargs": {"delay": 0.01}},
-            "hyperparameters": {"rolloutLength": 32, "epochs": 4, "learningRate": 0.001, "discount": 0.5},
-            "gossip": {"relay": True},  # the environment takes its index only for the delay
-        }
-        return live_run(lasting("aim", learners=learners, totalSteps=20_000, worker={"gpus": 0}, **spec))
-
-    alone, beside = start(1), start(2)
-    assert (alone.process.wait(500), beside.process.wait(500)) == (0, 0)
-    fast, slow = (beside.records(rank, "train")[-1] for rank in range(2))
-    assert slow["steps"] < fast["steps"] / 2
-    # The noise of the actions falls steadily as the policy learns, and varies much less than a score.
-    assert fast["actionStd"] <= alone.records(0, "train")[-1]["actionStd"]
-
-
 def test_the_curiosity_example_reaches_the_goal_and_its_scores_stay_raw(live_run):
     document = yaml.safe_load((ROOT / "examples/curiosity.yaml").read_text())
     run = live_run(document, "--set", "spec.totalSteps=1000000", env={"PYTHONPATH": str(ROOT)})

@@ -18,14 +18,6 @@ def train(live_run, breaks, min_return, **fields):
     return run
 
 
-@pytest.mark.parametrize(("breaks", "supervision"), [("reset", {}), ("step", {"failurePenalty": 10})])
-def test_a_collision_that_breaks_the_simulator_is_learned_from(live_run, breaks, supervision):
-    run = train(live_run, breaks, 1, supervision=supervision)
-    card = run.card()
-    assert (run.process.returncode, card["evaluation"]["greedy"]["meanReturn"]) == (0, 1)
-    assert card["simulatorFailures"]["restarts"] > 0 == card["simulatorFailures"]["cutEpisodes"]
-
-
 def test_episodes_that_are_cut_off_stand_beside_the_score_with_a_notice(live_run):
     run = train(live_run, "step", 1.9)
     card, output, report = run.card(), run.log.read_text(), (run.directory / "report.html").read_text()

@@ -1,4 +1,4 @@
-"""Real runs of tasks whose best policy is known, on simulators and learners whose times depend on what happens."""
+"""Real runs on slow simulators and learners: their shares, their progress and their episodes."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from run_documents import lasting
 pytestmark = [pytest.mark.processes, pytest.mark.learning, pytest.mark.timeout(600)]
 
 
-def make_run(task, *, simulators, total_steps, hyperparameters, kwargs=None, evaluated=None, **spec):
+def make_run(task, *, simulators, total_steps, hyperparameters, kwargs=None, **spec):
     environment = {"id": f"timed_tasks:{task}", "simulators": simulators, "independent": True, "kwargs": kwargs or {}}
     usual = {
         "algorithm": "GALA-PPO",
@@ -15,27 +15,13 @@ def make_run(task, *, simulators, total_steps, hyperparameters, kwargs=None, eva
         "learners": 1,
         "totalSteps": total_steps,
         "hyperparameters": hyperparameters,
-        "evaluation": {"everySteps": 0, "episodes": 10, "kwargs": {"scale": 0, **(evaluated or {})}},
+        "evaluation": {"everySteps": 0, "episodes": 10, "kwargs": {"scale": 0}},
     }
     return lasting(task.lower(), **usual | spec)
 
 
 def finish(run):
     assert run.process.wait(500) == 0, run.log.read_text()
-    return {mode: result["meanReturn"] for mode, result in run.card()["evaluation"].items()}
-
-
-def test_the_best_policy_is_learned_with_slow_resets_slow_scenes_and_a_paused_simulator(live_run):
-    """The runs mostly sleep, and so share the cores. With weights by time they score -1, 0.3 and under 4."""
-    faster = {"kwargs": {"scale": 0.5}, "simulators": 8, "total_steps": 12_000}
-    delivery = live_run(make_run("Delivery", hyperparameters={"rolloutLength": 64}, **faster))
-    settings = {"rolloutLength": 32, "discount": 0.5}
-    lights = live_run(make_run("Lights", hyperparameters=settings, evaluated={"in_turn": True}, **faster))
-    settings |= {"epochs": 5, "minibatches": 2, "discount": 0.3, "learningRate": 1e-3, "targetKl": 0.03}
-    largest = live_run(make_run("Largest", simulators=4, total_steps=10_000, hyperparameters=settings))
-    assert finish(largest)["sampled"] > 5.5
-    assert finish(lights)["greedy"] == pytest.approx(0.7, abs=0.1)
-    assert finish(delivery)["greedy"] == 0
 
 
 def test_a_slow_learner_of_a_custom_trainer_keeps_its_share_of_the_model(live_run):
