@@ -102,7 +102,9 @@ ADJUSTED = {
     ("LateReward", "gala-a2c"): tune(rolloutLength=33),
     ("Pause", "gala-a2c"): tune(targetKl=None),
     ("RichScene", "synchronous-one-batch"): scale_steps(2),
+    ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
+"""Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 IMPOSSIBLE = {("Masks", "continuous"): "A continuous action has no mask."}
 SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
 FEW_EPISODES = (
