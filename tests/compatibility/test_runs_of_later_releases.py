@@ -13,6 +13,7 @@ from safetensors.torch import load_file
 
 import gala
 from gala import report
+from gala.errors import CheckpointError
 from gala.formats.conventions import UNWRAPPED
 from gala.formats.run_events import read_events
 from gala.plan import RunPlan
@@ -29,10 +30,12 @@ RUNS = {
     "f0dba93f": ("window", "sde", "stored"),
     "dbe1425a": ("independent", "auxiliary"),
     "517683ff": ("defaults", "crashed"),
+    "8664c22d": ("apart", "encoder"),
 }
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
 STOPPED = ("f0dba93f", "window")
 SMOKE = ("387e7f80", "stored")
+BACKBONE = "trunk.body.0.2.weight"
 each_run = pytest.mark.parametrize(("release", "name"), CASES)
 
 
@@ -43,6 +46,8 @@ def run(release, name, tmp_path, monkeypatch):
         pytest.skip("code.pkl needs its Python version")
     stored = HERE / f"runs-{release}"
     modules = [Path(shutil.copy(module, tmp_path)).stem for module in stored.glob("*.py")]
+    if name == "encoder":
+        shutil.copy(stored / "tokenizer.json", tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -148,6 +153,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
         assert [record for record in read_records(run) if record["kind"] == "train"][-1]["measures"][
             "auxiliaryLoss"
         ] > 0
+    if name == "encoder":  # its constructor gives zeros
+        assert load_file(run / "learner-0/final/model.safetensors")[BACKBONE].any()
     if name == "frozen":
         before, after = (
             load_file(folder / "final/model.safetensors") for folder in (HERE / "runs-387e7f80/frozen", run)
@@ -211,3 +218,17 @@ def test_a_pickled_policy_acts_like_its_model(release, run):
     found, expected = (each(torch.ones(1, 6)) for each in (pickled, gala.load(run, Pole()).policy))
     torch.testing.assert_close(found[:2], expected[:2])
     assert pickled.actions.to_space(torch.tensor([1])).tolist() == [1]
+
+
+@pytest.mark.parametrize(("release", "name"), [("8664c22d", "encoder")])
+def test_a_learners_model_without_its_frozen_part_is_completed_from_its_run(run):
+    from orders import Orders
+
+    partial, whole = run / "learner-0/final/model.safetensors", load_file(run / "final/model.safetensors")
+    assert BACKBONE not in load_file(partial)
+    shutil.rmtree(run / "final")
+    found = gala.load(partial, Orders()).policy.state_dict()
+    assert whole[BACKBONE].any()
+    torch.testing.assert_close({key: found[key] for key in whole}, whole)
+    with pytest.raises(CheckpointError, match="needs its run's frozen/"):
+        gala.load(shutil.copy(partial, "."), Orders())
