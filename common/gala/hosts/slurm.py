@@ -136,7 +136,7 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
 
 def _recall_last_meeting(folders: list[Path], task: str) -> tuple[int, list[str]]:
     """Return the number of the task's earlier commands, and the tasks that were in its last group."""
-    earlier = {}
+    earlier: dict[int, Path] = {}
     for folder in folders:
         with contextlib.suppress(OSError):
             earlier |= {int(file.suffix[1:]): file for file in folder.glob(f"task-{task}.*[0-9]")}

@@ -139,7 +139,7 @@ def find_object(name: str) -> object | None:
         raise SimulatorError(f"{file} is damaged or from a newer GALA: it does not begin with {FORMAT}")
     _check_python(file, python)
     try:
-        suffix, unpickle = _own_copies.get(None) or (hashlib.sha256(content).hexdigest(), _unpickle)
+        suffix, unpickle = _own_copies.get((hashlib.sha256(content).hexdigest(), _unpickle))
         return next((unpickle(group, suffix)[name] for held, group in pickle.loads(content) if name in held), None)
     except Exception as error:  # unpickling imports the user's modules
         remedy = "; install it, or add its folder to PYTHONPATH" if isinstance(error, ModuleNotFoundError) else ""

@@ -262,7 +262,7 @@ class CheckpointManager:
     def _export(self, counters: Counters, give_up: Callable[[], bool]) -> None:
         weight, deadline = self._algorithm.stats().weight, time.monotonic() + DISK_FULL_SECONDS
         while True:
-            frozen, kept = (each and each.store(self._flat.gather()) for each in (self._encoders, self._frozen))
+            frozen, kept = (it.store(self._flat.gather()) if it else None for it in (self._encoders, self._frozen))
             try:
                 export_model(
                     self._learner_dir,
