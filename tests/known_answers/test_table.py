@@ -109,7 +109,7 @@ IMPOSSIBLE = {("Masks", "continuous"): "A continuous action has no mask."}
 SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
 FEW_EPISODES = (
     "The window learns from first steps before their late reward while it fills, at the ring's rate. Advantages that"
-    " are normalised over a few episodes then hold the policy there."
+    " are normalised over a few episodes then hold the policy there, or slow its recovery."
 )
 FAILING = {
     **{("LateReward", column): SHORT_ROLLOUTS for column in ("one-batch", "synchronous-one-batch")},
