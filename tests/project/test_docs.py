@@ -121,6 +121,13 @@ def test_the_page_of_the_notices_has_the_table_of_kinds() -> None:
     assert set(re.findall(r"`(General|[A-Z][a-z]+[A-Z]\w+)`", page)) == set(Kind)
 
 
+def test_the_source_takes_all_kinds_of_notice_from_the_table() -> None:
+    files = [file for root in ("common", "operator", "worker") for file in (ROOT / root).rglob("*.py")]
+    source = "".join(file.read_text() for file in files if file.parts[-2:] != ("formats", "notices.py"))
+    assert [kind for kind in Kind if f"Kind.{kind.name}" not in source or f'"{kind}"' in source] == []
+    assert re.findall(r"\bNotice\(\s*(?!Kind\.|kind\b|CHECKPOINT_FAILED).*", source) == []
+
+
 HISTORY = {
     "a commit in place of a version": r"\b(?=[a-f]*\d)(?=\d*[a-f])(?!\d+e\d+\b)(?-i:[0-9a-f]){7,8}\b",
     "a figure or rule of another version": r"\b(?:earlier|older|previous) (?:version|release)s?\b",

@@ -30,6 +30,7 @@ from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
 from gala.formats import model_card, simulator_restarts, worker_status
 from gala.formats.notices import (
+    KINDS,
     MAX_KEPT_NOTICES,
     MAX_NOTICES,
     Kind,
@@ -51,6 +52,7 @@ from gala_worker.environments import hash_order
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
+from gala_worker.evaluation.failure_cause import do_actions_cause_failures
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
@@ -125,7 +127,10 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
         card |= write_notices([*notices, *of_training], MAX_KEPT_NOTICES)
         _write_card(final, card)
     # After the evaluation has closed its simulator, which may hold the only licence.
-    if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
+    found = _check_failure_cause(card, plan, tensors, progress)
+    if _may_depend_on_hash_seed(plan, notices):
+        found += hash_order.check_hash_order(plan.spec)
+    if found:
         card |= write_notices([*notices, *found, *of_training], MAX_KEPT_NOTICES)
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
@@ -159,6 +164,26 @@ def _add_restarts(card: dict[str, Any], files: Sequence[Path]) -> list[Notice]:
         return [Notice(Kind.CUT_EPISODES_RISE, rise)]
     message = f"{tally.describe()}, and no score counts them; {REMEDY}"
     return [Notice(Kind.MANY_EPISODES_CUT, message)] if tally.share >= LARGE_SHARE else []
+
+
+def _check_failure_cause(
+    card: Mapping[str, Any], plan: RunPlan, tensors: Mapping[str, Tensor], progress: Progress
+) -> list[Notice]:
+    """Return a notice if the model causes its simulator's failures. That costs episodes, so only where it decides."""
+    least, lower = plan.spec.evaluation.min_return, simulator_restarts.count_cut_episodes(card)
+    score = safe_json.number(card, "evaluation", "greedy", "meanReturn")
+    has_risen = Kind.CUT_EPISODES_RISE in card.get(KINDS, ())
+    if least is None or lower is None or score is None or not (has_risen and lower < least <= score):
+        return []
+    line = {"event": "playing", "words": "final model: repeating the episodes that fail"}
+    on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
+    if not do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
+        return []
+    message = (
+        "the final model makes its simulator fail: its failures recur from their seeds, and random actions avoid them; "
+        "set spec.supervision.failurePenalty, so that it learns to avoid them"
+    )
+    return [Notice(Kind.ACTIONS_CAUSE_FAILURES, message)]
 
 
 def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:

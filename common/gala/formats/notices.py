@@ -62,6 +62,7 @@ class Kind(enum.StrEnum):
     SIMULATOR_HUNG = "SimulatorHung"
     CUT_EPISODES_RISE = "CutEpisodesRise"
     MANY_EPISODES_CUT = "ManyEpisodesCut"
+    ACTIONS_CAUSE_FAILURES = "ActionsCauseFailures"
     UNDECLARED_CALL = "UndeclaredCall"
     CALLS_AFTER_RESTART = "CallsAfterRestart"
     SHARED_SERVER = "SimulatorsShareServer"

@@ -2,7 +2,7 @@
 
 An episode that is cut off counts in no score, and the policy learns nothing from its failure. So a score means little
 if many were. Their share rises if the policy learns to cause failures, but also if its episodes grow or the server gets
-worse. No count tells these apart, so a rise gives a notice and never fails a run.
+worse. So a rise alone is only a notice, and they count against `minReturn` only once an experiment has shown the cause.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from gala.support.safe_json import count
+from gala.formats.notices import MAX_KEPT_NOTICES, Kind, read_notices
+from gala.support.safe_json import count, number
 
 KEY: Final = "simulatorFailures"
 """Absent without restarts."""
@@ -89,8 +90,29 @@ def describe_rise(histories: Sequence[Sequence[RestartTally]], min_errors: float
         if late.share - early.share >= min_errors * error:
             return (
                 f"the share of episodes that simulator failures cut off rose with the training, from {early.share:.1%} "
-                f"of the first {early.episodes:,} to {late.share:.1%} of the next {late.episodes:,}; either the "
-                "policy has learned to cause them, or its episodes have grown or the server has got worse; neither "
-                f"the score nor spec.evaluation.minReturn counts them; {REMEDY}"
+                f"of the first {early.episodes:,} to {late.share:.1%} of the next {late.episodes:,}, and no score "
+                "counts them; either the policy has learned to cause them, or its episodes have grown or the server "
+                f"has got worse; {REMEDY}"
             )
     return ""
+
+
+def count_cut_episodes(card: Mapping[str, Any]) -> float | None:
+    """Return the lower score that includes the episodes which failures cut off, if their share is large; else None.
+
+    They count with what they had earned in the final evaluation, or 0, at the higher of their shares there and in the
+    late training.
+    """
+    keys = "meanReturn", "episodes", "interruptedReturn", "interruptedEpisodes"
+    score, ended, earned, cut = (number(card, "evaluation", "greedy", key) for key in keys)
+    share, earned = number(card, KEY, LATE_SHARE) or 0.0, earned or 0.0
+    if share < LARGE_SHARE or score is None or earned >= score:
+        return None
+    return score + max(share, cut / (cut + ended) if cut and ended else 0.0) * (earned - score)
+
+
+def find_checked_return(card: Mapping[str, Any]) -> float | None:
+    """Return `count_cut_episodes` for `evaluation.minReturn` if the model's actions cause the failures; else None."""
+    return (
+        count_cut_episodes(card) if Kind.ACTIONS_CAUSE_FAILURES in dict(read_notices(card, MAX_KEPT_NOTICES)) else None
+    )

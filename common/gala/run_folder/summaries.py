@@ -14,7 +14,7 @@ from gala.algorithms import ALGORITHMS
 from gala.display.table import format_duration
 from gala.errors import describe_installation
 from gala.formats import worker_status
-from gala.formats.simulator_restarts import RestartTally
+from gala.formats.simulator_restarts import REMEDY, RestartTally, find_checked_return
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, add_name_suffix
 from gala.storage import run_uri
@@ -219,6 +219,11 @@ def check_min_return(directory: RunDirectory, min_return: float | None, resume_c
     """Return an error message if the final model's score is below `evaluation.minReturn`, else None."""
     card = json_file(directory.card_file)
     score = number(card, "evaluation", "greedy", "meanReturn")
+    if min_return is not None and (checked := find_checked_return(card)) is not None and checked < min_return:
+        return (
+            f"spec.evaluation.minReturn: with the episodes that failures cut off, the final model's mean return is "
+            f"{checked:g}, below {min_return:g}; {REMEDY}"
+        )
     if min_return is None or (score is not None and score >= min_return):
         return None
     if describe_missing_score(card):

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from gala import names
 from gala.crd.status_schema import FinalModel, RequestedSize, ResultsStatus, RunStatus
 from gala.formats import notices, pod_status, worker_status
-from gala.formats.simulator_restarts import RestartTally
+from gala.formats.simulator_restarts import RestartTally, find_checked_return
 from gala.placement import pods
 from gala.support.safe_json import count, mapping, number, text
 from gala_operator import manifests, times
@@ -493,6 +493,9 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         message = f"The final model is saved but has no score{unchecked}: {error.rstrip('. ')}."
     elif least is not None and (greedy is None or greedy < least):
         message = f"The final model's mean return is {_format_score(greedy)}, below evaluation.minReturn {least:g}."
+    elif least is not None and (checked := find_checked_return(mapping(answer.card))) is not None and checked < least:
+        greedy = checked
+        message += f" With the episodes that failures cut off it is {checked:g}, below evaluation.minReturn {least:g}."
     elif (tally := RestartTally.read(mapping(answer.card))).cut_episodes:
         message += f" {tally.describe()}, and no score counts them."
     if least is not None and (greedy is None or greedy < least):

@@ -13,10 +13,11 @@ from gymnasium import spaces
 import gala
 from gala import names, storage
 from gala.errors import CheckpointError, RunError
+from gala.formats.notices import Kind
 from gala.plan import Address, plan
 from gala.spec import Policy, parse
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.frozen_weights import FROZEN_TENSORS_DIFFER, FrozenWeights
+from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.model_file import export_model, read_model
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.finalize import finalize
@@ -198,4 +199,4 @@ def test_an_average_of_different_ones_is_reported(tmp_path, factor, is_reported)
         kept = FrozenWeights(flat, tmp_path).store(flat.gather())
         export_model(tmp_path / names.learner_directory(rank), flat, made, rank, Counters(), kept=kept)
         policy.trunk.body[2].weight.data *= factor
-    assert (FROZEN_TENSORS_DIFFER in finalize(tmp_path).get("noticeKinds", [])) == is_reported
+    assert (Kind.FROZEN_TENSORS_DIFFER in finalize(tmp_path).get("noticeKinds", [])) == is_reported

@@ -12,8 +12,8 @@ import yaml
 
 import gala
 from encoder_cases import MINILM, MiniLm, Orders
+from gala.formats.notices import Kind
 from gala_worker.text import Tokenize
-from gala_worker.training import frozen_cost
 from guide import list_blocks, shorten
 from network_cases import events
 
@@ -44,7 +44,9 @@ def test_a_frozen_model_is_built_and_stored_rarely_and_if_declared_runs_once(tmp
     assert run.score == 10
     assert calls.count("build") == 4  # two learners, their check, and the final evaluation
     assert (sum(int(each) for each in calls if each != "build") < 30) == is_declared
-    assert (frozen_cost.KIND in {event.get("noticeKind") for event in events(run.path, "notice")}) != is_declared
+    assert (
+        Kind.FROZEN_LAYERS_RECOMPUTED in {event.get("noticeKind") for event in events(run.path, "notice")}
+    ) != is_declared
     large = sorted(file.parent.name for file in run.path.rglob("*") if file.stat().st_size > 5e6)
     assert large == ["final"] * (1 if is_declared else 3) + ["frozen"]
 

@@ -18,14 +18,14 @@ def train(live_run, breaks, min_return, **fields):
     return run
 
 
-def test_episodes_that_are_cut_off_stand_beside_the_score_with_a_notice(live_run):
+def test_episodes_that_are_cut_off_stand_beside_the_score_and_count_against_it(live_run):
     run = train(live_run, "step", 1.9)
     card, output, report = run.card(), run.log.read_text(), (run.directory / "report.html").read_text()
     greedy, failures = card["evaluation"]["greedy"], card["simulatorFailures"]
     assert (greedy["meanReturn"], greedy["successRate"]) == (2, 20 / (20 + greedy["interruptedEpisodes"]))
-    assert (run.process.returncode, "the policy has learned to cause them" in output) == (0, True)
+    assert (run.process.returncode, "minReturn: with the episodes that failures cut off" in output) == (1, True)
     assert failures["cutEpisodes"] == len(run.events(0, "simulator-restart")) > 20
-    assert "CutEpisodesRise" in card["noticeKinds"]
+    assert {"CutEpisodesRise", "ActionsCauseFailures"} <= set(card["noticeKinds"])
     for page in (output, report):
         assert f"{failures['restarts']} simulator restarts" in page
         assert f"{failures['cutShare']:.1%}" in page

@@ -31,8 +31,6 @@ from gala_worker.system import files
 FORMAT: Final = "gala-frozen/1"
 MIN_ELEMENTS: Final = 250_000
 """Fewer, under 1 MB, stay in every file, which older versions can then read too."""
-FROZEN_TENSORS_DIFFER: Final = "FrozenTensorsDiffer"
-"""The kind of the notice that two builds of a network, or two learners, have different frozen tensors."""
 ROUNDING: Final = 1e-4
 """The relative difference up to which two tensors are equal. Results may depend on the number of threads."""
 

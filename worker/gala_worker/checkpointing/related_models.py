@@ -14,13 +14,12 @@ from typing import Any, Final
 import numpy as np
 
 from gala import names
-from gala.formats.notices import Notice
+from gala.formats.notices import Kind, Notice
 from gala.formats.ring_split import name_learners
 from gala.formats.worker_status import DISCARDED_STEPS, MEAN_RETURN
 from gala.support.safe_json import count, mapping, number
 from gala_worker.checkpointing.state import Counters
 
-NOTICE_KIND: Final = "LearnersTrainedApart"
 _RANKS: Final = {str(rank): rank for rank in range(names.MAX_LEARNERS)}
 
 
@@ -76,7 +75,7 @@ class RelatedModels:
             "check that the learners run at the same time, that firewalls or NetworkPolicies "
             "let them reach each other, and that the links and spec.gossip.maxBytesPerSecond carry their messages"
         )
-        return [Notice(NOTICE_KIND, message)]
+        return [Notice(Kind.TRAINED_APART, message)]
 
     def _find_groups(self, ranks: Iterable[int]) -> list[list[int]]:
         groups, left = [], sorted(ranks)

@@ -29,6 +29,7 @@ from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, 
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess
 from gala_worker.model.flat import Schema
+from gala_worker.system.notices import notify
 from gala_worker.system.user_code.seeding import disable_global_seeding
 
 log = logging.getLogger(__name__)
@@ -54,7 +55,6 @@ class BackgroundEvaluator:
         on_result: Callable[[EvaluationResult, int, Tensor], None],
         on_failure: Callable[[str], None] = lambda reason: None,
         device: torch.device = CPU,
-        on_notice: Callable[[str], None] = lambda notice: None,
         directory: Path | None = None,
     ) -> None:
         """Store the settings. The thread and its evaluator are created after the first `submit`.
@@ -68,7 +68,6 @@ class BackgroundEvaluator:
             on_result: called on the evaluation thread with the result, the snapshot's global steps and the snapshot.
             on_failure: called on the evaluation thread with the error message.
             device: the learner's device.
-            on_notice: called on the evaluation thread with a sentence for the user.
             directory: the working directory of the child process; by default the current one.
         """
         self._spec = spec
@@ -77,7 +76,6 @@ class BackgroundEvaluator:
         self._on_result = on_result
         self._on_failure = on_failure
         self._device = device
-        self._on_notice = on_notice
         self._has_succeeded = False
         self._process: EvaluationProcess | None = None
         if choose_evaluation(spec, spec.evaluation.episodes, Traits.guess(spec)).needs_child:
@@ -159,7 +157,7 @@ class BackgroundEvaluator:
         self._stop.set()
         limits = {"stopAtReturn": self._spec.evaluation.stop_at_return, "patience": self._spec.evaluation.patience}
         unused = "".join(f", so {name} has no effect" for name, limit in limits.items() if limit is not None)
-        self._on_notice(
+        notify(
             f"periodic evaluations are skipped{unused}: a second simulator cannot be started during training; the "
             f"final model is evaluated after the learner has closed its simulator; the error was: {reason}"
         )

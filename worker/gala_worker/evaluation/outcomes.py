@@ -38,6 +38,8 @@ class FailedEpisode(NamedTuple):
     """Its return so far, if it is known to have failed in a step."""
     is_scored: bool = False
     """Whether it is also a `PlayedEpisode`, which ends with `spec.supervision.failurePenalty`."""
+    steps: int | None = None
+    """Its steps before the one that failed, where `earned` is known."""
 
 
 class Attempt(NamedTuple):

@@ -243,8 +243,9 @@ class Scheduler:
 
     def _record_failure(self, job: Job, seed: int, *, is_penalised: bool) -> None:
         episode = job.unfinished
-        earned = episode.return_ if episode else None
-        outcomes: list[Outcome] = [FailedEpisode(seed, job.error, job.has_reset, job.index, earned, is_penalised)]
+        earned, steps = (episode.return_, episode.steps) if episode else (None, None)
+        failed = FailedEpisode(seed, job.error, job.has_reset, job.index, earned, is_penalised, steps)
+        outcomes: list[Outcome] = [failed]
         if is_penalised and episode and self.penalty is not None:
             ended = Episode(episode.return_ - self.penalty, episode.steps + 1, is_failed=True)
             outcomes.insert(0, PlayedEpisode(ended, job=job.index))

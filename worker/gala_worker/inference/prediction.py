@@ -340,7 +340,7 @@ def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> Env
         if wrapper.id == f"{Tokenize.__module__}:{Tokenize.__name__}" and isinstance(env, gymnasium.Env):
             with suppress(NoSuchText):  # the caller has wrapped it already
                 env = Tokenize(env, **dict[str, Any](wrapper.kwargs))
-    return read_spaces(spec.environment, environment) if env is None else _get_spaces(env)
+    return read_spaces(spec.environment, environment, spec.supervision) if env is None else _get_spaces(env)
 
 
 def _get_spaces(env: Any) -> EnvironmentSpaces:

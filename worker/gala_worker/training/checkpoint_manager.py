@@ -21,6 +21,7 @@ from torch import Tensor
 from gala import names
 from gala.errors import CheckpointError, GalaError, RunError, SupersededError, UsageError
 from gala.formats import complaints
+from gala.formats.notices import Kind
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
@@ -35,10 +36,10 @@ from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationRes
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
 from gala_worker.observability.metrics import MetricsWriter
-from gala_worker.observability.notices import Notices
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.players import evaluation_seed
 from gala_worker.storage import pretrained
+from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +65,6 @@ class CheckpointManager:
         algorithm: Algorithm,
         metrics: MetricsWriter,
         telemetry: Telemetry,
-        notices: Notices | None = None,
         directory: Path | None = None,
         on_saved: Callable[[], None] = lambda: None,
         further_tensors: Callable[[], Mapping[str, Tensor]] = dict,
@@ -85,7 +85,6 @@ class CheckpointManager:
         self._algorithm = algorithm
         self._metrics = metrics
         self._telemetry = telemetry
-        self._notices = notices or Notices(metrics, telemetry)
         self._next_checkpoint = self._next_evaluation = math.inf
         self._frozen: FrozenWeights | None = None
         """None until the first `set_plan`, before which the parameters are restored."""
@@ -102,7 +101,6 @@ class CheckpointManager:
             on_result=self._on_evaluation,
             on_failure=lambda reason: self._report_error(complaints.EVALUATION_FAILED, f"evaluation failed: {reason}"),
             device=flat.vector.device,
-            on_notice=self._notices.add,
             directory=directory,
         )
         self._evaluator = self._make_evaluator(plan.spec)
@@ -122,7 +120,7 @@ class CheckpointManager:
             checkpoint.load(existing[0], self._flat.schema.hash, self._flat.tensors)
         except CheckpointError as error:
             steps = f"{restored.global_steps:,} steps"
-            self._notices.add(f"learner {self._rank} fell back to an older checkpoint, at {steps}: {error}")
+            notify(f"learner {self._rank} fell back to an older checkpoint, at {steps}: {error}")
 
     def initialize_parameters(self) -> str:
         """Initialise a rank that found no state to restore: load the pretrained model, or keep the seeded parameters.
@@ -318,7 +316,7 @@ class CheckpointManager:
             self._last_episodes = dict([*self._last_episodes.items(), (steps, last)][-MAX_SNAPSHOTS:])
             self._evaluator.submit(self._flat.gather(), global_steps=steps)
         else:
-            self._notices.add(
+            notify(
                 f"periodic evaluations are postponed so that they run for at most {100 * share:g} % of a learner's "
                 "time; raise spec.evaluation.maxTimeShare, or lower spec.evaluation.episodes, to get more of them"
             )
@@ -347,9 +345,9 @@ class CheckpointManager:
             self._save_if_best(result, global_steps, vector)  # first, so that the model exists once its score is seen
         self._metrics.evaluation(result, global_steps=global_steps)
         for topic, problem in result.describe_problems().items():
-            self._notices.add(f"at {global_steps:,} steps, {problem}", topic)
+            notify(f"at {global_steps:,} steps, {problem}", topic=topic)
         for notice in agreement.check_periodic_score(self._plan.spec, self._last_episodes.get(global_steps), result):
-            self._notices.add(f"at {global_steps:,} steps, {notice.message}", kind=notice.kind)
+            notify(f"at {global_steps:,} steps, {notice.message}", Kind(notice.kind))
         self._telemetry.evaluation = {
             "globalSteps": global_steps,
             "mode": result.mode,

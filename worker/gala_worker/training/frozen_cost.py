@@ -18,7 +18,6 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.networks import encoders
 from gala_worker.system.notices import notify
 
-KIND: Final = Kind.FROZEN_LAYERS_RECOMPUTED
 MIN_PARAMETERS: Final = 250_000
 MIN_SHARE: Final = 0.6
 MEASUREMENTS: Final = 3
