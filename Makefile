@@ -86,7 +86,7 @@ test-slow: $(VENV)/installed-integrations ## run the other tests that need no Ku
 
 LONG_TESTS = $(BIN)/python tests/support/long_tests.py --jobs $(TEST_JOBS) --cluster-jobs $(CLUSTER_JOBS) $(LONG)
 
-test-long: $(VENV)/installed-integrations ## run the tests of studies, benchmarks and long recipes; LONG names groups of tests/long-tests.toml
+test-long: $(VENV)/installed-integrations ## run the tests of studies, benchmarks, long recipes and costly variations; LONG names groups of tests/long-tests.toml
 	$(LONG_TESTS)
 
 test-changed: $(VENV)/installed-integrations ## run the long tests whose subject has changed since they passed

@@ -143,8 +143,9 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     assert latest.tensors.keys() == tensors.keys()
     if name == "outer":
         assert latest.tensors["optimizer.outer_rule"].equal(tensors["optimizer.outer_rule"])
-        # The callback counts its starts in its state.
-        assert [record["measures"]["starts"] for record in read_records(run) if "measures" in record][-1] >= 2
+        # The callback counts its starts in its state. A learner that starts late may make no further update.
+        lines = [line for file in run.glob("learner-*/metrics.jsonl") for line in file.read_text().splitlines()]
+        assert max(json.loads(line).get("measures", {}).get("starts", 0) for line in lines) >= 2
     if (release, name) in (("f0dba93f", "stored"), ("517683ff", "crashed")):
         assert open_plan(run).spec.environment.conventions == UNWRAPPED
     if name == "independent":

@@ -1,5 +1,6 @@
 """The list of long tests names what exists, and a group runs until it has passed with its present subjects."""
 
+import re
 import subprocess
 
 import pytest
@@ -10,18 +11,20 @@ from long_tests import GROUPS, PROJECT, Group
 
 @pytest.mark.parametrize("group", GROUPS, ids=lambda group: group.name)
 def test_a_group_names_tests_and_subjects_that_exist(group):
-    for test in group.tests:
+    for test in group.tests + group.in_ci:
         path, _, function = test.partition("[")[0].partition("::")
         assert (PROJECT / path).exists()
-        assert not function or f"def {function}(" in (PROJECT / path).read_text()
+        assert not function or re.search(
+            rf"(def|class) {function.rpartition('::')[2]}[(:]", (PROJECT / path).read_text()
+        )
         assert path.startswith("tests/cluster/") == group.needs_node
     assert [subject for subject in group.subjects if not any(PROJECT.glob(subject.removeprefix(":!")))] == []
 
 
 def test_only_whole_names_match():
-    group = Group("some", ["a", "b.py", "c.py::one", "d.py::one[x]"], [])
+    group = Group("some", ["a", "b.py", "c.py::one", "d.py::one[x]"], [], in_ci=["c.py::one[y]"])
     assert all(map(group.has, ["a/b.py::one", "b.py::one", "c.py::one", "c.py::one[x]", "d.py::one[x]"]))
-    assert not any(map(group.has, ["ab/b.py::one", "c.py::one_more", "d.py::one[y]"]))
+    assert not any(map(group.has, ["ab/b.py::one", "c.py::one_more", "c.py::one[y]", "d.py::one[y]"]))
 
 
 @pytest.fixture

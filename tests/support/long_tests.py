@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 PROJECT = Path(__file__).parents[2]
@@ -21,18 +21,20 @@ class Group:
     name: str
     tests: list[str]
     subjects: list[str]
+    in_ci: list[str] = field(default_factory=list)
 
     @property
     def needs_node(self) -> bool:
         return any(test.startswith("tests/cluster/") for test in self.tests)
 
     def has(self, test_id: str) -> bool:
-        """Whether the group names this test, its function, its file or a folder above it."""
-        return f"{test_id}[".startswith(tuple(test + end for test in self.tests for end in ("/", "::", "[")))
+        """Whether the group names this test, its function, its file or a folder above it, and not in `in_ci`."""
+        prefixes = tuple(test + end for test in self.tests for end in ("/", "::", "["))
+        return f"{test_id}[".startswith(prefixes) and test_id not in self.in_ci
 
     def compute_digest(self) -> str:
         """Return a hash of the list of tests, and of the subjects and test files in the working tree."""
-        digest = hashlib.sha256(repr(self.tests).encode())
+        digest = hashlib.sha256(repr(self.tests + self.in_ci).encode())
         for name in list_files(*self.subjects, *(test.partition("::")[0] for test in self.tests)):
             digest.update(name.encode() + hashlib.sha256((PROJECT / name).read_bytes()).digest())
         return digest.hexdigest()[:16]

@@ -28,9 +28,13 @@ def is_quick(item):
     return "smoke" in markers or markers.isdisjoint(SLOW_MARKERS)
 
 
+def get_id(item):
+    return f"{item.parent.nodeid}::{item.name}"  # xdist appends its own group to the item's id
+
+
 def find_groups(item):
     """Return the names of the groups of long tests that list the test."""
-    test_id = f"{item.parent.nodeid}::{item.name}"  # xdist appends its own group to the item's id
+    test_id = get_id(item)
     return {group.name for group in GROUPS if group.has(test_id)}
 
 
@@ -46,8 +50,20 @@ def pytest_ignore_collect(collection_path, config):
     return True if config.getoption("part") == "quick" and collection_path in SLOW_FOLDERS else None
 
 
-@pytest.hookimpl(trylast=True)  # after the hooks that add markers
+def check_kept_cases(items):
+    """Refuse a case of `in_ci` that has been renamed, since its function would leave CI unnoticed."""
+    ids = set(map(get_id, items))
+    functions = {test_id.partition("[")[0] for test_id in ids}
+    for case in (case for group in GROUPS for case in group.in_ci):
+        if case not in ids and case.partition("[")[0] in functions:
+            raise pytest.UsageError(f"tests/long-tests.toml: in_ci names {case}, which does not exist")
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config, items):
+    if config.getoption("part"):
+        check_kept_cases(items)
+    yield  # to the hooks that add markers
     selected, others = [], []
     for item in items:
         (selected if is_selected(item, config) else others).append(item)

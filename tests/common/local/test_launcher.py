@@ -409,8 +409,10 @@ def test_a_folder_that_cannot_be_written_does_not_end_the_training(machine: Mach
     launcher = machine.gala()
     machine.wait_for_start(0, 1)
     machine.eventually(lambda: machine.record()["workerPids"])
-    (machine.run / "run.json").unlink()
-    (machine.run / "run.json").mkdir()  # nothing can be put in its place, not even by root
+    while (machine.run / "run.json").is_file():  # the launcher may write it again between the two calls
+        (machine.run / "run.json").unlink()
+        with contextlib.suppress(FileExistsError):
+            (machine.run / "run.json").mkdir()  # nothing can be put in its place, not even by root
     assert launcher.stdout is not None
     assert any("run.json cannot be written" in line for line in launcher.stdout)
     assert alive(machine.pid(0))

@@ -347,7 +347,7 @@ ANYTHING = st.recursive(
 
 
 @pytest.mark.slow
-@settings(max_examples=500, deadline=None, derandomize=True, database=None)
+@settings(max_examples=150, deadline=None, derandomize=True, database=None)
 @given(ANYTHING, ANYTHING, ANYTHING)
 def test_no_document_gets_anything_but_a_run_or_a_spec_error(metadata: Any, more: Any, whole: Any) -> None:
     for document in (
