@@ -23,7 +23,8 @@ class Authority:
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"authority {next(_numbers)}")])
-        own = self._certificate(self._name, self._key).add_extension(x509.BasicConstraints(True, None), critical=True)
+        own = self._certificate(self._name, self._key, (-1, 48))  # it may be made at collection, hours before its use
+        own = own.add_extension(x509.BasicConstraints(True, None), critical=True)
         self.root = _pem(own.sign(self._key, hashes.SHA256()))
 
     def secret(
