@@ -6,7 +6,7 @@ import io
 import pickle
 import sys
 import weakref
-from functools import partial
+from functools import partial, singledispatch
 from types import ModuleType
 
 import cloudpickle
@@ -38,6 +38,13 @@ def signed(values, factor=1): return SIGN * factor * values
 def hook(module, inputs, output): return output * SIGN
 class Kind(enum.Enum):
     A, B = 1, 2
+class Signed(enum.Enum):
+    A = 1
+    def sign(self): return SIGN
+class Shown(enum.Enum):
+    A = 1
+    @property
+    def sign(self): return SIGN
 class Level(enum.IntEnum):
     HIGH = 2
 class Pair(typing.NamedTuple):
@@ -60,7 +67,12 @@ class Net(Base):
     def forward(self, values):
         signs = TABLE["sign"] * ARGS.sign * read_cell() * self.sign * self.__class__.sign
         signs *= dataclasses.replace(self.config).sign() * (1 if self.kind is Kind.A else 0)
+        signs *= Signed.A.sign() * Shown.A.sign
         return self.function(super().forward(values)) * signs
+def make_stock(space):
+    layer = nn.Linear(3, 8)
+    layer.register_forward_hook(hook), layer.register_forward_hook(functools.partial(hook))
+    return nn.Sequential(layer)
 class Plain(nn.Linear):
     def __init__(self, space): super().__init__(3, 8)
 class Lazy(nn.LazyLinear):
@@ -164,6 +176,9 @@ def test_a_network_passes_for_the_scripts_and_is_saved_under_its_names(script, l
     network, inputs = policy.trunk.body, torch.ones(3)
     assert [each for each in policy.modules() if isinstance(each, script.Base)] == [network]
     assert (network.kind, network.config) == (script.Kind.A, script.Config(8))
+    assert (network.kind is script.Kind.A, network.others[0] is script.Level.HIGH) == (True, True)
+    (describe := singledispatch(lambda each: "other")).register(script.Base, lambda each: "base")
+    assert describe(network) == "base"
     assert (network.kind != script.Kind.B, {2: "high"}[network.others[0]]) == (True, "high")
     for saved in (save_and_load(policy).trunk.body, pickle.loads(pickle._dumps(network))):
         assert (type(saved), saved.function.func, saved.others[2]) == (script.Net, script.signed, script.Config)
@@ -172,6 +187,16 @@ def test_a_network_passes_for_the_scripts_and_is_saved_under_its_names(script, l
     twin, expected = copy.deepcopy(network).to(torch.float64), network(inputs)
     exec(CHANGE, vars(script))
     torch.testing.assert_close(twin(inputs.double()).float(), expected)
+
+
+def test_torchs_own_layers_with_the_scripts_hooks_are_saved_and_play_as_trained(script, load):
+    model, inputs = load("make_stock"), torch.ones(3)
+    saved, expected = save_and_load(model.policy).trunk.body, find_network(model)(inputs)
+    assert torch.equal(saved(inputs), expected)
+    assert next(iter(saved[0]._forward_hooks.values())) is script.hook
+    script.SIGN = 0.0
+    for each in (model, copy.deepcopy(model), save_and_load(model)):
+        assert torch.equal(find_network(each)(inputs), expected)
 
 
 @pytest.mark.slow

@@ -6,12 +6,14 @@ an instance of a copy also passes `isinstance` for its original, and `pickle` sa
 
 from __future__ import annotations
 
+import copy
 import dis
 import enum
 import functools
 import sys
 import weakref
 from collections import OrderedDict
+from collections.abc import Iterable
 from types import FrameType, FunctionType
 from typing import Any, Final
 
@@ -26,7 +28,7 @@ def keeps_copies(caller: FrameType) -> bool:
 
 
 class _OriginalClass:
-    """The attribute `__class__`: the original for `isinstance`, `pickle` and a dataclass's `==`.
+    """The attribute `__class__`: the original for `isinstance`, `pickle`, `singledispatch` and a dataclass's `==`.
 
     Other code that spells out `.__class__` gets the copy, because it may read or assign the class's attributes, call
     it, or derive from it as torch's parametrizations do.
@@ -35,7 +37,10 @@ class _OriginalClass:
     def __get__(self, instance: object, owner: type) -> type:
         caller = sys._getframe(1)
         is_spelled_out = dis.opname[caller.f_code.co_code[caller.f_lasti]] in ("LOAD_ATTR", "LOAD_METHOD")
-        needs_original = caller.f_code.co_name == "__eq__" or caller.f_globals.get("__name__") == "pickle"
+        needs_original = caller.f_code.co_name == "__eq__" or caller.f_globals.get("__name__") in (
+            "pickle",
+            "functools",
+        )
         if keeps_copies(caller) or (is_spelled_out and not needs_original):
             return owner
         return next((ORIGINALS[each] for each in owner.__mro__ if each in ORIGINALS), owner)
@@ -65,6 +70,47 @@ class EnumCopy(Copy):
         return super().__hash__()
 
 
+class FunctionCopy:
+    """The copy of a function that a library's object holds, which `pickle` saves under the original's name."""
+
+    __wrapped__: FunctionType
+
+    def __init__(self, function: FunctionType) -> None:
+        functools.update_wrapper(self, function)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self.__wrapped__(*args, **kwargs)
+
+    def __reduce_ex__(self, protocol: Any) -> Any:
+        if keeps_copies(sys._getframe(1)):
+            return FunctionCopy, (self.__wrapped__,)
+        return copy.copy, (_replace_copies(self.__wrapped__, {}),)  # which returns a function itself
+
+
+def wrap_functions(layers: Iterable[object]) -> None:
+    """Let `pickle` save torch's own layers among these, if they hold copies of functions, such as hooks."""
+
+    def wrap(value: Any) -> Any:
+        if type(value) is functools.partial and (function := wrap(value.func)) is not value.func:
+            return functools.partial(function, *value.args, **value.keywords)
+        return FunctionCopy(value) if type(value) is FunctionType and _replace_copies(value, {}) is not value else value
+
+    for state in (vars(layer) for layer in layers if not issubclass(type(layer), Copy)):
+        for held in (state, *(each for each in state.values() if isinstance(each, dict))):
+            held.update({key: wrapped for key, value in held.items() if (wrapped := wrap(value)) is not value})
+
+
+def is_constant(original: type) -> bool:
+    """Return whether a class is an enumeration of plain values without code of its own, which needs no copy."""
+    if not issubclass(original, enum.Enum):
+        return False
+    code = [each for each in vars(original).values() if hasattr(each, "__get__") or callable(each)]
+    homes = {getattr(each, "__module__", None) or "builtins" for each in (*code, *original.__bases__)}
+    is_plain = all(isinstance(each.value, int | float | str | None) for each in original)
+    has_only_members = all(name.startswith("_") or name in original.__members__ for name in vars(original))
+    return is_plain and has_only_members and homes <= {"enum", "builtins"} and property not in map(type, code)
+
+
 def _replace_copies(value: Any, seen: dict[int, Any]) -> Any:
     """Return an object's state with originals in place of copies. Only the containers that hold one are new."""
     kind = type(value)
@@ -90,11 +136,7 @@ def _replace_within(value: Any, seen: dict[int, Any]) -> Any:
         if any(one is not other for one, other in zip(old, new, strict=True)):
             return kind(zip(value, new, strict=True) if is_mapping else new)
     elif kind is functools.partial:
-        if (new := _replace_copies(old := [value.func, value.args, value.keywords], seen)) is not old:
+        old = [value.func, value.args, value.keywords]
+        if (new := _replace_copies(old, seen)) is not old:
             return functools.partial(new[0], *new[1], **new[2])
-    elif hasattr(kind, "register_forward_hook") and not issubclass(kind, Copy):
-        state = _replace_copies(vars(value), seen)  # torch's own layers may hold a function, such as a hook
-        if state is not vars(value):
-            vars(layer := object.__new__(kind)).update(state)
-            return layer
     return value

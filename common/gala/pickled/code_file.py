@@ -24,7 +24,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
-from gala.pickled._originals import ORIGINALS, Copy, EnumCopy
+from gala.pickled._originals import ORIGINALS, Copy, EnumCopy, is_constant
 from gala.support.safe_json import at
 
 FILE: Final = "code.pkl"
@@ -202,14 +202,18 @@ class _Unpickler(pickle.Unpickler):
     def __init__(self, file: io.BytesIO, suffix: str, outside: Mapping[int, object]) -> None:
         super().__init__(file)
         self._suffix, self._outside = suffix, outside
+        self._shared: list[type] = []
+        """The originals that are used in place of a copy."""
 
     def persistent_load(self, key: int) -> object:
         return self._outside[key]
 
     def find_class(self, module: str, name: str) -> Any:
-        found = super().find_class(module, name)
+        found, shared = super().find_class(module, name), self._shared
         if module.startswith("cloudpickle") and name == "_make_function":
             return lambda code, *rest: found(code.replace(co_filename=_source_files.get(code, code.co_filename)), *rest)
+        if module.startswith("cloudpickle") and name == "_class_setstate":
+            return lambda made, state: made if made in shared else found(made, state)
         if not module.startswith("cloudpickle") or name not in _SKELETONS:
             return found
         (place, base), tracked = _SKELETONS[name], sys.modules[found.__module__]._DYNAMIC_CLASS_TRACKER_BY_ID
@@ -220,6 +224,9 @@ class _Unpickler(pickle.Unpickler):
             parts[-2] += f"-{suffix}"
             if (original := tracked.get(original_id)) is None:
                 return found(*parts)
+            if is_constant(original):
+                shared.append(original)
+                return original
             bases = (tuple,) if original.__bases__ == (tuple,) else parts[place]  # `NamedTuple` takes no other base
             try:
                 made = found(*parts[:place], (base, *bases), *parts[place + 1 :])

@@ -25,7 +25,7 @@ from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
 from gala.formats.conventions import UNWRAPPED
 from gala.pickled import code_file
-from gala.pickled._originals import keeps_copies
+from gala.pickled._originals import keeps_copies, wrap_functions
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala.support import safe_json
@@ -83,6 +83,7 @@ class Predictor(_PickledWithCode):
             rollout_length=spec.hyperparameters.rollout_length,
         ).eval()
         self._has_copied_code = code_file.is_needed(spec.policy.model_dump(mode="json"))
+        wrap_functions(self.policy.modules() if self._has_copied_code else ())
 
     def __repr__(self) -> str:
         return f"<GALA model for {self._id}: {self.observation_space} -> {self.action_space}>"
@@ -160,6 +161,7 @@ class TrainerPredictor(_PickledWithCode):
         self._act = act
         self.trainer.model.eval()
         self._has_copied_code = code_file.is_needed(spec.trainer.model_dump(mode="json"))
+        wrap_functions(self.trainer.model.modules() if self._has_copied_code else ())
         with contextlib.closing(task.make_environment()) if env is None else contextlib.nullcontext(env) as instance:
             self.observation_space, self.action_space, _ = _get_spaces(instance)
 
