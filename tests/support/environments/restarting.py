@@ -131,6 +131,9 @@ class City(Base):
         self.calls.append(f"spawn({car})")
         self.cars.append(car)
 
+    def report(self):
+        self.calls.append(f"weather {self.weather}")
+
     @property
     def map(self):
         return self.chart

@@ -165,6 +165,18 @@ def test_a_restarted_simulator_has_the_state_of_one_that_never_crashed(start, mo
         assert restarts[-1].repeated[:MAX_LISTED] == pool.get_attr("calls")[0][:MAX_LISTED]
 
 
+@pytest.mark.parametrize(("declared", "expected"), [(True, [2, 4, 6]), ("report", [6])])
+def test_a_repeated_call_reads_the_attributes_that_it_first_read(start, declared, expected):
+    pool, restarts = start("City")
+    for weather in range(1, 8):
+        pool.set_attr("weather", weather)
+        if weather % 2 == 0:
+            pool.call("report", repeat_on_restart=declared)
+    crash(pool)
+    assert pool.get_attr("calls") == ([f"weather {each}" for each in expected],)
+    assert (pool.get_attr("weather"), len(restarts)) == ((7,), 1)
+
+
 def test_the_first_reset_gets_a_settings_latest_value_if_the_earlier_one_has_become_invalid(start, tmp_path):
     (pool, restarts), file = start("City"), tmp_path / "forecast"
     file.write_text("1")

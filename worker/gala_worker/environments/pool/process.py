@@ -79,6 +79,24 @@ class Request(NamedTuple):
     """Sent next if this one raises."""
 
 
+def _append_setting(setup: dict[Hashable, Request], key: Hashable, request: Request) -> None:
+    """Append a request, and drop the one that had its key. A `set_attr` stays while a later call may have read it."""
+    if request.command != "set_attr":
+        setup.pop(key, None)
+    kept: dict[Hashable, Request] = {}
+    overwritten: set[str] = set()
+    for own_key, each in reversed([*setup.items(), (key, request)]):
+        if each.command != "set_attr":
+            overwritten.clear()
+        elif each.key in overwritten:
+            continue
+        else:
+            overwritten.add(each.key)
+        kept |= {object(): each._replace(fallback=request)} if own_key in kept else {own_key: each}
+    setup.clear()
+    setup.update(reversed(kept.items()))
+
+
 class Owner(Protocol):
     """The interface of `Supervisor` that a `SimulatorProcess` uses."""
 
@@ -187,8 +205,7 @@ class SimulatorProcess:
         """
         before, after = self._setup
         setup = after if after or (after_reset and key not in before) else before
-        setup.pop(key, None)
-        setup[key] = request
+        _append_setting(setup, key, request)
         if setup is after and key in before:
             before[key] = before[key]._replace(fallback=request)
 
