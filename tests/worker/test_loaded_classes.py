@@ -40,7 +40,8 @@ class Kind(enum.Enum):
     A, B = 1, 2
 class Signed(enum.Enum):
     A = 1
-    def sign(self): return SIGN
+    def __init__(self, value): self.factor = value
+    def sign(self): return SIGN * self.factor
 class Shown(enum.Enum):
     A = 1
     @property

@@ -233,6 +233,9 @@ class _Unpickler(pickle.Unpickler):
             except TypeError:  # it inherits that base already, or takes none, like a Protocol
                 made = found(*parts)
             ORIGINALS[made] = original
+            for key, member in made.__members__.items() if base is EnumCopy else ():
+                # cloudpickle stores only a member's name and value, not what the class's `__init__` has given it.
+                vars(member).update(vars(original[key]) | vars(member))
             return made
 
         return make_class
