@@ -1,4 +1,4 @@
-"""How a run's model is evaluated: where, on how many simulators, on which tasks. Only `choose_evaluation` decides it.
+"""The choice of an evaluation's process, simulators and tasks, which only `choose_evaluation` makes.
 
     environment                                         played by
     batched (a scene)                                   the whole scene, of the size that it has in training

@@ -1,4 +1,4 @@
-"""What follows a failed attempt to play an evaluation's episodes. Only `choose_retry` decides it.
+"""The rule for retries after a failed attempt to play an evaluation's episodes: `choose_retry`.
 
 An evaluation's worker processes have no restarts of their own, and only report a failure. The `scheduler` applies the
 rule to those reports and to exceptions, and `EvaluationProcess` to the death of the evaluation's own process.
