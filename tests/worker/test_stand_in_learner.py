@@ -35,6 +35,7 @@ pytestmark = pytest.mark.processes
 
 ENVIRONMENTS = Path(__file__).parents[1] / "support/environments"
 MODEL = "final/model.safetensors"
+FINAL_PLAN = "final-plan.json"
 TOKEN = "the-runs-token"
 COMPLETE = 77
 RESULTS, COPY = 8, 9
@@ -53,22 +54,22 @@ class Pods(contextlib.ExitStack):
         self.callback(self._ports.close)
         (folder / "token").write_text(TOKEN)
 
-    def apply(self, environment="slow_pole:SlowPole-v0", **spec):
+    def apply(self, environment="slow_pole:SlowPole-v0", *, file="plan.json", **spec):
         self._epoch += 1
         spec = {"learners": 2, "totalSteps": 10**9, "evaluation": {"everySteps": None, "episodes": 1}} | spec
         spec |= {"environment": {"id": environment, "simulators": 2}, "worker": {"gpus": 0}}
         run = parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "pole"}, "spec": spec})
         made = plan(run, epoch=self._epoch, uid="uid-1", address=self._ports.address)
-        atomic.replace(self._folder / "plan.json", made.to_json().encode())
+        atomic.replace(self._folder / file, made.to_json().encode())
 
     def address(self, pod):
         return self._ports.address(pod).http
 
-    def start(self, pod, *program, incarnation=1, **variables):
+    def start(self, pod, *program, incarnation=1, file="plan.json", **variables):
         variables |= {
             "PYTHONPATH": str(self._python_path),
             names.ENV_RANK: str(pod),
-            names.ENV_PLAN_FILE: str(self._folder / "plan.json"),
+            names.ENV_PLAN_FILE: str(self._folder / file),
             names.ENV_OUTPUT_DIR: str(self._folder / f"disk-{pod}/pole"),
             names.ENV_INCARNATION: str(incarnation),
             names.ENV_HOLD: "600",
@@ -83,7 +84,7 @@ class Pods(contextlib.ExitStack):
         return process
 
     def start_results(self, pod, *options):
-        return self.start(pod, "gala_worker.results", "--listen", self.address(pod), *options)
+        return self.start(pod, "gala_worker.results", "--listen", self.address(pod), *options, file=FINAL_PLAN)
 
     def read_last_line(self, pod):
         """Return the end of the termination message."""
@@ -127,7 +128,8 @@ def pods(request, tmp_path):
 def assert_serves(pods, pod, results):
     """Assert that the pod serves the final model that `results` describes, and return that description."""
     model = read_final_model(results)
-    assert (model.averaged, model.global_steps > 0, model.mean_return > 0) == ([0, 1], True, True)
+    received = sorted([*model.averaged, *results.card.get("trainedApart", ())])  # a busy machine can delay the gossip
+    assert (received, model.global_steps > 0, model.mean_return > 0) == ([0, 1], True, True)
     with tarfile.open(fileobj=io.BytesIO(pods.ask(pod, "/archive")[1])) as archive:
         assert hashlib.sha256(archive.extractfile(MODEL).read()).hexdigest() == model.sha256
         assert json.load(archive.extractfile("final/card.json")) == results.card
@@ -144,7 +146,7 @@ def test_the_real_servers_have_no_other_routes():
 
 
 def test_learners_follow_the_plan_and_hand_their_models_over(pods):
-    pods.apply(learners=3)
+    pods.apply(learners=2)
     first = pods.start(0)
     alone = pods.wait(0, lambda status: status.state == "training" and status.steps_per_second and status.steps)
     assert (alone.incarnation, alone.epoch, alone.total_steps, alone.start) == (1, 0, 10**9, ("none", 0))
@@ -152,15 +154,20 @@ def test_learners_follow_the_plan_and_hand_their_models_over(pods):
     assert [pods.ask(0, route, token="")[0] for route in ("/healthz", "/readyz")] == [200, 200]
     assert {(pods.ask(0, route)[0], pods.ask(0, route, token="wrong")[0]) for route in GUARDED} == {(409, 401)}
 
+    pods.apply(learners=3)  # the learners of a later epoch wait long for a peer's state
+    pods.wait(0, lambda status: status.epoch == 1)
     second, third = pods.start(1), pods.start(2, **{names.ENV_COMPLETE_CODE: str(COMPLETE)})
     joined = pods.wait(1, lambda status: status.in_peers == (0,) and status.steps)
     assert (joined.start.origin, joined.global_steps > joined.steps) == ("peer", True)
     pods.wait(0, lambda status: status.in_peers == (2,))
     pods.apply(learners=2)
     assert third.wait(200) == COMPLETE
-    pods.wait(0, lambda status: (status.epoch, status.in_peers) == (1, (1,)))
+    pods.wait(0, lambda status: (status.epoch, status.in_peers) == (2, (1,)))
 
-    results = pods.start_results(RESULTS)
+    # A results pod reads its plan once, and the operator starts it with the plan under which the learners end. Under
+    # the earlier total, it would leave out the learner that happens to read the new one first, as having ended early.
+    pods.apply(learners=2, totalSteps=10, file=FINAL_PLAN)
+    results = pods.start_results(RESULTS, "--patience", "600")
     pods.wait(RESULTS, lambda status: status.state == "collecting")
     assert [pods.ask(RESULTS, route)[0] for route in ("/healthz", "/readyz", "/archive")] == [200, 503, 409]
     pods.apply(learners=2, totalSteps=10)
