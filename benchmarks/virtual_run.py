@@ -135,6 +135,7 @@ class VirtualRun(contextlib.ExitStack):
         """Write each learner's checkpoint, as a stop at this moment would."""
         for (agent, algorithm, counters), generator in zip(self.learners, self._generators, strict=True):
             algorithm.refresh_progress()
+            algorithm.before_checkpoint()
             state = capture(agent.flat, algorithm.checkpoint_tensors(), counters, generator)
             checkpoint.save(algorithm.setup.learner_dir / names.CHECKPOINTS_DIRECTORY, state)
 

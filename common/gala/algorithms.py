@@ -15,6 +15,7 @@ from gala import names
 
 GALA_A2C: Final = "GALA-A2C"
 GALA_PPO: Final = "GALA-PPO"
+GALA_SAC: Final = "GALA-SAC"
 GALA: Final = "GALA"
 A2C: Final = "A2C"
 PPO: Final = "PPO"
@@ -30,7 +31,7 @@ class AlgorithmTraits:
     """Role of every rank, except a central rank 0."""
     server_role: str | None = None
     """Role of rank 0 if all others depend on it; it then has no simulators. None if no rank is special."""
-    update: Literal["A2C", "PPO", "V-trace"] | None = None
+    update: Literal["A2C", "PPO", "SAC", "V-trace"] | None = None
     """The rule by which a learner updates its parameters; None if a custom trainer does."""
     gossips: bool = False
     """Whether learners exchange parameters with the neighbours that spec.topology gives them."""
@@ -105,6 +106,12 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
                 "minibatches": 4,
                 "clip_range": 0.1,
             },
+        ),
+        GALA_SAC: AlgorithmTraits(
+            default_role=names.ROLE_ACTOR_LEARNER,
+            update="SAC",
+            gossips=True,
+            defaults={"learning_rate": 1e-3, "rollout_length": 8, "max_gradient_norm": 100.0},
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
         A2C: _SYNCHRONOUS,

@@ -73,7 +73,7 @@ class Context:
     @property
     def steps(self) -> int:
         """The steps of all learners, as far as this one knows. A rollout counts once its update is made."""
-        if self.held_steps is not None and self._parts.algorithm.mode.update == "window":
+        if self.held_steps is not None and self._parts.algorithm.mode.is_interleaved:
             return self.held_steps
         return self._parts.counters.global_steps
 

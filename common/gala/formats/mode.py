@@ -3,9 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 Mixing = Literal["average", "by-steps", "plain-average", "push-sum"]
+_UPDATES: Final = {
+    "rollouts": "whole rollouts",
+    "window": "rolling window",
+    "replay": "replay buffer",
+    "custom": "custom trainer",
+}
 
 
 class Batch(NamedTuple):
@@ -30,7 +36,7 @@ class Batch(NamedTuple):
 class Mode:
     """How a learner trains at present."""
 
-    update: Literal["rollouts", "window", "custom"]
+    update: Literal["rollouts", "window", "replay", "custom"]
     stepping: Literal["lockstep", "independent"] | None
     """None for a custom trainer."""
     mixing: Mixing | None
@@ -46,6 +52,11 @@ class Mode:
     reasons: tuple[str, ...] = ()
     """The cause of each fallback."""
 
+    @property
+    def is_interleaved(self) -> bool:
+        """Whether the learner makes optimiser steps and exchanges between the environment steps of an update."""
+        return self.update in ("window", "replay")
+
     def to_json(self) -> dict[str, Any]:
         """Return the value of `mode` in /status."""
         fields: dict[str, Any] = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
@@ -55,7 +66,7 @@ class Mode:
 
     def __str__(self) -> str:
         parts = [
-            {"rollouts": "whole rollouts", "window": "rolling window", "custom": "custom trainer"}[self.update],
+            _UPDATES[self.update],
             self.stepping and {"lockstep": "lockstep", "independent": "independent simulators"}[self.stepping],
             self.mixing and f"mixing {self.mixing}, {'relay' if self.relay else 'no relay'}",
         ]

@@ -55,6 +55,12 @@ class Kind(enum.StrEnum):
     SLOW_LINK = "SlowLink"
     LIMIT_STARVES_RING = "ByteLimitStarvesRing"
     LIMIT_COSTS_STEPS = "ByteLimitCostsSteps"
+    # The replay buffer
+    EXPERIENCE_LOST = "ExperienceLost"
+    LEARNING_HOLDS_BACK = "LearningHoldsSimulatorsBack"
+    GRADIENT_STEPS_DROPPED = "GradientStepsDropped"
+    STEPS_NOT_FINITE = "StepsNotFinite"
+    REWARD_OUTLIER = "RewardOutlier"
     # Simulators and learners
     WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"
     SIMULATOR_CRASHED = "SimulatorCrashed"

@@ -6,7 +6,7 @@ fill in the wrong one. `RunSpec` fills it in according to the algorithm.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
@@ -15,6 +15,10 @@ from gala.algorithms import VECTOR_PPO_DEFAULTS, default_overrides
 from gala.spec.base import Integer, Number, Section, Switch
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT
 from gala.spec.parsing.schema import BY_ALGORITHM
+
+DEFAULT_GRADIENT_STEPS: Final = 1.0
+DEFAULT_MINIBATCH_STEPS: Final = 128
+DEFAULT_BUFFER_STEPS: Final = 1_000_000
 
 
 def algorithm_dependent_field(name: str, default: Any, description: str) -> Any:
@@ -142,7 +146,21 @@ class Hyperparameters(Section):
         default=True, description="PPO: normalise each minibatch's advantages to mean 0 and standard deviation 1."
     )
     adam_epsilon: Annotated[Number, Field(gt=0, le=1)] = Field(
-        default=1e-5, description="PPO: added to the square root in Adam's denominator."
+        default=1e-5, description="PPO, SAC: added to the square root in Adam's denominator."
+    )
+    gradient_steps_per_step: Annotated[Number, Field(ge=0.001, le=1000)] | None = Field(
+        default=None,
+        description="GALA-SAC: gradient steps that each learner makes for each environment step of the whole run. More"
+        f" can save environment steps, and costs time. Unset = {DEFAULT_GRADIENT_STEPS:g}.",
+    )
+    minibatch_steps: Annotated[Integer, Field(ge=2, le=65_536)] | None = Field(
+        default=None,
+        description=f"GALA-SAC: environment steps in a gradient step's minibatch. Unset = {DEFAULT_MINIBATCH_STEPS}.",
+    )
+    buffer_steps: Annotated[Integer, Field(ge=1000, le=2**31 - 1)] | None = Field(
+        default=None,
+        description="GALA-SAC: the most steps that each learner keeps in its replay buffer, in memory and beside its"
+        f" checkpoints. Unset = {DEFAULT_BUFFER_STEPS:,}.",
     )
     batch_rollouts: Annotated[Integer, Field(ge=1, le=65_536)] = Field(
         default=32,

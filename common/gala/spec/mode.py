@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.algorithms import ALGORITHMS, GALA_PPO, GALA_SAC
 from gala.formats.mode import Mixing, Mode
 from gala.spec.batch import derive_batch, describe_unmet_batch
 from gala.spec.defaults import names_atari_game, trains_on_images
@@ -58,6 +58,8 @@ class Decision(NamedTuple):
 
 def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> Decision:
     """Decide the mode. A run that `began` earlier keeps its update and stepping, unless its spec asks for others."""
+    if spec.algorithm == GALA_SAC:
+        return _choose_replay_mode(spec, traits)
     environment, gossip, asks_window = spec.environment, spec.gossip, spec.hyperparameters.rolling_window
     is_ring = ALGORITHMS[spec.algorithm].gossips and spec.learners > 1
     obstacles = _list_window_obstacles(spec)
@@ -116,8 +118,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         f" in the learner's process, because {no_processes}; remove the field, or add a wrapper": (
             traits.is_native_atari and (environment.independent or environment.processes)
         ),
-        f"spec.gossip.relay: has no effect, because {exact} rules it out; remove one of the two": gossip.relay
-        and exact,
+        _describe_unused_relay(exact): gossip.relay and exact,
         f"spec.{_DIAGNOSTICS}: changes the algorithm, because it turns off {' and '.join(lost)}; remove it, or set"
         f" {'these' if lost[1:] else 'that'} to false, also in the runs that you compare with": lost,
     }
@@ -132,6 +133,38 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         reasons=_select(reasons),
     )
     return Decision(mode, marks, _select(warnings))
+
+
+def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:
+    """Decide GALA-SAC's mode. Simulators in processes are independent by default, and step while it learns.
+
+    Its learners make equally many gradient steps, whatever their own steps. The relay weighs parameters by those,
+    which would favour fast simulators, so it is off by default.
+    """
+    environment, gossip, exact = spec.environment, spec.gossip, _find_relay_obstacle(spec)
+    wants = bool(environment.num_processes) and environment.independent is not False
+    no_processes = _find_process_obstacle(traits)
+    mode = Mode(
+        update="replay",
+        stepping="independent" if wants and not no_processes else "lockstep",
+        mixing=None if spec.learners == 1 else "by-steps" if gossip.mixing == "average" else gossip.mixing,
+        relay=bool(gossip.relay) and not exact,
+        could_be_independent=not (wants or no_processes) and environment.independent is None,
+        reasons=_select({no_processes: wants and no_processes}),
+    )
+    unmet_batch = describe_unmet_batch(spec, environment.simulators, None)
+    warnings = {
+        unmet_batch: unmet_batch,
+        f"spec.hyperparameters.rollingWindow: has no effect with algorithm {GALA_SAC}; remove it": (
+            spec.hyperparameters.rolling_window is not None
+        ),
+        _describe_unused_relay(exact): gossip.relay and exact,
+    }
+    return Decision(mode, Marks(window=False, independent=False), _select(warnings))
+
+
+def _describe_unused_relay(obstacle: str) -> str:
+    return f"spec.gossip.relay: has no effect, because {obstacle} rules it out; remove one of the two"
 
 
 def _select(lines: Mapping[str, object]) -> tuple[str, ...]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 from pydantic import Field, StringConstraints
 
 from gala.spec.base import CUSTOM_CLASS, EMPTY_MEANS_UNSET, NETWORK, FreeObject, Integer, Number, Section, Switch
+
+MIN_CRITIC_WIDTH: Final = 128
+"""The least default width of a layer of GALA-SAC's critics, which need more units than its actor."""
 
 Network = Annotated[str, StringConstraints(max_length=253, pattern=NETWORK)]
 _Widths = tuple[Annotated[Integer, Field(ge=1, le=65_536)], ...]
@@ -26,7 +29,9 @@ class Critic(Section):
         description="Keyword arguments for a custom network. Unset = policy.kwargs, unless critic.network is set.",
     )
     hidden_sizes: HiddenSizes | None = Field(
-        default=None, description="Widths of the mlp's hidden layers. Unset = policy.hiddenSizes."
+        default=None,
+        description="Widths of the mlp's hidden layers. Unset = policy.hiddenSizes; with GALA-SAC, each at least"
+        f" {MIN_CRITIC_WIDTH}.",
     )
     privileged: Annotated[ObservationKeys | None, EMPTY_MEANS_UNSET] = Field(
         default=None,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Final, Literal
 
@@ -17,7 +17,7 @@ from pydantic import Field, StringConstraints, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, select_algorithms
+from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, GALA_SAC, select_algorithms
 from gala.errors import Problem, SpecError
 from gala.spec.base import (
     CUSTOM_CLASS,
@@ -179,12 +179,27 @@ def _require_periodic_evaluation(attribute: str, reason: str) -> Rule:
     )
 
 
+def _exclude_with_sac(path: str, is_set: Callable[[Any], object], cel: str, message: str, remedy: str) -> Rule:
+    """Return the rule that GALA-SAC does not take a setting. `is_set` and `cel` tell whether a spec has it."""
+    return Rule(
+        path=path,
+        holds=lambda spec: spec.algorithm != GALA_SAC or not is_set(spec),
+        cel=f"self.algorithm != '{GALA_SAC}' || !({cel})",
+        message=f"{message} for algorithm {GALA_SAC}",
+        remedy=remedy,
+    )
+
+
+_EXCHANGES_OFTEN: Final = "remove it, or use GALA-PPO: these learners exchange parameters within their updates"
+
+
 class RunSpec(Section):
     """The algorithm, environment and settings of the training run."""
 
-    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
+    algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
         default=GALA_A2C,
-        description="GALA-A2C, GALA-PPO: learners gossip their parameters. GALA: the same with a custom trainer."
+        description="GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer, for"
+        " bounded continuous actions. GALA: the same with a custom trainer."
         " A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others"
         " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors.",
         json_schema_extra=IMMUTABLE,
@@ -405,6 +420,41 @@ class RunSpec(Section):
             " || self.hyperparameters.learningRateSchedule != 'adaptive' || has(self.hyperparameters.targetKl)",
             message="must not be adaptive without hyperparameters.targetKl",
             remedy="set targetKl, such as 0.01",
+        ),
+        _exclude_with_sac(
+            "policy.recurrent",
+            lambda spec: spec.policy.recurrent,
+            "self.policy.recurrent",
+            "must be false",
+            "use GALA-PPO, or stack the last observations with the wrapper gymnasium.wrappers:FrameStackObservation",
+        ),
+        _exclude_with_sac(
+            "policy.stateDependentExploration",
+            lambda spec: spec.policy.state_dependent_exploration,
+            "has(self.policy.stateDependentExploration)",
+            "must be unset",
+            "remove it: the policy learns a standard deviation for each state",
+        ),
+        _exclude_with_sac(
+            "gossip.maxStaleness",
+            lambda spec: spec.gossip.max_staleness is not None,
+            "has(self.gossip.maxStaleness)",
+            "must be unset",
+            _EXCHANGES_OFTEN,
+        ),
+        _exclude_with_sac(
+            "gossip.everyUpdates",
+            lambda spec: spec.gossip.every_updates > 1,
+            "self.gossip.everyUpdates > 1",
+            "must be 1",
+            "remove it, and limit the traffic with gossip.maxBytesPerSecond",
+        ),
+        _exclude_with_sac(
+            "diagnostics.everyUpdates",
+            lambda spec: spec.diagnostics.every_updates is not None,
+            "has(self.diagnostics.everyUpdates)",
+            "must be unset",
+            _EXCHANGES_OFTEN,
         ),
         _require_periodic_evaluation("stop_at_return", "only a periodic evaluation can end the run early"),
         _require_periodic_evaluation("patience", "patience counts periodic evaluations"),

@@ -23,6 +23,7 @@ from torch import Tensor
 from gala.errors import UsageError
 from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
+from gala.spec import RunSpec
 from gala.spec.mode import Marks, Traits, choose_mode
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
@@ -63,6 +64,8 @@ class Setup:
     """Ends the process because a newer one of its rank exists. Called on any thread."""
     build_tensors: Callable[[int], Mapping[str, Tensor]] = lambda seed: {}
     """Returns the tensors of a new policy with that seed."""
+    on_work: Callable[[], None] = lambda: None
+    """Records a sign of life during long work. Raises `RolloutInterrupted` if a stop was requested."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -77,6 +80,8 @@ class PolicySetup:
     """The precision of the trunks: float32 or bfloat16."""
     num_rows: int | None = None
     """B, if it is not `spec.environment.simulators`: in a game of several agents, each agent has a row."""
+    spec: RunSpec | None = None
+    """The run's spec, with what the environment's own wrappers have changed in it."""
 
 
 class UpdateResult(Protocol):
@@ -201,6 +206,9 @@ class Algorithm(ABC):
 
     def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
         """Bring the counters up to date with the other ranks' steps, also during a rollout."""
+
+    def before_checkpoint(self) -> None:  # noqa: B027 only a replay buffer is stored beside the checkpoints
+        """Store what a checkpoint does not hold. Raises: CheckpointError if that fails."""
 
     def on_saved(self) -> None:  # noqa: B027 an optional hook
         """React to the last checkpoint and, at the end of the run, the final model being on disk.

@@ -1,8 +1,9 @@
 """GALA: actor-learners that gossip their parameters (Assran et al. 2019, arXiv 1906.04585).
 
-`Gala.learn` is one iteration of the paper's Algorithm 1. The local learner is advantage actor-critic (GALA-A2C) or PPO
-(GALA-PPO); in `custom` it is a user's trainer. So that more learners learn sooner, whole rollouts get a momentum, and
-GALA-PPO can instead exchange within its updates (`updates.rolling`).
+`Gala.learn` is one iteration of the paper's Algorithm 1. The local learner is advantage actor-critic (GALA-A2C), PPO
+(GALA-PPO) or soft actor-critic (GALA-SAC); in `custom` it is a user's trainer. So that more learners learn sooner,
+whole rollouts get a momentum. GALA-PPO can instead exchange within its updates (`updates.rolling`), and GALA-SAC always
+does (`replay`).
 """
 
 from __future__ import annotations
@@ -13,12 +14,14 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from gala.algorithms import GALA_PPO
+from gala.algorithms import GALA_PPO, GALA_SAC
+from gala.plan import RunPlan
 from gala.spec.mode import Marks
 from gala_worker.algorithms.base import PolicySetup, Setup, UpdateResult
 from gala_worker.algorithms.gossiping import GossipAlgorithm
 from gala_worker.algorithms.optimizers import momentum
 from gala_worker.algorithms.optimizers.outer_momentum import OuterMomentum
+from gala_worker.algorithms.replay.learner import ReplayLearner
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
@@ -31,7 +34,7 @@ log = logging.getLogger(__name__)
 
 
 class Gala(GossipAlgorithm):
-    """A gossip actor-learner that trains with A2C or PPO on its simulators."""
+    """A gossip actor-learner that trains with A2C, PPO or SAC on its simulators."""
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         super().__init__(setup)
@@ -41,9 +44,12 @@ class Gala(GossipAlgorithm):
 
     def learn(self, counters: Counters, *, measure: bool) -> UpdateResult:
         learner, ring, progress = self._learner, self.ring, self.fraction_done(counters)
+        if isinstance(learner, ReplayLearner):  # the same steps, interleaved
+            independent = self.mode.stepping == "independent"
+            return learner.update(ring, progress, independent=independent, measure_update=measure)
         if isinstance(learner, PPO) and learner.set_batch(self.mode.batch, self._collector):
             self._rolling = None
-        if isinstance(learner, PPO) and self.mode.update == "window":  # the same steps, interleaved
+        if isinstance(learner, PPO) and self.mode.update == "window":  # likewise
             self._rolling = self._rolling or RollingUpdate(learner, learner.hyperparameters, self._collector)
             independent = self.mode.stepping == "independent"
             return self._rolling.update(ring, progress, independent=independent, measure_update=measure)
@@ -60,8 +66,13 @@ class Gala(GossipAlgorithm):
         return update
 
     @property
+    def replay(self) -> ReplayLearner | None:
+        """The local learner, if it is GALA-SAC's."""
+        return self._learner if isinstance(self._learner, ReplayLearner) else None
+
+    @property
     def records(self) -> bool:
-        return isinstance(self._learner, PPO)
+        return not isinstance(self._learner, A2C)
 
     @property
     def optimizer_state(self) -> Mapping[str, Tensor]:
@@ -70,7 +81,18 @@ class Gala(GossipAlgorithm):
     def begin(self, collector: Collector | None, counters: Counters) -> None:
         assert collector is not None
         self._collector = collector
+        if self.replay:
+            self.replay.begin(collector, counters)
         super().begin(collector, counters)
+
+    def set_plan(self, plan: RunPlan) -> None:
+        super().set_plan(plan)
+        if self.replay:
+            self.replay.learners = plan.spec.learners
+
+    def before_checkpoint(self) -> None:
+        if self.replay:
+            self.replay.save()
 
     def checkpoint_tensors(self) -> Mapping[str, Tensor]:
         marks = self.decision.marks
@@ -90,8 +112,10 @@ class Gala(GossipAlgorithm):
             self._learner.momentum = None
 
 
-def _make_learner(setup: Setup, acting: PolicySetup) -> A2C | PPO:
+def _make_learner(setup: Setup, acting: PolicySetup) -> A2C | PPO | ReplayLearner:
     spec, flat, hyper = setup.plan.spec, setup.flat, setup.plan.spec.hyperparameters
+    if spec.algorithm == GALA_SAC:
+        return ReplayLearner(setup, acting)
     if spec.algorithm != GALA_PPO:
         a2c = A2C(acting.policy, flat, hyper)
         a2c.momentum = momentum.SlowMomentum(flat.trainable) if momentum.is_enabled(spec) else None

@@ -86,7 +86,7 @@ class Ring:
         contributors = min(1 + (mixed_steps - self._mixed_before) / max(1, self._steps), 2.0 * learners)
         self._absent += (1 - CONTRIBUTORS_DECAY) * (learners - contributors - self._absent)
         self.progress.counters.updates += 1
-        if self._peer.mode.update == "window":
+        if self._peer.mode.is_interleaved:
             self._setup.loop.call_soon(self._pacer.read_transport_clock)
             self.exchanges_per_update = max(1, self._exchanges)
         else:
@@ -100,7 +100,7 @@ class Ring:
         """
         counters, spec = self.progress.counters, self._peer.plan.spec
         self.last_mixing = None
-        if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.update == "window"):
+        if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.is_interleaved):
             return None
         time_shares.switch(time_shares.GOSSIP)
         is_affordable = is_due or self._pacer.is_due(spec.learners)

@@ -197,6 +197,7 @@ def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic
         seed=spec.seed,
         conventions=spec.environment.conventions,
         rollout_length=spec.hyperparameters.rollout_length,
+        algorithm=spec.algorithm,
     ).eval()
 
 

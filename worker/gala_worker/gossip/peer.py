@@ -251,7 +251,7 @@ class GossipPeer:
             is_due: offer unless `gossip.maxBytesPerSecond` is set and forbids it.
             is_affordable: the CPU time allows an offer that is not due.
         """
-        is_frequent, mixing = self.mode.update == "window", None
+        is_frequent, mixing = self.mode.is_interleaved, None
         with self.relay.paused() as held:
             rejoined = None if held is None else self._rejoin(vector, held)
             if is_frequent:

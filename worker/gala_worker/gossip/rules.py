@@ -249,7 +249,7 @@ class AverageRule(MixingRule):
 
     @property
     def _is_frequent(self) -> bool:
-        return self._state.mode.update == "window"
+        return self._state.mode.is_interleaved
 
     def has_receiver(self, edges: Sequence[OutEdge]) -> bool:
         return self._is_new_round and bool(edges)

@@ -81,6 +81,7 @@ class Predictor(_PickledWithCode):
             seed=spec.seed,
             conventions=conventions,
             rollout_length=spec.hyperparameters.rollout_length,
+            algorithm=spec.algorithm,
         ).eval()
         self._has_copied_code = code_file.is_needed(spec.policy.model_dump(mode="json"))
         wrap_functions(self.policy.modules() if self._has_copied_code else ())

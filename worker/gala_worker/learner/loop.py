@@ -126,6 +126,7 @@ class Learner:
                 traits=agent.traits,
                 tls=tls,
                 build_tensors=agent.build_tensors if isinstance(agent, Agent) else lambda seed: {},
+                on_work=self._between_steps,
             )
         )
         monitor = self.monitor = Monitor(

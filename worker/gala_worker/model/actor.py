@@ -37,7 +37,9 @@ def extract_actor(
     alone = remove_critic(spec).policy
     if policy.encoders is not None and not alone.encoders:  # only the critic has any
         space = hide_entries(policy.encoders.space, spec.policy.critic.privileged, PRIVILEGED)
-    actor = make_policy(space, action_space, alone, seed=spec.seed, conventions=policy.conventions)
+    actor = make_policy(
+        space, action_space, alone, seed=spec.seed, conventions=policy.conventions, algorithm=spec.algorithm
+    )
     copy_actor(read_tensors(policy), actor)
     return actor.eval(), space
 
@@ -55,7 +57,7 @@ def copy_actor(tensors: Mapping[str, Tensor], actor: ActorCritic) -> None:
     """
     for name, target in read_tensors(actor).items():
         source = tensors.get(name)
-        if name.startswith(("critic_trunk.", "value_layers.", "value_head.")) or (
+        if name.startswith(("critic_trunk.", "value_layers.", "value_head.", "critics.")) or (
             source is None and name in actor.frozen_tensors
         ):
             continue

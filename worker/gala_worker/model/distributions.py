@@ -26,6 +26,9 @@ MASKED_LOGIT = -1e30
 """The logit of an illegal action. Its probability is exactly 0, and unlike -inf it keeps entropies and gradients
 finite."""
 HALF_LOG_TAU = 0.5 * math.log(2.0 * math.pi)
+MIN_LOG_STD, MAX_LOG_STD = -5.0, 2.0
+MAX_SQUASHED_BOUND = 1e15
+"""A larger bound of an action, such as the largest float32, stands for none."""
 MIN_VARIANCE = 1e-6
 """Added to a state-dependent variance, as in Stable-Baselines3, since all features may be 0."""
 
@@ -249,6 +252,52 @@ class DiagonalGaussian(ActionDistribution):
         return numbers.reshape(-1, *self._scale.shape).to(torch.promote_types(numbers.dtype, self._scale.dtype))
 
 
+class SquashedGaussian(DiagonalGaussian):
+    """The tanh of independent normal distributions (Haarnoja et al. 2018, arXiv 1801.01290, appendix C).
+
+    The parameters are D means, then D numbers that a tanh maps to log standard deviations between `MIN_LOG_STD` and
+    `MAX_LOG_STD`. Actions are in [-1, 1], and densities refer to that range whatever the environment's units.
+    """
+
+    def __init__(self, space: gymnasium.spaces.Box) -> None:
+        super().__init__(space, conventions=1)  # every finite range is scaled
+
+    @staticmethod
+    def encode_log_std(log_std: float) -> float:
+        """Return the parameter that gives this log standard deviation, or one near the end of their range."""
+        return math.atanh(min(0.99, max(-0.99, 2 * (log_std - MIN_LOG_STD) / (MAX_LOG_STD - MIN_LOG_STD) - 1)))
+
+    def reparameterise(self, parameters: Tensor, noise: Tensor) -> tuple[Tensor, Tensor]:
+        """Return differentiable actions [..., D] for standard normal `noise` [..., D], and their log-densities."""
+        mean, log_std = self._split(parameters)
+        normal = mean + log_std.exp() * noise
+        log_slope = 2 * (math.log(2) - normal - functional.softplus(-2 * normal))  # of the tanh; stable if it saturates
+        return normal.tanh(), -(0.5 * noise.square() + log_std + HALF_LOG_TAU + log_slope).sum(-1)
+
+    def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
+        return super().sample(parameters, generator).tanh_()
+
+    def mode(self, parameters: Tensor) -> Tensor:
+        """Return the tanh of the means, which is the median action."""
+        return super().mode(parameters).tanh()
+
+    def log_prob(self, parameters: Tensor, actions: Tensor) -> Tensor:
+        mean, log_std = self._split(parameters)
+        return self.reparameterise(parameters, (actions.clamp(-1 + 1e-6, 1 - 1e-6).atanh() - mean) / log_std.exp())[1]
+
+    def entropy(self, parameters: Tensor) -> Tensor:
+        """Return the entropy before the tanh. The actions' own has no closed form."""
+        return super().entropy(parameters)
+
+    def describe_parameters(self, parameters: Tensor) -> dict[str, Tensor]:
+        mean, log_std = self._split(parameters)
+        return {"unsquashed_mean": self._reshape(mean), "unsquashed_std": self._reshape(log_std.exp())}
+
+    def _split(self, parameters: Tensor) -> tuple[Tensor, Tensor]:
+        mean, encoded = super()._split(parameters)
+        return mean, MIN_LOG_STD + (MAX_LOG_STD - MIN_LOG_STD) / 2 * (encoded.tanh() + 1)
+
+
 class StateDependentGaussian(DiagonalGaussian):
     """Generalised state-dependent exploration (gSDE; Raffin, Kober and Stulp 2021, arXiv 2005.05719).
 
@@ -389,12 +438,32 @@ class Product(ActionDistribution):
         return torch.cat([each.reshape(*like.shape[:-1], -1).to(torch.float32) for each in actions], -1)
 
 
-def make_distribution(space: gymnasium.Space[Any], conventions: int = 2) -> ActionDistribution:
+def _require_bounded_box(space: gymnasium.Space[Any]) -> gymnasium.spaces.Box:
+    if isinstance(space, MixedSpace) or not isinstance(space, gymnasium.spaces.Box):
+        found = " and ".join(map(str, space.groups)) if isinstance(space, MixedSpace) else space
+        raise SimulatorError(
+            f"spec.algorithm: GALA-SAC needs continuous actions (Box), but the environment's are {found}; use GALA-PPO"
+        )
+    if not (np.abs([space.low, space.high]).astype(np.float64) < MAX_SQUASHED_BOUND).all():
+        raise SimulatorError(
+            f"spec.algorithm: GALA-SAC needs bounded actions, but the environment's are {space}; give its action_space "
+            "the bounds of the useful actions, or use GALA-PPO"
+        )
+    return space
+
+
+def make_distribution(
+    space: gymnasium.Space[Any], conventions: int = 2, *, squashed: bool = False
+) -> ActionDistribution:
     """Return the distribution for an action space. `conventions` selects the scaling of Box actions.
+
+    GALA-SAC's is `squashed`.
 
     Raises:
         SimulatorError: the space is not supported.
     """
+    if squashed:
+        return SquashedGaussian(_require_bounded_box(space))
     if isinstance(space, gymnasium.spaces.Discrete):
         return Categorical(space)
     if isinstance(space, MixedSpace):

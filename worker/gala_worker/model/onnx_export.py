@@ -37,7 +37,7 @@ from gala_worker.environments.spaces.observations import (
 from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
 from gala_worker.model.distributions import Product, make_distribution
 from gala_worker.model.networks.custom import CustomTrunk
-from gala_worker.model.policy import ActorCritic
+from gala_worker.model.policy import ActorCritic, SoftActorCritic
 
 if TYPE_CHECKING:
     import onnx_ir
@@ -81,14 +81,15 @@ class ExportedPolicy(nn.Module):
             entries: those that the inputs give as the environment does, to be converted in the graph.
         """
         super().__init__()
-        self._entries, self._with_value = entries, with_value
+        is_soft = isinstance(policy, SoftActorCritic)
+        self._entries, self._with_value = entries, with_value and not is_soft
         self.policy = policy
         parts = list_parts(action_space)
         self._suffixes = [f"/{part.name}" if part.keys else "" for part in parts]
-        self._actions = Product([make_distribution(part.space, policy.conventions) for part in parts])
+        self._actions = Product([make_distribution(part.space, policy.conventions, squashed=is_soft) for part in parts])
         self.outputs = [
             *self._describe_actions(torch.zeros(1, self._actions.num_parameters)),
-            *(["value"] if with_value else []),
+            *(["value"] if self._with_value else []),
             *(["next_state"] if policy.memory is not None else []),
         ]
 

@@ -19,19 +19,23 @@ import gymnasium
 import torch
 from torch import Tensor, nn
 
+from gala.algorithms import GALA_A2C, GALA_SAC
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import UNWRAPPED
+from gala.spec.policy import MIN_CRITIC_WIDTH, Critic
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model.distributions import (
     ActionDistribution,
     DiagonalGaussian,
+    SquashedGaussian,
     StateDependentGaussian,
     make_distribution,
     mask_logits,
 )
 from gala_worker.model.flat import ModelDescription
+from gala_worker.model.networks.critics import Critics
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries
@@ -347,7 +351,7 @@ class ActorCritic(nn.Module):
     @property
     def device(self) -> torch.device:
         """The device of the parameters."""
-        return self.value_head.weight.device
+        return self.policy_head.weight.device
 
     def initial_state(self, batch_size: int) -> Tensor | None:
         """Return the initial recurrent state, zeros [B, H], or None for a feed-forward policy."""
@@ -397,6 +401,41 @@ class ActorCritic(nn.Module):
         return self.summary
 
 
+class SoftActorCritic(ActorCritic):
+    """GALA-SAC's policy: an actor whose standard deviations depend on the state, and two critics of its actions.
+
+    The critics have a trunk of their own, which has no layers for an MLP. There is no value head, so all values are 0.
+    """
+
+    actions: SquashedGaussian
+    critic_trunk: Trunk
+
+    def __init__(self, *args: Any, critic_sizes: Sequence[int], initial_log_std: float, **kwargs: Any) -> None:
+        """`critic_sizes` are the widths of the critics' hidden layers. The other arguments are those of the base."""
+        super().__init__(*args, **kwargs)
+        del self.value_head
+        size, self.log_std = self.actions.num_outputs, None
+        self.policy_head = init_orthogonal(nn.Linear(self.policy_head.in_features, 2 * size), POLICY_GAIN)
+        self.set_initial_log_std(initial_log_std)
+        self.critics = Critics(self.critic_trunk.num_features + size, critic_sizes)
+
+    def set_initial_log_std(self, log_std: float) -> None:
+        """Set the bias of the head's standard deviations."""
+        self.policy_head.bias.data[self.actions.num_outputs :] = self.actions.encode_log_std(log_std)
+
+    def run_critic(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
+        return inputs.new_zeros(inputs.shape[0], dtype=torch.float32)
+
+    def compute_values(self, features: Tensor) -> Tensor:
+        return features.new_zeros(features.shape[:-1], dtype=torch.float32)
+
+    def run_critic_trunk(self, inputs: Tensor, compute_type: torch.dtype = torch.float32) -> Tensor:
+        """Return the float32 features [N, F] that the critics take, for their prepared inputs [N, ...]."""
+        with self._autocast(compute_type):
+            features: Tensor = self.critic_trunk(inputs)
+        return features.to(torch.float32)
+
+
 def make_policy(
     observation_space: gymnasium.Space[Any],
     action_space: gymnasium.Space[Any],
@@ -405,13 +444,14 @@ def make_policy(
     seed: int,
     conventions: int = 2,
     rollout_length: int = 1,
+    algorithm: str = GALA_A2C,
     adjust: Callable[[ActorCritic], None] = lambda policy: None,
 ) -> ActorCritic:
     """Build the policy for the spaces of one simulator. Equal seeds give equal parameters.
 
     Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to. `adjust`
     may change which tensors are frozen, before the policy is described. `rollout_length` is the default interval of
-    state-dependent exploration.
+    state-dependent exploration. The `algorithm` GALA-SAC gets a `SoftActorCritic`.
 
     Raises:
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
@@ -424,7 +464,8 @@ def make_policy(
             f"the environment has called torch.set_default_dtype({dtype}), but policies must be float32; "
             "pass dtype= where the environment creates its tensors instead"
         )
-    actions = make_distribution(action_space, conventions)
+    is_soft = algorithm == GALA_SAC
+    actions = make_distribution(action_space, conventions, squashed=is_soft)
     if not isinstance(observation_space, gymnasium.spaces.Box):
         raise SimulatorError(
             f"the environment's observations are {observation_space}: supported are images and vectors (Box); "
@@ -445,22 +486,32 @@ def make_policy(
     if exploration is not None and not isinstance(actions, DiagonalGaussian):
         path, message = "spec.policy.stateDependentExploration", f"needs Box actions, but they are {action_space}"
         raise SpecError([Problem(path=path, value=exploration.model_dump(), message=message, remedy="remove it")])
-    plans = plan_trunks(space, policy, conventions)
+    critic = policy.critic or Critic()
+    plans = plan_trunks(space, policy.model_copy(update={"critic": critic}) if is_soft else policy, conventions)
     actor = plans[0]
     distinct = plans[:1] if plans[-1].has_inputs_of(actor) else plans
     vector_size = sum(plan.vector_size for plan in distinct)
     normalises = vector_size > 0 and policy.normalize_observations is not False
 
     def build() -> ActorCritic:
-        trunks = [plan.build() for plan in plans]
-        model = ActorCritic(
+        value_head_sizes = (policy.head_sizes or ()) if policy.value_head_sizes is None else policy.value_head_sizes
+        make: Callable[..., ActorCritic] = ActorCritic
+        if is_soft:
+            is_mlp = plans[1].network == "mlp"
+            trunks = [actor.build(), Mlp(plans[1].vector_size, ()) if is_mlp else plans[1].build()]
+            wider = [max(size, MIN_CRITIC_WIDTH) for size in policy.hidden_sizes]
+            sizes = (*(critic.hidden_sizes or wider), *value_head_sizes) if is_mlp else value_head_sizes or wider
+            make, value_head_sizes = partial(SoftActorCritic, critic_sizes=sizes), ()
+        else:
+            trunks = [plan.build() for plan in plans]
+        model = make(
             trunks[0],
             actions,
             critic_trunk=trunks[1] if len(trunks) > 1 else None,
             feeds=[plan.feed for plan in distinct],
             recurrent=policy.recurrent,
             head_sizes=policy.head_sizes or (),
-            value_head_sizes=(policy.head_sizes or ()) if policy.value_head_sizes is None else policy.value_head_sizes,
+            value_head_sizes=value_head_sizes,
             activation=policy.activation,
             initial_log_std=policy.initial_log_std,
             noise_steps=None if exploration is None else exploration.sample_every_steps or rollout_length,
@@ -471,6 +522,8 @@ def make_policy(
         )
         if policy.initialization == "torch":
             _reset_built_in_layers(model)
+            if isinstance(model, SoftActorCritic):
+                model.set_initial_log_std(policy.initial_log_std)
         return model
 
     model, network = _build_seeded(build, seed), actor.network

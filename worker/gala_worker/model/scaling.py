@@ -13,6 +13,8 @@ import numpy.typing as npt
 MAX_ACTION_RANGE: Final = 1000.0
 """A wider range of a Box action stands for "no limit". Scaled to such a range, a new policy's exploration noise would
 be hundreds of units, and one optimiser step would move its mean by whole units."""
+MIN_WIDE_BOUND: Final = 100.0
+"""Robot simulators often declare this where they mean "no limit", and their useful actions are near 1."""
 
 
 def find_scaled_actions(low: npt.ArrayLike, high: npt.ArrayLike, conventions: int) -> npt.NDArray[np.bool_]:
@@ -44,6 +46,16 @@ def compute_action_scaling(
     with np.errstate(over="ignore", invalid="ignore"):
         half = high / 2 - low / 2 if low.dtype == np.float16 else (high - low) / 2
         return np.where(is_scaled, low + half, origin), np.where(is_scaled, half, np.ones_like(low))
+
+
+def describe_wide_bounds(space: Any) -> str:
+    """Return a warning for GALA-SAC, which explores a Box's whole range, if a bound may stand for none; else ""."""
+    if not ((space.low <= -MIN_WIDE_BOUND) & (space.high >= MIN_WIDE_BOUND)).any():
+        return ""
+    return (
+        f"spec.environment: GALA-SAC explores the whole range of the actions, {describe_bounds(space.low, space.high)}"
+        "; if the useful ones are far smaller, give its action_space their bounds"
+    )
 
 
 def describe_bounds(low: npt.ArrayLike, high: npt.ArrayLike) -> str:

@@ -75,6 +75,7 @@ class Collector:
         normalise_rewards: RewardNormalisation | None = None,
         max_reward: float = math.inf,
         copies_last: bool = False,
+        bootstraps: bool = True,
         between_steps: Callable[[], None] = lambda: None,
     ) -> None:
         """Reset the simulators. Equal seeds and parameters give equal rollouts.
@@ -87,6 +88,7 @@ class Collector:
                 recomputed forward passes use the same statistics as acting did.
             max_reward: `find_bad_data` reports larger rewards, for actors whose rollouts would be rejected.
             copies_last: record the rows that end an episode as `Outcomes`, for simulators without `keeps_last`.
+            bootstraps: fold time limits into the rewards. Otherwise they stay `truncated`; see `Rollout`.
             between_steps: called before every step. An exception ends the rollout and propagates from `collect`.
         """
         shape = self._shape = (rollout_length, simulators.num_simulators)
@@ -94,11 +96,13 @@ class Collector:
         self.max_episode_steps = simulators.max_episode_steps
         self._clip_rewards, self._normalise_rewards = clip_rewards, normalise_rewards
         self._discount, self._max_reward, self._records = discount, max_reward, record
-        self._between_steps, self._copies_last = between_steps, copies_last
+        self._between_steps, self._copies_last, self._bootstraps = between_steps, copies_last, bootstraps
         self.after_rollout: Callable[[], None] = lambda: None
         """Called at the end of every rollout, for the run's callbacks."""
         self.while_waiting: Callable[[], None] = lambda: None
         """Called like `between_steps` while no independent simulator ends a step."""
+        self.when_idle: Callable[[], None] = lambda: None
+        """Called after that, for a learner that has work without new steps. It may change the parameters in place."""
         self.training_rewards: Callable[[Transitions, Tensor], Tensor] | None = None
         """Maps recorded transitions and their raw rewards [N] to the rewards [N] to learn from, on the CPU."""
         self.pending_steps = 0
@@ -241,6 +245,7 @@ class Collector:
         else:
             while (received := self._pool.receive(IDLE_SECONDS)) is None:
                 self.while_waiting()
+                self.when_idle()
             received = self._columns[received[0]], received[1]
         time_shares.switch(time_shares.ACTING)
         return received[0], self._idle or self._encode(received[1])
@@ -269,7 +274,7 @@ class Collector:
         if last:
             positions = t * self._shape[1] + self._columns[rows]
             self._last_observations |= {int(positions[row]): each for row, each in last.items()}
-        if step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
+        if self._bootstraps and step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
             final = None if step.final_observations is None else self._upload(step.final_observations)
             state = None if self._actor.state is None else self._actor.state[self._upload(cut)]
             self._time_limits.append(_TimeLimit((t * self._shape[1] + self._columns[rows])[cut], final, state))

@@ -24,6 +24,7 @@ from gala.spec import RunSpec
 from gala.spec.checks.unused import Findings
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
+from gala_worker.algorithms.gala import Gala
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, is_atari, make_simulators
@@ -40,6 +41,8 @@ from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
+from gala_worker.model.policy import SoftActorCritic
+from gala_worker.model.scaling import describe_wide_bounds
 from gala_worker.rollout import Collector
 from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system.hardware.device import choose_compute_type, choose_threads
@@ -53,6 +56,7 @@ from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 from gala_worker.training.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.memory_check import MemoryCheck
 from gala_worker.training.network_checks import NetworkChecks
+from gala_worker.training.replay_pace import ReplayPace
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
 from gala_worker.training.waiting import WaitingCheck
 
@@ -72,11 +76,12 @@ def _shows_transitions(spec: RunSpec) -> bool:
 
 
 def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watch: SimulatorWatch | None) -> Simulators:
-    """Create a rank's simulators. Those of PPO reset within the step, so that every row of a rollout is a real step."""
+    """Create a rank's simulators. Those of PPO and SAC reset within the step, so that every row is a real step."""
     environment, num = spec.environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
-    options |= {"resets_at_once": ALGORITHMS[spec.algorithm].update == "PPO", "keeps_last": _shows_transitions(spec)}
+    update = ALGORITHMS[spec.algorithm].update
+    options |= {"resets_at_once": update in ("PPO", "SAC"), "keeps_last": update == "SAC" or _shows_transitions(spec)}
     if watch and not is_atari(environment.id) and (starts := watch.count_earlier_starts()):
         seed_global_rngs(seed)  # the user's module may draw numbers when it is imported
         if "simulator_seed" in list_offered(environment):  # its engine would play the same levels again
@@ -168,7 +173,9 @@ class Agent:
             rows=self._simulators.num_simulators,
         )
         is_scene = getattr(self._simulators, "is_batched", False) and not has_independent_instances(environment)
-        self.findings = Findings(self.network.name, policy.log_std is not None, is_scene)
+        self.findings = Findings(
+            self.network.name, isinstance(policy, SoftActorCritic) or policy.log_std is not None, is_scene
+        )
         is_large = (self.sees_images and not _is_tiny_cnn(policy)) or policy.encoders is not None
         self.threads = choose_threads(threads, images=is_large, device=device)
         """The number of torch threads."""
@@ -179,6 +186,7 @@ class Agent:
             observation_space=spaces[0] if policy.encoders is None else policy.encoders.space,
             compute_type=compute_type,
             num_rows=self._simulators.num_simulators,
+            spec=self._spec,
         )
 
     @property
@@ -253,12 +261,14 @@ class Agent:
         if algorithm.mode.stepping == "independent" and self._device.type == "cuda":
             torch.backends.cudnn.benchmark = False  # the sizes of its minibatches vary, and each would be tuned
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
+        replays = algorithm.mode.update == "replay"  # a stored step must not depend on the present critic or scale
         collector = Collector(
             self._simulators,
             self._acting.policy,
             rollout_length=self._spec.hyperparameters.rollout_length,
             clip_rewards=clips,
-            normalise_rewards=normalisation,
+            normalise_rewards=None if replays else normalisation,
+            bootstraps=not replays,
             compute_type=self._acting.compute_type,
             device=self._device,
             seed=training_seed(self._me, self._spec.environment.simulators, seed_offset),
@@ -283,6 +293,9 @@ class Agent:
         yield NetworkChecks(self._acting.policy, self.flat, collector, self._fresh if self._checks_model else None)
         if collector.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
+        if isinstance(algorithm, Gala) and algorithm.replay:
+            notify(describe_wide_bounds(self._simulators.action_space))
+            yield ReplayPace(algorithm.replay, self._me.rank)
         is_batched = isinstance(self._simulators, VectorSimulators) and self._simulators.is_batched
         if algorithm.mode.could_be_independent and not is_batched:
             yield WaitingCheck(self._spec, self._simulators, self._cores, counters.steps)
@@ -297,7 +310,7 @@ class Agent:
     def describe_slow_path(self) -> str:
         """Return a notice if the built-in MLP runs in torch on a CPU; else ""."""
         policy = self._acting.policy
-        if type(policy.trunk) is not Mlp or self._device.type != "cpu":
+        if type(policy.trunk) is not Mlp or self._device.type != "cpu" or isinstance(policy, SoftActorCritic):
             return ""
         obstacle = numpy_mlp.find_obstacle(policy, self._acting.compute_type)
         return obstacle and f"the mlp runs in torch, two to three times slower than in NumPy, because of {obstacle}"

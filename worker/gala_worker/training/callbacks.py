@@ -197,16 +197,16 @@ class _Callback:
     def _check_methods(self, spec: RunSpec) -> None:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
-        has_ppo = ALGORITHMS[spec.algorithm].update == "PPO"
+        records = ALGORITHMS[spec.algorithm].update in ("PPO", "SAC")
         if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
             self._ignored.add(REWARDS_METHOD)  # a class may be older than the hook
             notify(
                 f"{self.label}: {REWARDS_METHOD} is not called, because it cannot take the arguments learner, "
                 "transitions and rewards; add them, or rename the method"
             )
-        if self.has(REWARDS_METHOD) and not has_ppo:
+        if self.has(REWARDS_METHOD) and not records:
             notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
-        if not any(map(self.has, (*hooks, REWARDS_METHOD) if has_ppo else hooks)):
+        if not any(map(self.has, (*hooks, REWARDS_METHOD) if records else hooks)):
             raise SimulatorError(f"{self.label} has none of a callback's methods; {known}")
         named = (name for name in dir(self._instance) if name.lstrip("_").startswith("on_") and name not in hooks)
         if unused := [name for name in named if self.has(name)]:

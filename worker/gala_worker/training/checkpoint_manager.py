@@ -209,12 +209,19 @@ class CheckpointManager:
             message = "skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept"
             self._report_error(complaints.CHECKPOINT_FAILED, message)
             return True
+        unsaved = None
+        try:
+            self._algorithm.before_checkpoint()
+        except CheckpointError as error:  # the parameters may still fit on the disk
+            unsaved = error
         weight = self._algorithm.stats().weight
         tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
         content = capture(self._flat, tensors, counters, generator, weight=weight)
         frozen = self._frozen.store(content.tensors[checkpoint.VECTOR]) if self._frozen else None
         try:
             path = checkpoint.save(self._checkpoints, content, self._plan.spec.checkpoint.keep, frozen)
+            if unsaved is not None:
+                raise unsaved
         except CheckpointError as error:
             if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EMFILE:
                 raise CheckpointError(

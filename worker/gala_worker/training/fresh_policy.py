@@ -52,6 +52,7 @@ class Blueprint(NamedTuple):
             seed=self.seed,
             conventions=spec.environment.conventions,
             rollout_length=spec.hyperparameters.rollout_length,
+            algorithm=spec.algorithm,
             adjust=adjust,
         )
 

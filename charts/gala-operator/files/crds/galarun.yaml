@@ -260,6 +260,24 @@ spec:
                 || has(self.hyperparameters.targetKl)'
               message: must not be adaptive without hyperparameters.targetKl; set targetKl, such as 0.01
               fieldPath: .hyperparameters.learningRateSchedule
+            - rule: self.algorithm != 'GALA-SAC' || !(self.policy.recurrent)
+              message: must be false for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
+                gymnasium.wrappers:FrameStackObservation
+              fieldPath: .policy.recurrent
+            - rule: self.algorithm != 'GALA-SAC' || !(has(self.policy.stateDependentExploration))
+              message: 'must be unset for algorithm GALA-SAC; remove it: the policy learns a standard deviation for each state'
+              fieldPath: .policy.stateDependentExploration
+            - rule: self.algorithm != 'GALA-SAC' || !(has(self.gossip.maxStaleness))
+              message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
+                within their updates'
+              fieldPath: .gossip.maxStaleness
+            - rule: self.algorithm != 'GALA-SAC' || !(self.gossip.everyUpdates > 1)
+              message: must be 1 for algorithm GALA-SAC; remove it, and limit the traffic with gossip.maxBytesPerSecond
+              fieldPath: .gossip.everyUpdates
+            - rule: self.algorithm != 'GALA-SAC' || !(has(self.diagnostics.everyUpdates))
+              message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
+                within their updates'
+              fieldPath: .diagnostics.everyUpdates
             - rule: '!has(self.evaluation.stopAtReturn) || (has(self.evaluation.everySteps) && self.evaluation.everySteps
                 > 0 && self.evaluation.everySteps < self.totalSteps)'
               message: 'must be greater than 0 and less than spec.totalSteps when evaluation.stopAtReturn is set; lower it,
@@ -286,14 +304,16 @@ spec:
               fieldPath: .storage
             properties:
               algorithm:
-                description: 'GALA-A2C, GALA-PPO: learners gossip their parameters. GALA: the same with a custom trainer.
-                  A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others
-                  push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors.'
+                description: 'GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer,
+                  for bounded continuous actions. GALA: the same with a custom trainer. A2C, PPO: learners average their gradients
+                  at every step. A3C: rank 0 is a parameter server that the others push gradients to. IMPALA: rank 0 learns
+                  from the rollouts of the others, its actors.'
                 type: string
                 default: GALA-A2C
                 enum:
                 - GALA-A2C
                 - GALA-PPO
+                - GALA-SAC
                 - GALA
                 - A2C
                 - PPO
@@ -602,8 +622,8 @@ spec:
                   vtraceCClip: 1.0
                 properties:
                   learningRate:
-                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, PPO 0.00025, IMPALA 0.0006,
-                      GALA-PPO and PPO without images 0.0003.'
+                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.001, PPO 0.00025,
+                      IMPALA 0.0006, GALA-PPO and PPO without images 0.0003.'
                     type: number
                     minimum: 0
                     maximum: 1
@@ -625,7 +645,7 @@ spec:
                     maximum: 2147483647
                   rolloutLength:
                     description: 'Steps of each simulator per update (the n of the n-step return). Default: 5; GALA-PPO 128,
-                      PPO 128, IMPALA 20.'
+                      GALA-SAC 8, PPO 128, IMPALA 20.'
                     type: integer
                     minimum: 1
                     maximum: 16384
@@ -673,7 +693,8 @@ spec:
                     - mean
                     - sum
                   maxGradientNorm:
-                    description: 'The gradient''s 2-norm is clipped to this. Default: 0.5; A3C 40.0, IMPALA 40.0.'
+                    description: 'The gradient''s 2-norm is clipped to this. Default: 0.5; GALA-SAC 100.0, A3C 40.0, IMPALA
+                      40.0.'
                     type: number
                     minimum: 0
                     maximum: 1000000
@@ -764,12 +785,29 @@ spec:
                     type: boolean
                     default: true
                   adamEpsilon:
-                    description: 'PPO: added to the square root in Adam''s denominator.'
+                    description: 'PPO, SAC: added to the square root in Adam''s denominator.'
                     type: number
                     default: 1.0e-05
                     minimum: 0
                     maximum: 1
                     exclusiveMinimum: true
+                  gradientStepsPerStep:
+                    description: 'GALA-SAC: gradient steps that each learner makes for each environment step of the whole
+                      run. More can save environment steps, and costs time. Unset = 1.'
+                    type: number
+                    minimum: 0.001
+                    maximum: 1000
+                  minibatchSteps:
+                    description: 'GALA-SAC: environment steps in a gradient step''s minibatch. Unset = 128.'
+                    type: integer
+                    minimum: 2
+                    maximum: 65536
+                  bufferSteps:
+                    description: 'GALA-SAC: the most steps that each learner keeps in its replay buffer, in memory and beside
+                      its checkpoints. Unset = 1,000,000.'
+                    type: integer
+                    minimum: 1000
+                    maximum: 2147483647
                   batchRollouts:
                     description: 'IMPALA: minimum number of rollouts in an update; a rollout comes from one simulator.'
                     type: integer
@@ -878,7 +916,8 @@ spec:
                           nullable: true
                           x-kubernetes-preserve-unknown-fields: true
                       hiddenSizes:
-                        description: Widths of the mlp's hidden layers. Unset = policy.hiddenSizes.
+                        description: Widths of the mlp's hidden layers. Unset = policy.hiddenSizes; with GALA-SAC, each at
+                          least 128.
                         type: array
                         items:
                           description: One entry.

@@ -1,0 +1,98 @@
+"""The replay buffer: a learner's last steps in the host's memory, in the environment's units."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+MAX_WEIGHT: Final = 64.0
+"""The most that a slow simulator's step is drawn more often than one of the fastest."""
+GROWTH: Final = 1.5
+
+
+class Steps(NamedTuple):
+    """N steps. Observations are rows as the policy takes them: after its frozen encoders, and not normalised."""
+
+    observations: npt.NDArray[Any]
+    actions: npt.NDArray[np.float32]
+    """[N, D], with -1 and 1 for the bounds."""
+    rewards: npt.NDArray[np.float32]
+    """[N], those to learn from: after a callback and after clipping, and not normalised."""
+    environment_rewards: npt.NDArray[np.float32]
+    next_observations: npt.NDArray[Any]
+    """At a time limit the episode's last observation. Meaningless where it has `terminated`."""
+    terminated: npt.NDArray[np.bool_]
+    simulators: npt.NDArray[np.int32]
+    """[N], the learner's simulator, or agent of a game, that made the step."""
+
+    @property
+    def size(self) -> int:
+        """N."""
+        return len(self.rewards)
+
+    def select(self, rows: Any) -> Steps:
+        """Return the steps at a NumPy index."""
+        return Steps(*(each[rows] for each in self))
+
+    @staticmethod
+    def join(parts: Sequence[Steps]) -> Steps:
+        """Concatenate one or more."""
+        return Steps(*map(np.concatenate, zip(*parts, strict=True)))
+
+
+class ReplayBuffer:
+    """Keeps the last `capacity` steps, and draws them so that every simulator has the same share."""
+
+    def __init__(self, capacity: int, expected: int, num_simulators: int) -> None:
+        """The first `add` allocates the memory for the `expected` steps. It grows if there are more."""
+        self.capacity, self._expected = capacity, min(expected, capacity)
+        self.added = 0
+        """All steps so far. Step k is at the position k % `capacity`."""
+        self._steps: Steps | None = None
+        self.moves = np.zeros(num_simulators)
+        """The owner's count of each simulator's rows, valid or not. It is the same for all in lockstep."""
+
+    def __len__(self) -> int:
+        return min(self.added, self.capacity)
+
+    @property
+    def steps(self) -> Steps:
+        """A view of all steps, in no order. There must be some."""
+        assert self._steps is not None
+        return self._steps.select(slice(len(self)))
+
+    def add(self, steps: Steps) -> None:
+        """Add steps, which replace the oldest ones in a full buffer."""
+        allocated = 0 if self._steps is None else self._steps.size
+        if self._steps is None or allocated < min(self.added + steps.size, self.capacity):
+            size = min(max(self._expected, int(GROWTH * allocated), self.added + steps.size), self.capacity)
+            earlier, self._steps = self._steps, Steps(*(np.empty((size, *it.shape[1:]), it.dtype) for it in steps))
+            for new, old in zip(self._steps, earlier or (), strict=False):
+                new[:allocated] = old
+        self.added += steps.size
+        positions = self._locate(self.added - min(steps.size, self.capacity), self.added)
+        for stored, new in zip(self._steps, steps, strict=True):
+            stored[positions] = new[steps.size - len(positions) :]
+
+    def read(self, start: int, stop: int) -> Steps:
+        """Return a copy of the steps with these numbers, which must still be in the buffer."""
+        return self.steps.select(self._locate(start, stop))
+
+    def _locate(self, start: int, stop: int) -> npt.NDArray[np.intp]:
+        return np.arange(start, stop) % self.capacity
+
+    def sample(self, count: int, rng: np.random.Generator) -> Steps:
+        """Draw steps with replacement, each with a probability in inverse proportion to its simulator's `moves`."""
+        assert self._steps is not None
+        if not np.ptp(moves := self.moves):
+            return self._steps.select(rng.integers(len(self), size=count))
+        moves = np.maximum(moves, moves.max() / MAX_WEIGHT)
+        acceptance, found = moves.min() / moves, np.zeros(0, np.int64)
+        while len(found) < count:  # rejection sampling
+            drawn = rng.integers(len(self), size=int(1.2 * count * moves.mean() / moves.min()))
+            kept = rng.random(len(drawn)) < acceptance[self._steps.simulators[drawn] % len(moves)]
+            found = np.concatenate((found, drawn[kept]))
+        return self._steps.select(found[:count])

@@ -1,0 +1,218 @@
+"""GALA-SAC's update: it stores the steps as they arrive, and makes the gradient steps that they have earned.
+
+    whenever simulators have answered:  act -> store their steps -> make the gradient steps that are due
+    every few gradient steps:           exchange parameters
+
+Every learner makes `gradientStepsPerStep` gradient steps for each step of the *whole run*, on its own buffer, so the
+ring's mean moves as one learner would with all the steps. Independent simulators step meanwhile. A learner takes no
+further steps from them until it has caught up.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from dataclasses import dataclass
+from typing import Any, Final
+
+import torch
+
+from gala import names
+from gala.formats.notices import Kind
+from gala.spec.learning import DEFAULT_BUFFER_STEPS, DEFAULT_GRADIENT_STEPS
+from gala_worker.algorithms.base import PolicySetup, Setup
+from gala_worker.algorithms.optimizers.adam import STEPS
+from gala_worker.algorithms.replay import rows
+from gala_worker.algorithms.replay.buffer import ReplayBuffer
+from gala_worker.algorithms.replay.minibatch import Losses
+from gala_worker.algorithms.replay.sac import SAC
+from gala_worker.algorithms.replay.sampler import Sampler
+from gala_worker.algorithms.replay.store import ReplayStore
+from gala_worker.algorithms.ring import Ring
+from gala_worker.checkpointing.state import Counters
+from gala_worker.model.policy import SoftActorCritic
+from gala_worker.rollout import Collector
+from gala_worker.system import time_shares
+from gala_worker.system.notices import notify
+
+log = logging.getLogger(__name__)
+
+FIRST_STEPS: Final = 256
+"""The run's steps before its first gradient step. A new policy's actions are spread over their whole range."""
+MIN_BUFFER_STEPS: Final = 16
+REFILL_STEPS: Final = 5000
+"""The most steps that a learner collects before it trains parameters that others' steps have trained. With fewer, its
+critics forget what its buffer lacks (Zhou et al. 2024, arXiv 2412.07762)."""
+RECORDED_PER_STEP: Final = 7
+"""The recorded steps that count with each new one, until all have. New steps must correct the critics meanwhile."""
+MAX_OWED_ROUNDS: Final = 16
+"""Gradient steps are dropped beyond those for this many steps of all the run's simulators. The other learners do not
+wait, so a slow one would otherwise never step again."""
+_MISSING: Final = "the others were made after its last checkpoint, or their files are gone; see spec.checkpoint"
+EXCHANGE_STEPS: Final = 8
+DUE_EXCHANGE_STEPS: Final = 64
+"""The gradient steps between two exchanges if they are affordable, and otherwise."""
+MAX_RATE_FACTOR: Final = 2.0
+"""The largest correction for the share of the gradient steps that mixing undoes; see `Ring.retention`."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayUpdate:
+    """The result of one update."""
+
+    fields: dict[str, Any]
+    update_norm: float | None
+    is_skipped: bool
+    """Whether most of its steps or of its gradients were not finite."""
+
+    def record(self) -> dict[str, Any]:
+        """Return the update's fields for metrics.jsonl. The losses are those of its last gradient step."""
+        return {name: each if isinstance(each, int) else float(each) for name, each in self.fields.items()}
+
+
+class ReplayLearner:
+    """The local learner of GALA-SAC. Owned by the learner thread."""
+
+    momentum: None = None
+
+    def __init__(self, setup: Setup, acting: PolicySetup) -> None:
+        assert isinstance(acting.policy, SoftActorCritic)
+        spec = acting.spec or setup.plan.spec
+        self._setup, self._acting, self._policy, self._hyper = setup, acting, acting.policy, spec.hyperparameters
+        self._num_rows, self.learners = acting.num_rows or spec.environment.simulators, spec.learners
+        self._ratio = self._hyper.gradient_steps_per_step or DEFAULT_GRADIENT_STEPS
+        self._sac = SAC(acting.policy, setup.flat, self._hyper, acting.compute_type)
+        self.optimizer = self._sac.optimizer
+        expected = math.ceil(spec.total_steps / spec.learners) + self._num_rows
+        self.buffer = ReplayBuffer(self._hyper.buffer_steps or DEFAULT_BUFFER_STEPS, expected, self._num_rows)
+        self.gradient_steps = self.dropped_steps = 0
+        """The gradient steps that this process has made, and those that it was too slow for."""
+        self._owed = 0.0
+        self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
+        self._losses: Losses | None = None
+        self._norms: list[float] = []
+
+    def begin(self, collector: Collector, counters: Counters) -> None:
+        """Load the stored buffer. The steps that the run has made so far earn no gradient steps."""
+        setup = self._setup
+        self._collector, self._counters, self._counted = collector, counters, counters.global_steps
+        self.sampler = Sampler(self._policy, self.buffer, self._hyper, setup.me.seed + (counters.steps << 32))
+        spaces = rows.describe_spaces(self._policy, self._acting.observation_space)
+        self._store = ReplayStore(setup.learner_dir / names.REPLAY_DIRECTORY, self.buffer, spaces)
+        problems = self._store.load(setup.on_work)
+        if counters.steps:
+            log.info("the replay buffer has %s steps", f"{len(self.buffer):,}")
+        if problems or self._store.made < min(counters.steps, self.buffer.capacity):
+            cause = f"{len(problems)} of its files are unusable ({problems[0]})" if problems else _MISSING
+            notify(
+                f"learner {setup.me.rank} continues with {len(self.buffer):,} steps in its replay buffer, although it "
+                f"has made {counters.steps:,}: {cause}",
+                Kind.EXPERIENCE_LOST,
+            )
+        self._needed = MIN_BUFFER_STEPS
+        """The steps in the buffer from which this learner makes gradient steps."""
+        self._await_steps()
+        if setup.plan.spec.policy.pretrained is not None:
+            self._await_steps(setup.plan.spec.total_steps // 5)
+
+    def _await_steps(self, trained_steps: int | None = None) -> None:
+        """Pause the gradient steps until the buffer is fit for parameters that have learned from that many steps."""
+        share = (self._counters.global_steps if trained_steps is None else trained_steps) // self.learners
+        self._needed = max(self._needed, min(REFILL_STEPS, share // 2, self.buffer.capacity))
+        if MIN_BUFFER_STEPS < self._needed > len(self.buffer):
+            log.info("gradient steps begin when the replay buffer has %s steps", f"{self._needed:,}")
+
+    def save(self) -> None:
+        """Store the new steps, and take those of files that have arrived since. Raises: CheckpointError."""
+        self._store.save()
+        for problem in self._store.load():
+            notify(f"learner {self._setup.me.rank} leaves steps out of its buffer: {problem}", Kind.EXPERIENCE_LOST)
+
+    def update(self, ring: Ring, progress: float, *, independent: bool, measure_update: bool = False) -> ReplayUpdate:
+        """Collect `rolloutLength` steps for each simulator, and learn and exchange meanwhile. It ends with the run.
+
+        `progress`, the fraction of the run's `totalSteps`, drives the schedule of the learning rate.
+        """
+        hyper, collector, trainable = self._hyper, self._collector, self._setup.flat.trainable
+        self._learning_rate = hyper.learning_rate * (1 - progress if hyper.learning_rate_schedule == "linear" else 1)
+        self._rate_factor = min(MAX_RATE_FACTOR, 1 / min(1.0, max(ring.retention, 0.01)))
+        self._norms, before = [], trainable.clone() if measure_update else None
+        collector.when_idle = lambda: self._learn(ring)
+        size, arrived, made, kept, spoiled = hyper.rollout_length * self._num_rows, 0, 0, 0, None
+        while arrived < size and not (arrived and ring.is_complete):
+            segment = collector.collect_segment(1, lambda *counts: None, independent=independent)
+            steps = rows.drop_non_finite(rows.read_steps(segment.rollout), self._policy)
+            self.buffer.moves += segment.lengths
+            self.buffer.add(steps)
+            ring.add_steps(count := segment.rollout.num_steps, size)
+            arrived, made, kept = arrived + int(segment.lengths.sum()), made + count, kept + steps.size
+            if steps.size < count:
+                self._store.rejected += count - steps.size
+                spoiled = segment.rollout
+                problem = collector.find_bad_data() or "an action is not finite"
+                notify(
+                    f"steps are left out of the replay buffer: {problem}; return finite numbers", Kind.STEPS_NOT_FINITE
+                )
+            self._learn(ring)
+        if not self._norms:
+            self._exchange(ring, is_due=True)
+        if spoiled is not None:
+            collector.set_last(spoiled)
+        time_shares.switch(time_shares.OTHER)
+        collector.after_rollout()
+        ring.end_update()
+        is_skipped = 2 * kept < made or 2 * sum(map(math.isfinite, self._norms)) < len(self._norms)
+        norm = None if before is None else float(torch.dist(trainable, before))
+        return ReplayUpdate(self._describe(), norm, is_skipped)
+
+    def _learn(self, ring: Ring) -> None:
+        """Make the gradient steps that the run's steps have earned since the last call."""
+        ring.progress.refresh()
+        earlier, self._counted = self._counted, max(self._counted, self._counters.global_steps)
+        self._owed += self._count_earned(self._counted) - self._count_earned(earlier)
+        if len(self.buffer) < self._needed:
+            if self._owed >= EXCHANGE_STEPS:  # old parameters would hold its neighbours back
+                self._owed = 0.0
+                self._exchange(ring, is_due=False)
+            return
+        most = max(self._count_earned(FIRST_STEPS + MAX_OWED_ROUNDS * self.learners * self._num_rows), EXCHANGE_STEPS)
+        if self._owed > most + EXCHANGE_STEPS:
+            self.dropped_steps += int(self._owed - most)
+            self._owed = most
+        while self._owed > 1 - 1e-6:
+            time_shares.switch(time_shares.LEARNING)
+            self._losses = self._sac.step(self.sampler.draw(), self._learning_rate, self._rate_factor)
+            self._owed, self.gradient_steps = self._owed - 1, self.gradient_steps + 1
+            is_last, exchanges = self._owed <= 1 - 1e-6, self.gradient_steps % EXCHANGE_STEPS == 0
+            if is_last or exchanges:
+                self._norms += self.optimizer.finish_steps()
+            if exchanges:
+                self._exchange(ring, is_due=self.gradient_steps % DUE_EXCHANGE_STEPS == 0)
+                self._setup.on_work()
+        time_shares.switch(time_shares.SIMULATORS)
+
+    def _count_earned(self, steps: int) -> float:
+        """Return the gradient steps that a learner owes for the run's first `steps`."""
+        recorded = 0 if self.sampler.recorded is None else self.sampler.recorded.size
+        steps = max(0, steps - FIRST_STEPS)
+        return self._ratio * (steps + min(recorded, RECORDED_PER_STEP * steps))
+
+    def _exchange(self, ring: Ring, *, is_due: bool) -> None:
+        if (mixing := ring.exchange(is_due=is_due)) is not None and mixing.is_replacement:
+            self._owed, self._counted = 0.0, self._counters.global_steps
+            self.sampler.discard()
+            self._await_steps()
+
+    def _describe(self) -> dict[str, Any]:
+        fields = {"gradientSteps": int(self.optimizer.state[STEPS]), "bufferSteps": len(self.buffer)}
+        if self._losses is None or not self._norms:
+            return fields
+        critic, actor, entropy = (each.clone() for each in self._losses)
+        return fields | {
+            "policyLoss": actor,
+            "valueLoss": critic,
+            "entropy": entropy,
+            "gradientNorm": self._norms[-1],
+            "learningRate": self._learning_rate * self._rate_factor,
+            "temperature": self._policy.critics.log_temperature.detach().exp(),
+        }

@@ -1,0 +1,65 @@
+"""The conversion of a collector's results to stored steps, and the description that identifies their meaning."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+import gymnasium
+import numpy as np
+import torch
+
+from gala_worker.algorithms.replay.buffer import Steps
+from gala_worker.environments.spaces.layout import describe_layout
+from gala_worker.model.policy import SoftActorCritic
+from gala_worker.rollout import Rollout
+
+
+def describe_spaces(policy: SoftActorCritic, space: gymnasium.Space[Any]) -> dict[str, Any]:
+    """Return JSON that is equal for two runs if their stored steps mean the same. `space` is that of the rows."""
+    assert isinstance(space, gymnasium.spaces.Box)
+    model, digest = policy.model_description, hashlib.sha256()
+    if policy.encoders is not None:
+        for tensor in (*policy.encoders.parameters(), *policy.encoders.buffers()):
+            digest.update(tensor.detach().to("cpu", torch.float32).contiguous().numpy().tobytes())
+    return {
+        "observations": describe_layout(space),
+        "row": [str(space.dtype), *space.shape],
+        "actions": model.actions,
+        "actionBounds": [model.action_low, model.action_high],
+        "encoders": None if policy.encoders is None else digest.hexdigest(),
+    }
+
+
+def read_steps(rollout: Rollout) -> Steps:
+    """Return the valid steps of a recorded segment, in which no simulator has made more than one.
+
+    A time limit without a last observation is bootstrapped from the one before, as in `Collector`.
+    """
+    recording = rollout.recording
+    assert recording is not None
+    assert recording.outcomes is not None
+    valid = np.flatnonzero(rollout.valid[0].cpu().numpy())
+    flags = rollout.terminated[0], rollout.truncated[0], recording.starts[1]
+    terminated, truncated, starts = (each.cpu().numpy()[valid] for each in flags)
+    before, after = recording.observations[:, valid].cpu().numpy()
+    for row in np.flatnonzero(terminated | truncated | starts):
+        last = None if terminated[row] else recording.outcomes.last_observations.get(int(valid[row]))
+        if last is not None or terminated[row] or starts[row]:
+            after[row] = before[row] if last is None else last
+    actions, rewards = (each[0].cpu().numpy()[valid] for each in (rollout.actions, rollout.rewards))
+    return Steps(before, actions, rewards, recording.outcomes.rewards[0, valid], after, terminated, valid.astype("i4"))
+
+
+def drop_non_finite(steps: Steps, policy: SoftActorCritic) -> Steps:
+    """Return the steps without those that would spoil every minibatch that has them.
+
+    A policy that normalises its vector takes non-finite entries for missing readings, so those stay.
+    """
+    parts: list[Any] = [steps.rewards, steps.actions]
+    for rows in (steps.observations, steps.next_observations):
+        vector = policy.extract_vector(torch.from_numpy(rows).to(policy.device))
+        if vector is None or policy.normalisation is None:
+            parts.append(rows if vector is None else vector.cpu().numpy())
+    is_finite = np.logical_and.reduce([np.isfinite(each).all(tuple(range(1, each.ndim))) for each in parts])
+    return steps if is_finite.all() else steps.select(is_finite)

@@ -1,0 +1,87 @@
+"""The gradient step of soft actor-critic (Haarnoja et al. 2018, arXiv 1812.05905).
+
+The critics, the actor and the temperature are in one vector, and make one step of one Adam together. README.md beside
+this package has the reasons for the constants.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import torch
+
+from gala.spec import Hyperparameters
+from gala_worker.algorithms.optimizers.adam import Adam
+from gala_worker.algorithms.replay import mlp_gradient
+from gala_worker.algorithms.replay.minibatch import Losses, Minibatch
+from gala_worker.model.flat import FlatState
+from gala_worker.model.policy import Inputs, SoftActorCritic
+
+TARGET_RATE: Final = 0.02
+"""The share by which the target critics approach the critics in a step (tau)."""
+TARGET_ENTROPY: Final = -1.0
+"""In nats for each dimension of an action in [-1, 1]."""
+
+
+class SAC:
+    """The SAC update rule, with the optimiser of one learner."""
+
+    def __init__(
+        self, policy: SoftActorCritic, flat: FlatState, hyper: Hyperparameters, compute_type: torch.dtype
+    ) -> None:
+        self._policy, self._flat, self._hyper, self._compute_type = policy, flat, hyper, compute_type
+        self._target_entropy = TARGET_ENTROPY * policy.actions.num_outputs
+        self._target, self._online = policy.critics.target, [each.detach() for each in policy.critics.online]
+        self.optimizer = Adam(flat.trainable, epsilon=hyper.adam_epsilon)
+        self._differentiate = self.differentiate
+        if mlp_gradient.is_supported(policy, compute_type):
+            self._differentiate = mlp_gradient.MlpGradient(policy, flat, self._target_entropy).differentiate
+
+    def step(self, batch: Minibatch, learning_rate: float, rate_factor: float = 1.0) -> Losses:
+        """Queue one gradient step; see `Adam.queue_step`. The next one may overwrite the result.
+
+        Args:
+            rate_factor: multiplies the learning rate and the rate of the targets.
+        """
+        losses = self._differentiate(batch)
+        rate, max_norm = rate_factor * learning_rate, self._hyper.max_gradient_norm
+        self.optimizer.queue_step(self._flat.gradient, learning_rate=rate, max_gradient_norm=max_norm)
+        torch._foreach_lerp_(self._target, self._online, rate_factor * TARGET_RATE)
+        return losses
+
+    def differentiate(self, batch: Minibatch) -> Losses:
+        """Write the gradient of the three losses to `FlatState.gradient`."""
+        critics = self._policy.critics
+        temperature = critics.log_temperature.detach().exp()
+        actor_inputs, next_actor_inputs = batch.actor_inputs.chunk(2)
+        critic_inputs, next_critic_inputs = batch.critic_inputs.chunk(2)
+        noise, next_noise = batch.noise.chunk(2)
+
+        # The critics approach the reward plus the soft value of the next observation.
+        with torch.no_grad():
+            next_actions, next_log_probs = self._act(next_actor_inputs, next_noise)
+            next_values = critics(self._read_features(next_critic_inputs), next_actions, critics.target).amin(0)
+            targets = batch.rewards + batch.discounts * (next_values - temperature * next_log_probs)
+        features = self._read_features(critic_inputs)
+        critic_loss = (critics(features, batch.actions, critics.online) - targets).square().mean()
+
+        # The actor raises the mean of the critics' values, and its entropy.
+        actions, log_probs = self._act(actor_inputs, noise)
+        values = critics(features.detach(), actions, self._online)
+        actor_loss = temperature * log_probs.mean() - values.mean()
+
+        # The temperature rises while the entropy is below its target.
+        entropy = -log_probs.detach().mean()
+        temperature_loss = critics.log_temperature * (entropy - self._target_entropy)
+
+        self._flat.differentiate(critic_loss + actor_loss + temperature_loss)
+        return Losses(critic_loss.detach(), actor_loss.detach(), entropy)
+
+    def _act(self, inputs: torch.Tensor, noise: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+        """Return the policy's actions [N, D] and their log-densities [N]."""
+        inputs = inputs.clone()  # a user's network may change its input
+        output = self._policy.run(Inputs(inputs, inputs, None), compute_type=self._compute_type, with_value=False)
+        return self._policy.actions.reparameterise(output.parameters, noise)
+
+    def _read_features(self, inputs: torch.Tensor) -> torch.Tensor:
+        return self._policy.run_critic_trunk(inputs.clone(), self._compute_type)
