@@ -34,6 +34,12 @@ def test_the_advice_depends_on_the_bottleneck_and_the_gpu(document, name, advice
     assert advice in found.advice
 
 
+def test_more_learners_are_not_advised_against_the_gradient_steps_of_sac():
+    advice = find_bottleneck([learner(0.1, 0.1, 0.7, 0.1)], {"algorithm": "GALA-SAC"}, ()).advice
+    assert "gradientStepsPerStep" in advice
+    assert "learners" not in advice
+
+
 @pytest.mark.parametrize(
     "document",
     [WorkerStatus(), WorkerStatus.read({"timeShares": {"acting": 1}}), learner(2, 0, 0, 0), learner(0, 0, 0, 0)],
@@ -46,6 +52,7 @@ def test_missing_or_malformed_shares_name_no_bottleneck(document):
     ("algorithm", "environment", "advice"),
     [
         ("GALA-PPO", {"id": "shop:Shop"}, "environment.independent"),
+        ("GALA-SAC", {"id": "shop:Shop"}, "environment.independent"),
         ("GALA-A2C", {"id": "shop:Shop"}, "environment.processes"),
         ("GALA-PPO", {"id": "shop:Shop", "independent": True}, "CPU cores"),
         ("GALA-A2C", {"id": "ALE/Pong-v5"}, "CPU cores"),

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, Final, Protocol
 
-from gala.algorithms import GALA_PPO
+from gala.algorithms import GALA_PPO, GALA_SAC
 from gala.formats.notices import Kind, Notice
 from gala.formats.worker_status import TimeShares
 from gala.spec.defaults import names_atari_game
@@ -28,6 +28,8 @@ class Bottleneck:
     gpu_utilization: float | None
     """The mean over the learners that report one, 0 to 1."""
     simulator_advice: str
+    replays: bool = False
+    """Whether every learner makes the gradient steps of the whole run, so that more learners do not help."""
 
     @property
     def share(self) -> float:
@@ -41,6 +43,8 @@ class Bottleneck:
             return "the learners exchange data or wait for each other; look for a slow learner or a slow network"
         if self.name == "simulators":
             return self.simulator_advice
+        if self.replays and self.name == "learning":
+            return "lower hyperparameters.gradientStepsPerStep or use GALA-PPO, both of which need more steps"
         if self.gpu_utilization is None:
             return "add learners and CPU cores, or use a GPU if the network is large"
         if self.gpu_utilization >= BUSY_GPU:
@@ -78,7 +82,8 @@ def find_bottleneck(
     name = TimeShares._fields[mean.index(max(mean))]
     told = (each.message for each in notices if each.kind == Kind.WAITS_FOR_SIMULATORS)
     advice = next(told, _advise_on_simulators(spec))
-    return Bottleneck(name=name, shares=mean, gpu_utilization=fmean(gpus) if gpus else None, simulator_advice=advice)
+    busy, replays = fmean(gpus) if gpus else None, text(spec, "algorithm") == GALA_SAC
+    return Bottleneck(name=name, shares=mean, gpu_utilization=busy, simulator_advice=advice, replays=replays)
 
 
 def _advise_on_simulators(spec: Mapping[str, Any]) -> str:
@@ -88,5 +93,5 @@ def _advise_on_simulators(spec: Mapping[str, Any]) -> str:
     is_atari = names_atari_game(text(environment, "id")) and not environment.get("wrappers")
     if is_async or is_atari or environment.get("independent") or environment.get("processes"):
         return "add learners, and more CPU cores if the simulators compute"
-    field = "independent" if text(spec, "algorithm") == GALA_PPO else "processes"
+    field = "independent" if text(spec, "algorithm") in (GALA_PPO, GALA_SAC) else "processes"
     return f"they step in the learner's process; add learners, or set spec.environment.{field} if a step is slow"

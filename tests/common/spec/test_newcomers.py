@@ -58,6 +58,47 @@ def test_the_remedy_in_python_is_a_keyword_argument(given, remedy, tmp_path):
     assert ast.parse(f"train({remedy})")
 
 
+@pytest.mark.parametrize(
+    ("given", "remedy"),
+    [
+        ({"buffer_size": 3e5}, "write bufferSteps: 300000"),
+        ({"batch_size": 256}, "write minibatchSteps: 256"),
+        ({"gradient_steps": -1}, "write gradientStepsPerStep: 1,"),
+        ({"gradient_steps": 8, "train_freq": 4, "n_envs": 8}, "write gradientStepsPerStep: 0.25,"),
+        ({"train_freq": [1, "episode"]}, "write gradientStepsPerStep: N,"),
+        ({"ent_coef": "auto"}, "remove it: GALA-SAC tunes its temperature"),
+        *(
+            ({name: 1}, "remove it: GALA-SAC")
+            for name in ("learning_starts", "tau", "target_entropy", "target_update_interval", "use_sde", "n_steps")
+        ),
+        (
+            {"policy_kwargs": "dict(net_arch=dict(pi=[8], qf=[16]), n_critics=5, log_std_init=-3)"},
+            "write hiddenSizes: [8] and critic.hiddenSizes: [16]; GALA has no equivalent of n_critics, log_std_init",
+        ),
+    ],
+)
+@pytest.mark.parametrize("algorithm", ["GALA-SAC", "TD3"])
+def test_the_names_of_sac_have_their_own_remedies(algorithm, given, remedy):
+    with pytest.raises(SpecError) as refusal:
+        parse(algorithm=algorithm, environment={"id": "Pendulum-v1"}, **given)
+    (found,) = (each.remedy for each in refusal.value.problems if each.path == f"spec.{next(iter(given))}")
+    assert found.replace("spec.hyperparameters.", "").replace("spec.policy.", "").startswith(remedy)
+
+
+@pytest.mark.parametrize(
+    ("fields", "advice"),
+    [
+        ({"totalSteps": 4000}, ""),
+        ({"totalSteps": 300}, "gradient steps, too few"),
+        ({"totalSteps": 4000, "hyperparameters": {"gradientStepsPerStep": 0.1}}, "gradient steps, too few"),
+        ({}, "40,000,000 steps, the default"),
+    ],
+)
+def test_the_length_of_a_run_of_sac_is_judged_by_its_gradient_steps(fields, advice):
+    found = list_training_advice(parse(algorithm="GALA-SAC", environment={"id": "Pendulum-v1"}, **fields).spec)
+    assert [advice in each for each in found] == [True] * bool(advice)
+
+
 OWN = {"features_extractor_class": "a:B"}
 
 

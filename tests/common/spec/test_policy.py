@@ -16,9 +16,9 @@ def make(**fields):
     return parse({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "a"}, "spec": spec})
 
 
-@pytest.mark.parametrize("name", ["SAC", "sac", "GALA-SAC", "DQN", "DoubleDQN", "qr_dqn", "TD3", "DDPG", "SAC_HER"])
+@pytest.mark.parametrize("name", ["SAC", "sac", "gala-sac", "DQN", "DoubleDQN", "qr_dqn", "TD3", "DDPG", "SAC_HER"])
 def test_an_algorithm_with_a_replay_buffer_names_the_template(name):
-    with pytest.raises(SpecError, match=r"spec\.algorithm: .*gala init sac") as caught:
+    with pytest.raises(SpecError, match=r"spec\.algorithm: .*use GALA-SAC.*gala init sac") as caught:
         make(algorithm=name)
     assert "did you mean" not in str(caught.value)
 

@@ -16,11 +16,14 @@ from run_documents import with_spec
 
 RUNS = {name: [f"algorithm={name}"] for name in ALGORITHMS} | {
     "GALA": ["algorithm=GALA", "trainer.id=a:B"],
+    "GALA-SAC": ["algorithm=GALA-SAC", "totalSteps=5000000"],
     "network": ["algorithm=GALA-PPO", "policy.network=a:B"],
 }
 ALL = set(RUNS)
 POLICIES, WINDOW, SERVERS = ALL - {"GALA"}, {"GALA-PPO", "network"}, {"A3C", "IMPALA"}
 PPO, GOSSIP = WINDOW | {"PPO"}, WINDOW | {"GALA", "GALA-A2C"}
+SAC = {"GALA-SAC"}
+ON_POLICY = POLICIES - SAC
 ALWAYS = (
     "algorithm trainer learners totalSteps seed worker code storage callbacks tracking checkpoint runPolicy gossip.tls"
     " commonMetadata"
@@ -30,27 +33,30 @@ TABLE = [
     (POLICIES, "", "precision=bfloat16"),
     (ALL, "environment.", 'id=ALE/Boxing-v5 simulators=8 kwargs.a=1 wrappers=[{"id":"A"}]'),
     (POLICIES, "environment.", "preset=modern infoKeys=[a] infoSums=[a] infoMeans=[a] processes=2 threadsPerProcess=2"),
-    (WINDOW, "environment.", "independent=true"),
-    (GOSSIP, "topology.", "type=Complete peers=2"),
-    (GOSSIP, "gossip.", "everyUpdates=2 maxStaleness=1 mixing=push-sum relay=true maxBytesPerSecond=9"),
-    (GOSSIP | SERVERS, "gossip.", "precision=bfloat16"),
+    (WINDOW | SAC, "environment.", "independent=true"),
+    (GOSSIP | SAC, "topology.", "type=Complete peers=2"),
+    (GOSSIP, "gossip.", "everyUpdates=2 maxStaleness=1"),
+    (GOSSIP | SAC, "gossip.", "mixing=push-sum relay=true maxBytesPerSecond=9"),
+    (GOSSIP | SAC | SERVERS, "gossip.", "precision=bfloat16"),
     (ALL, "gossip.", "peerTimeoutSeconds=9"),
     (POLICIES, "hyperparameters.", "learningRate=0.1 learningRateSchedule=linear rolloutLength=9 discount=0.5"),
-    (POLICIES, "hyperparameters.", "gaeLambda=0.5 entropyCoefficient=1 entropyCoefficientSchedule=linear"),
-    (POLICIES, "hyperparameters.", "valueCoefficient=1 lossReduction=sum maxGradientNorm=1 rewardClipping=true"),
-    (POLICIES, "hyperparameters.", "normalizeRewards=false"),
+    (ON_POLICY, "hyperparameters.", "gaeLambda=0.5 entropyCoefficient=1 entropyCoefficientSchedule=linear"),
+    (ON_POLICY, "hyperparameters.", "valueCoefficient=1 lossReduction=sum"),
+    (POLICIES, "hyperparameters.", "maxGradientNorm=1 rewardClipping=true normalizeRewards=false"),
     (PPO, "hyperparameters.", "stepsPerUpdate=4096 auxiliaryCoefficient=1 epochs=2 minibatches=2 clipRange=0.5"),
     (PPO, "hyperparameters.", "clipRangeSchedule=linear valueClipRange=1 targetKl=1 recomputeAdvantages=true"),
-    (PPO, "hyperparameters.", "normalizeAdvantages=false adamEpsilon=0.1"),
-    (POLICIES - PPO, "hyperparameters.", "rmsPropDecay=0.5 rmsPropEpsilon=0.5"),
+    (PPO, "hyperparameters.", "normalizeAdvantages=false"),
+    (PPO | SAC, "hyperparameters.", "adamEpsilon=0.1"),
+    (SAC, "hyperparameters.", "gradientStepsPerStep=2 minibatchSteps=9 bufferSteps=9999"),
+    (ON_POLICY - PPO, "hyperparameters.", "rmsPropDecay=0.5 rmsPropEpsilon=0.5"),
     (GOSSIP, "hyperparameters.", "momentumWeight=1"),
     (WINDOW, "hyperparameters.", "rollingWindow=true"),
     ({"IMPALA"}, "hyperparameters.", "batchRollouts=2 vtraceRhoClip=2 vtraceCClip=2"),
     (POLICIES, "policy.", "network=mlp rawObservations=true headSizes=[8] valueHeadSizes=[8] initialization=torch"),
-    (POLICIES, "policy.", "recurrent=true initialLogStd=-1 normalizeObservations=false normalizeImages=true"),
+    (POLICIES, "policy.", "initialLogStd=-1 normalizeObservations=false normalizeImages=true"),
     (POLICIES, "policy.", "critic.network=mlp critic.privileged=[a] critic.ignored=[a]"),
     (POLICIES, "policy.", 'encoders=[{"id":"a:b"}]'),
-    (POLICIES, "policy.", "stateDependentExploration.sampleEverySteps=2"),
+    (ON_POLICY, "policy.", "recurrent=true stateDependentExploration.sampleEverySteps=2"),
     (POLICIES - {"network"}, "policy.", "hiddenSizes=[8] critic.hiddenSizes=[8] activation=relu"),
     ({"network"}, "policy.", "kwargs.a=1 critic.kwargs.a=1"),
     (ALL, "policy.", "pretrained=a"),
@@ -59,7 +65,7 @@ TABLE = [
     (POLICIES, "evaluation.", "episodes=2 parallel=true"),
     (ALL, "evaluation.", "everySteps=9 maxTimeShare=1 minReturn=1 stopAtReturn=1 patience=1 gpu=true servers=1"),
     (ALL, "evaluation.", "kwargs.a=1"),
-    (ALL - SERVERS, "diagnostics.", "everyUpdates=2 maxSnapshots=9"),
+    (ALL - SERVERS - SAC, "diagnostics.", "everyUpdates=2 maxSnapshots=9"),
 ]
 """The runs that use some fields, their section, and a value for each."""
 USERS = {section + setting: runs for runs, section, settings in TABLE for setting in settings.split()}
@@ -73,6 +79,7 @@ NEEDS = {
     "diagnostics.maxSnapshots": "diagnostics.everyUpdates=2",
 }
 """The fields that no run uses without another setting."""
+REFUSED_BY_SAC = ("policy.recurrent", "policy.stateDependent", "gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
 
 
 def parse(*settings):
@@ -108,7 +115,8 @@ def test_a_field_is_used_or_named_once(setting):
             run = parse(*base, setting, NEEDS.get(path, setting))
         except SpecError:
             assert name not in USERS[setting]
-            assert path in ("hyperparameters.targetKl", "hyperparameters.auxiliaryCoefficient")
+            is_refused = name in SAC and path.startswith(REFUSED_BY_SAC)
+            assert is_refused or path in ("hyperparameters.targetKl", "hyperparameters.auxiliaryCoefficient")
             continue
         for each in (run, spec.parse(run.document())):
             assert list_named(spec.list_warnings(each)).count(path) == (name not in USERS[setting]), name
@@ -137,6 +145,20 @@ def test_a_default_that_the_user_wrote_is_named():
 )
 def test_a_learner_names_what_its_environment_leaves_unused(setting, findings):
     assert list_named(describe_unused_fields(parse(setting).spec, findings)) == [get_path(setting)]
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ("hiddenSizes=[256]", []),
+        ("hiddenSizes=[256] valueHeadSizes=[8]", ["policy.hiddenSizes"]),
+        ("hiddenSizes=[256] headSizes=[8] activation=elu", ["policy.hiddenSizes"]),
+        ("valueHeadSizes=[8] activation=elu", ["policy.activation"]),
+    ],
+)
+def test_the_critics_of_sac_have_layers_with_relu_behind_any_network(settings, named):
+    run = parse(*RUNS["GALA-SAC"], "policy.network=a:B", *(f"policy.{each}" for each in settings.split()))
+    assert list_named(spec.list_warnings(run)) == named
 
 
 def test_the_examples_set_no_unused_field():

@@ -71,6 +71,7 @@ def test_record_keys_are_documented(learner):
     train = [record for record in records if record["kind"] == "train"][-1]
     common = documented("Keys of every record")
     optional = {*INFO, worker_status.GPU_UTILIZATION, *CustomUpdate({}, None).record()}
+    optional |= {"gradientSteps", "bufferSteps", "temperature"}
     assert common | documented("Train records") == {*train, *optional, *PPO_KEYS, "simulatorFailures", "discardedSteps"}
     assert documented("Time shares") == set(train[worker_status.TIME_SHARES])
     assert documented("The gossip object") == set(train["gossip"])

@@ -64,6 +64,8 @@ FAILURES_FORMAT: Final = 8
 FAILURE_KEYS: Final = frozenset({simulator_restarts.KEY, "interruptedEpisodes"})
 DISCARDED_FORMAT: Final = 9
 """The `format` of a record that has `discardedSteps`."""
+REPLAY_FORMAT: Final = 10
+"""The `format` of a record of GALA-SAC, which has `gradientSteps`, `bufferSteps` and, once it learns, `temperature`."""
 
 
 class MetricsWriter:
@@ -166,6 +168,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
+        elif "gradientSteps" in record:
+            stamped["format"] = REPLAY_FORMAT
         elif worker_status.DISCARDED_STEPS in record:
             stamped["format"] = DISCARDED_FORMAT
         elif record.get("event") in (RESTART_EVENT, servers.EVENT) or not FAILURE_KEYS.isdisjoint(record):

@@ -34,6 +34,9 @@ TRAIN_TAGS: Final = {
     "clipFraction": "learning/clip_fraction",
     "explainedVariance": "learning/explained_variance",
     "actionStd": "learning/action_std",
+    "temperature": "learning/temperature",
+    "gradientSteps": "learning/gradient_steps",
+    "bufferSteps": "learning/buffer_steps",
     "updateNorm": "learning/update_norm",
     "parameterNorm": "learning/parameter_norm",
 }

@@ -9,6 +9,7 @@ from gala.algorithms import ALGORITHMS, GALA_PPO
 from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.unused import describe_unused_fields
 from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults, names_atari_game
+from gala.spec.learning import DEFAULT_GRADIENT_STEPS
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
 from gala.support.arguments import spell_fields
@@ -16,6 +17,8 @@ from gala.support.arguments import spell_fields
 MIN_PPO_UPDATES: Final = 10
 MIN_UPDATES: Final = 100
 """The updates of a learner below which a run gets a warning. Only PPO's have many optimiser steps each."""
+MIN_GRADIENT_STEPS: Final = 1000
+"""Likewise for GALA-SAC, whose gradient steps do not depend on its updates."""
 
 
 def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
@@ -58,6 +61,8 @@ def _describe_few_updates(spec: RunSpec) -> str:
     traits, hyper = ALGORITHMS[spec.algorithm], spec.hyperparameters
     if spec.trainer is not None:
         return ""
+    if traits.update == "SAC":
+        return _describe_gradient_steps(spec)
     simulators = max(spec.environment.simulators, hyper.batch_rollouts if traits.update == "V-trace" else 0)
     size = hyper.rollout_length * simulators * (1 if traits.server_role else spec.learners)
     if batch := derive_batch(spec, simulators):
@@ -78,6 +83,19 @@ def _describe_few_updates(spec: RunSpec) -> str:
     return (
         f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
         f" for most tasks; raise it to {least * size:,} or more, or {remedy}"
+    )
+
+
+def _describe_gradient_steps(spec: RunSpec) -> str:
+    ratio = spec.hyperparameters.gradient_steps_per_step or DEFAULT_GRADIENT_STEPS
+    steps = f"spec.totalSteps: {spec.total_steps:,} steps"
+    if spec.total_steps == RunSpec.model_fields["total_steps"].default:  # a stored spec always has the field
+        return f"{steps}, the default, are for Atari and can take {spec.algorithm} days; start with 50,000"
+    if spec.total_steps * ratio >= MIN_GRADIENT_STEPS:
+        return ""
+    return (
+        f"{steps} leave fewer than {MIN_GRADIENT_STEPS:,} gradient steps, too few for most tasks; raise it, or"
+        " spec.hyperparameters.gradientStepsPerStep"
     )
 
 

@@ -62,6 +62,10 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
     if of_critic == policy.network and not (critic.privileged or critic.ignored):
         of_critic = of_actor
     actor_is_mlp, critic_is_mlp = (network in ("auto", "mlp") for network in (of_actor, of_critic))
+    is_sac, has_value_layers = traits.update == "SAC", critic_is_mlp or policy.value_head_sizes
+    # SAC's critics have hidden layers behind any network, always with ReLU.
+    own_head = policy.head_sizes if policy.value_head_sizes is None else policy.value_head_sizes
+    sizes_critic = not critic.hidden_sizes if critic_is_mlp else is_sac and not own_head
     by_algorithm = f"with algorithm {spec.algorithm}; remove it"
     return [
         (
@@ -77,10 +81,22 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         ),
         (
             traits.update != "PPO",
-            "hyperparameters.epochs hyperparameters.minibatches hyperparameters.clipRange hyperparameters.adamEpsilon"
+            "hyperparameters.epochs hyperparameters.minibatches hyperparameters.clipRange"
             " hyperparameters.clipRangeSchedule hyperparameters.valueClipRange hyperparameters.recomputeAdvantages"
-            " hyperparameters.normalizeAdvantages",
+            " hyperparameters.normalizeAdvantages" + " hyperparameters.adamEpsilon" * (not is_sac),
             f"{by_algorithm}, or use GALA-PPO or PPO",
+        ),
+        (
+            not is_sac,
+            "hyperparameters.gradientStepsPerStep hyperparameters.minibatchSteps hyperparameters.bufferSteps",
+            f"{by_algorithm}, or use GALA-SAC",
+        ),
+        (
+            is_sac,
+            "hyperparameters.entropyCoefficient hyperparameters.entropyCoefficientSchedule hyperparameters.gaeLambda"
+            " hyperparameters.valueCoefficient hyperparameters.lossReduction hyperparameters.rmsPropDecay"
+            " hyperparameters.rmsPropEpsilon hyperparameters.momentumWeight diagnostics",
+            by_algorithm,
         ),
         (traits.update == "PPO", "hyperparameters.rmsPropDecay hyperparameters.rmsPropEpsilon", by_algorithm),
         (
@@ -96,7 +112,7 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         ),
         (not traits.gossips, "diagnostics" if traits.server_role else "gossip.precision", by_algorithm),
         (
-            not actor_is_mlp and (critic.hidden_sizes or not critic_is_mlp),
+            not (actor_is_mlp or sizes_critic),
             "policy.hiddenSizes",
             f"on the network {of_actor}; remove it, and for layers behind that network set spec.policy.headSizes",
         ),
@@ -106,7 +122,7 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
             f"on the network {of_critic}; remove it, and for layers behind that network set spec.policy.valueHeadSizes",
         ),
         (
-            not (actor_is_mlp or critic_is_mlp or policy.head_sizes or policy.value_head_sizes),
+            not (actor_is_mlp or policy.head_sizes or (has_value_layers and not is_sac)),
             "policy.activation",
             f"on the network {of_actor}; remove it, or add layers with spec.policy.headSizes",
         ),

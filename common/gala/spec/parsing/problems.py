@@ -61,7 +61,7 @@ _KIND_REMEDIES: Final = {"GalaRun": "use gala run for this kind", "GalaExperimen
 _OFF_POLICY: Final = re.compile(
     r"DQN|RAINBOW|\b(SAC|TD3|DDPG|D4PG|TQC|CROSSQ|DROQ|REDQ|C51|IQN|R2D2|HER)\b", re.IGNORECASE
 )
-"""Names of algorithms with a replay buffer, none of which is built in."""
+"""Names of algorithms with a replay buffer, of which only GALA-SAC is built in."""
 
 
 def translate_errors(model: type[Section], data: Any, error: ValidationError) -> list[Problem]:
@@ -104,7 +104,7 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
         message = f"must be {options[0]}" if len(options) == 1 else f"must be one of {', '.join(options)}"
         remedy = _KIND_REMEDIES.get(str(value), "") if path == "kind" else ""
         if path == "spec.algorithm" and _OFF_POLICY.search(str(value).replace("_", "-")):
-            remedy = "an algorithm with a replay buffer is a custom trainer: gala init sac writes one to use or adapt"
+            remedy = "use GALA-SAC for continuous actions, or adapt the custom trainer that gala init sac writes"
         remedy = remedy or did_you_mean(value, options)
     elif kind in _TYPE_MESSAGES:
         message = _TYPE_MESSAGES[kind]

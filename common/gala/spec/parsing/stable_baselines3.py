@@ -27,6 +27,7 @@ _FIELDS: Final = {
     "targetkl": "hyperparameters.targetKl",
     "normalizeadvantage": "hyperparameters.normalizeAdvantages",
     "rmspropeps": "hyperparameters.rmsPropEpsilon",
+    "buffersize": "hyperparameters.bufferSteps",
     "nenvs": "environment.simulators",
     "env": "environment.id",
     "envid": "environment.id",
@@ -47,7 +48,20 @@ _UNNEEDED: Final = {
     "tensorboardlog": "every run writes TensorBoard's files into its folder",
     "device": "a run uses a GPU if there is one, unless spec.worker.gpus is 0",
 }
+_FIXED_IN_SAC: Final = {
+    name: f"GALA-SAC {reason}"
+    for names, reason in {
+        "entcoef targetentropy": "tunes its temperature itself",
+        "learningstarts": "starts to learn after a few hundred steps",
+        "tau targetupdateinterval": "moves its target networks at a fixed rate",
+        "usesde sdesamplefreq usesdeatwarmup logstdinit actionnoise": "learns a standard deviation for each state",
+        "ncritics sharefeaturesextractor": "has two critics, which share no layers with the actor",
+        "nsteps optimizememoryusage replaybufferclass replaybufferkwargs": "has one kind of buffer, of single steps",
+    }.items()
+    for name in names.split()
+}
 _NOTES: Final = {
+    "hyperparameters.gradientStepsPerStep": ", which is gradient_steps / (train_freq x n_envs), or 1 for -1",
     "environment.simulators": ", which counts for each learner",
     "hyperparameters.stepsPerUpdate": ", which is n_steps times the environments of all learners (1 if not given)",
     "hyperparameters.minibatches": ", which is the steps of an update, divided by the batch size",
@@ -59,7 +73,7 @@ def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: M
     """Return the remedy for the unknown field `name` below `place` of a run with this raw `spec`; "" if it is none."""
     if place not in _OWN_PLACES:
         return ""
-    if reason := _UNNEEDED.get(_fold(name)):
+    if reason := (_UNNEEDED | (_FIXED_IN_SAC if _is_sac(spec) else {})).get(_fold(name)):
         return f"remove it: {reason}"
     is_policy = _fold(name) == "policykwargs"
     given = _read_keywords(value) if is_policy else {name: value}
@@ -100,18 +114,25 @@ def _read_keywords(value: Any) -> Mapping[Any, Any]:
 
 def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
     """Yield the fields and values that replace one setting."""
+    is_sac = _is_sac(spec)
+    if is_sac and name in _FIXED_IN_SAC:
+        return
     if name in ("lr", "learningrate", "cliprange") and (callable(value) or str(value).startswith("lin_")):
         yield _FIELDS[name], Placeholder("START") if callable(value) else Placeholder(value.removeprefix("lin_")[:20])
         yield f"{_FIELDS[name]}Schedule", "linear"
-    elif name in ("ntimesteps", "totaltimesteps") and isinstance(value, float) and value.is_integer():
-        yield "totalSteps", int(value)
+    elif name in ("ntimesteps", "totaltimesteps", "buffersize") and isinstance(value, float) and value.is_integer():
+        yield _FIELDS[name], int(value)
+    elif name in ("gradientsteps", "trainfreq"):
+        yield "hyperparameters.gradientStepsPerStep", _convert_gradient_steps(spec)
+    elif is_sac and name in ("batchsize", "minibatchsize", "trainbatchsize"):
+        yield "hyperparameters.minibatchSteps", _show(value)
     elif name == "nsteps" and (steps := _convert_steps(spec)):
         yield "hyperparameters.stepsPerUpdate", steps
     elif name in _FIELDS:
         yield _FIELDS[name], _show(value)
         is_nature = str(getattr(value, "__name__", value)).endswith("NatureCNN")  # the only one without default layers
         if name == "featuresextractorclass" and _gather(spec).get("netarch") is None and not is_nature:
-            yield "policy.headSizes", [64, 64]
+            yield "policy.headSizes", [256, 256] if is_sac else [64, 64]
     elif name in ("batchsize", "minibatchsize", "sgdminibatchsize"):
         length = _find(spec, "nsteps", "rolloutlength") or ALGORITHMS[GALA_PPO].defaults["rollout_length"]
         steps = (
@@ -126,7 +147,7 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
     elif name == "sharefeaturesextractor":
         yield "policy.critic", None if value else {}
     elif name == "optimizerkwargs" and isinstance(value, Mapping) and set(value) == {"eps"}:
-        field = "adamEpsilon" if spec.get("algorithm") in (GALA_PPO, PPO) else "rmsPropEpsilon"
+        field = "adamEpsilon" if is_sac or spec.get("algorithm") in (GALA_PPO, PPO) else "rmsPropEpsilon"
         yield f"hyperparameters.{field}", _show(value["eps"])
     elif name == "activationfn":
         activation = str(getattr(value, "__name__", value)).rpartition(".")[2].lower()[:20]
@@ -147,7 +168,8 @@ def _convert_layers(value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[str, 
     """Yield the fields for `net_arch`: the mlp itself, or the layers behind another network."""
     if isinstance(value, list | tuple) and len(value) == 1 and isinstance(value[0], Mapping):
         (value,) = value
-    actor, critic = (value.get(key, []) for key in ("pi", "vf")) if isinstance(value, Mapping) else (value, value)
+    keys = "pi", "qf" if _is_sac(spec) else "vf"
+    actor, critic = (value.get(key, []) for key in keys) if isinstance(value, Mapping) else (value, value)
     has_extractor = "featuresextractorclass" in _gather(spec) or ":" in text(spec, "policy", "network")
     is_behind = has_extractor or trains_on_images(spec) or text(spec, "policy").startswith("Cnn")
     if value is not None and (is_behind or (actor and critic)):
@@ -162,6 +184,20 @@ def _convert_steps(spec: Mapping[str, Any]) -> int | None:
     if spec.get("algorithm") not in (GALA_PPO, PPO) or length < MIN_DERIVED_ROLLOUT or _find(spec, "rolloutlength"):
         return None
     return length * (_find(spec, "nenvs") or (_find(spec, "simulators") or 0) * (count(spec, "learners") or 1) or 1)
+
+
+def _convert_gradient_steps(spec: Mapping[str, Any]) -> float | Placeholder:
+    """Return the `gradientStepsPerStep` for `gradient_steps`, `train_freq` and `n_envs`, whose defaults are 1."""
+    given = [_gather(spec).get(name, 1) for name in ("gradientsteps", "trainfreq", "nenvs")]
+    if given[0] == -1:
+        return 1
+    steps, interval, simulators = (count(each) or 0 for each in given)
+    return float(f"{steps / (interval * simulators):.3g}") if steps and interval and simulators else Placeholder("N")
+
+
+def _is_sac(spec: Mapping[str, Any]) -> bool:
+    """Return whether the algorithm is GALA-SAC, or is refused with that remedy."""
+    return any(name in text(spec, "algorithm").upper() for name in ("SAC", "TD3", "DDPG", "TQC"))
 
 
 def _show(value: Any) -> Any:
