@@ -111,7 +111,7 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             default_role=names.ROLE_ACTOR_LEARNER,
             update="SAC",
             gossips=True,
-            defaults={"learning_rate": 1e-3, "rollout_length": 8, "max_gradient_norm": 100.0},
+            defaults={"learning_rate": 3e-3, "rollout_length": 8, "max_gradient_norm": 100.0},
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),
         A2C: _SYNCHRONOUS,

@@ -1,4 +1,4 @@
-"""`SAC.differentiate` for the built-in MLP, with a hand-written backward pass that allocates no tensors.
+"""`SAC.differentiate` for the built-in MLP, with a hand-written backward pass on buffers that are allocated once.
 
 A small network's time goes into autograd's bookkeeping and into temporaries. `SAC.differentiate` defines the result,
 and a test compares the two. N is the size of a minibatch, and D that of an action.
@@ -36,33 +36,66 @@ def is_supported(policy: SoftActorCritic, compute_type: torch.dtype) -> bool:
 
 
 class _CriticPass:
-    """The forward pass of both critics on fixed inputs [2, R, I], with its activations."""
+    """Both critics on N rows. The three passes of a gradient step share these buffers, which stay in the cache."""
 
-    def __init__(self, inputs: Tensor, tensors: Sequence[Tensor]) -> None:
-        self.layers = list(zip(tensors[::2], tensors[1::2], strict=True))
-        rows = inputs.shape[1]
-        self.normalised = [inputs.new_empty(2, rows, weight.shape[2]) for weight, _ in self.layers[:-1]]
-        self.scales = [inputs.new_empty(2, rows, 1) for _ in self.normalised]
-        self.inputs = [inputs, *map(torch.empty_like, self.normalised)]
-        """Those of each layer."""
-        self.values = inputs.new_empty(2, rows, 1)
-        self._epsilon = inputs.new_full((), NORM_EPSILON)
+    def __init__(self, online: Sequence[Tensor], size: int, action_size: int) -> None:
+        new, weights = online[0].new_empty, online[::2]
+        self._outputs = [new(2, size, weight.shape[2]) for weight in weights]
+        self._inputs = [new(2, size, weights[0].shape[1]), *self._outputs[:-1]]
+        self._gradients = [*map(torch.empty_like, self._outputs)]
+        self._scales = [new(2, size, 1) for _ in weights[:-1]]
+        self._dots, self._by_actions, self._epsilon = (
+            new(2, size, 1),
+            new(2, size, action_size),
+            new(()).fill_(NORM_EPSILON),
+        )
+        self._features, self._actions = self._inputs[0][..., :-action_size], self._inputs[0][..., -action_size:]
+        self._transposed = [weights[0][:, -action_size:].mT, *(each.mT for each in online[1:])]
+        self.values, self.by_values = self._outputs[-1][..., 0], self._gradients[-1][..., 0]
+        """[2, N], the result of `forward`, and the gradient that `backward` starts from."""
 
-    def forward(self) -> None:
-        for index, (hidden, scale) in enumerate(zip(self.normalised, self.scales, strict=True)):
-            weight, bias = self.layers[index]
-            torch.baddbmm(bias, self.inputs[index], weight, out=hidden)
+    def forward(self, features: Tensor, actions: Tensor, tensors: Sequence[Tensor]) -> Tensor:
+        """Return `Critics.forward`."""
+        self._features.copy_(features)
+        self._actions.copy_(actions)
+        for index, scale in enumerate(self._scales):
+            weight, bias = tensors[2 * index : 2 * index + 2]
+            hidden = torch.baddbmm(bias, self._inputs[index], weight, out=self._outputs[index]).relu_()
             torch.linalg.vector_norm(hidden, dim=2, keepdim=True, out=scale)
             hidden.mul_(torch.addcmul(self._epsilon, scale, scale, value=1 / hidden.shape[2], out=scale).rsqrt_())
-            torch.clamp_min(hidden, 0.0, out=self.inputs[index + 1])
-        torch.baddbmm(self.layers[-1][1], self.inputs[-1], self.layers[-1][0], out=self.values)
+        torch.baddbmm(tensors[-1], self._inputs[-1], tensors[-2], out=self._outputs[-1])
+        return self.values
+
+    def backward(self, of_parameters: Sequence[Tensor] | None) -> Tensor:
+        """Write the gradients of the online critics' parameters, or else return that of the actions [2, N, D]."""
+        for index in reversed(range(len(self._outputs))):
+            gradient, inputs = self._gradients[index], self._inputs[index]
+            weight, bias = self._transposed[2 * index : 2 * index + 2]
+            if of_parameters is not None:
+                torch.bmm(inputs.mT, gradient, out=of_parameters[2 * index])
+                torch.sum(gradient, 1, keepdim=True, out=of_parameters[2 * index + 1])
+            if index == 0:
+                break
+            # RMSNorm's backward pass needs inputs . earlier, which is gradient . (inputs @ weight). Without the bias,
+            # that product would be 0 for a normalised layer, whose result does not depend on its scale.
+            earlier, dots = self._gradients[index - 1], self._dots
+            if gradient is self._gradients[-1]:
+                torch.mul(gradient, weight, out=earlier)
+                torch.sub(bias, self._outputs[-1], out=dots).mul_(gradient)
+            else:
+                torch.bmm(gradient, weight, out=earlier)
+                torch.bmm(gradient, bias, out=dots)
+            earlier.addcmul_(inputs, dots, value=1 / inputs.shape[2]).mul_(self._scales[index - 1])
+            aten.threshold_backward.grad_input(earlier, inputs, 0.0, grad_input=earlier)
+        return self._by_actions if of_parameters else torch.bmm(gradient, weight, out=self._by_actions)
 
 
 class MlpGradient:
     """The gradient of a policy that `is_supported`. The first minibatch decides the size of the buffers."""
 
     def __init__(self, policy: SoftActorCritic, flat: FlatState, target_entropy: float) -> None:
-        self._policy, self._target_entropy, self._size = policy, target_entropy, 0
+        self._target_entropy, self._size = target_entropy, 0
+        self._online, self._target = [each.detach() for each in policy.critics.online], policy.critics.target
         assert isinstance(policy.trunk, Mlp)
         layers: list[Any] = [*policy.trunk.layers, policy.policy_head]
         self._actor = [(layer.weight.detach(), layer.weight.detach().T, layer.bias.detach()) for layer in layers]
@@ -73,46 +106,39 @@ class MlpGradient:
         self._is_tanh = policy.trunk.activation is torch.tanh
 
     def _allocate(self, batch: Minibatch) -> None:
-        new, critics = batch.rewards.new_empty, self._policy.critics
+        new = batch.rewards.new_empty
         n, d = self._size, _ = batch.actions.shape
         self._hidden = [new(2 * n, len(bias)) for _, _, bias in self._actor]
         self._by_hidden = [new(n, len(bias)) for _, _, bias in self._actor]
         self._encoded, self._std, self._normal, self._actions, self._terms = new(5, 2 * n, d)
         self._log_probs, self._targets, self._temperature = new(2 * n), new(n), new(())
         self._losses = Losses(new(()), new(()), new(()))
-        self._features = features = batch.critic_inputs.shape[1]
-        self._rows = new(2, 3 * n, features + d)
-        """The stored steps, then the policy's actions at their observations, and then at the next ones."""
-        self._online = _CriticPass(self._rows[:, : 2 * n], [each.detach() for each in critics.online])
-        self._target = _CriticPass(self._rows[:, 2 * n :], critics.target)
-        self._by_critic = [*map(torch.empty_like, self._online.normalised), new(2, 2 * n, 1)]
-        self._by_critic[-1][:, n:] = -1 / (2 * n)  # the actor's loss
-        self._dots, self._by_actions = new(2, 2 * n, 1), new(2, n, d)
+        self._critics = _CriticPass(self._online, n, d)
 
     @torch.no_grad()
     def differentiate(self, batch: Minibatch) -> Losses:
         """See `SAC.differentiate`. The next call overwrites the result."""
         if len(batch.actions) != self._size:
             self._allocate(batch)
-        n, rows, features, losses = self._size, self._rows, self._features, self._losses
+        n, critics, losses = self._size, self._critics, self._losses
         temperature = torch.exp(self._log_temperature, out=self._temperature)
+        features, next_features = batch.critic_inputs.chunk(2)
         self._act(batch)
-        rows[:, :n, :features], rows[:, :n, features:] = batch.critic_inputs[:n], batch.actions
-        rows[:, n:, :features], rows[:, n:, features:] = batch.critic_inputs, self._actions
-        self._online.forward()
-        self._target.forward()
 
-        targets = torch.amin(self._target.values[..., 0], 0, out=self._targets)
+        targets = torch.minimum(*critics.forward(next_features, self._actions[n:], self._target), out=self._targets)
         targets.addcmul_(self._log_probs[n:], temperature, value=-1).mul_(batch.discounts).add_(batch.rewards)
-        values = self._online.values[..., 0]
-        errors = torch.sub(values[:, :n], targets, out=self._by_critic[-1][:, :n, 0])
-        torch.linalg.vector_norm(errors, out=losses.critic).square_().div_(2 * n)
-        errors.div_(n)
-        torch.sum(self._log_probs[:n], 0, out=losses.entropy).div_(-n)
-        torch.sum(values[:, n:], (0, 1), out=losses.actor).div_(-2 * n).addcmul_(temperature, losses.entropy, value=-1)
+        errors = torch.sub(critics.forward(features, batch.actions, self._online), targets, out=critics.by_values)
+        torch.dot(errors.view(-1), errors.view(-1), out=losses.critic).mul_(1 / (2 * n))
+        errors.mul_(1 / n)
+        critics.backward(self._of_critics)
+
+        values = critics.forward(features, self._actions[:n], self._online)
+        torch.sum(self._log_probs[:n], 0, out=losses.entropy).mul_(-1 / n)
+        torch.sum(values, (0, 1), out=losses.actor).mul_(-1 / (2 * n)).addcmul_(temperature, losses.entropy, value=-1)
+        critics.by_values.fill_(-1 / (2 * n))
+        self._backward_actor(batch, *critics.backward(None))
+
         torch.sub(losses.entropy, self._target_entropy, out=self._of_temperature)
-        self._backward_critics()
-        self._backward_actor(batch)
         return losses
 
     def _act(self, batch: Minibatch) -> None:
@@ -130,26 +156,10 @@ class MlpGradient:
         terms.sub_(aten.softplus.out(normal, -2, 20, out=normal), alpha=-4)  # it gives softplus(-2 x) / -2
         torch.sum(terms, 1, out=self._log_probs).neg_().sub_(d * (HALF_LOG_TAU + 2 * math.log(2)))
 
-    def _backward_critics(self) -> None:
-        """Pass the first N rows' gradient to the critics' parameters, and the other rows' to the actions."""
-        n, online = self._size, self._online
-        for index in reversed(range(len(online.layers))):
-            gradient, (weight, _), inputs = self._by_critic[index], online.layers[index], online.inputs[index]
-            torch.bmm(inputs[:, :n].mT, gradient[:, :n], out=self._of_critics[2 * index])
-            torch.sum(gradient[:, :n], 1, keepdim=True, out=self._of_critics[2 * index + 1])
-            if index == 0:
-                torch.bmm(gradient[:, n:], weight[:, self._features :].mT, out=self._by_actions)
-                break
-            earlier, normalised = self._by_critic[index - 1], online.normalised[index - 1]
-            (torch.mul if weight.shape[2] == 1 else torch.bmm)(gradient, weight.mT, out=earlier)
-            torch.sum(inputs.mul_(earlier), 2, keepdim=True, out=self._dots)  # the inputs are not needed again
-            aten.threshold_backward.grad_input(earlier, normalised, 0.0, grad_input=earlier)
-            earlier.addcmul_(normalised, self._dots, value=-1 / earlier.shape[2]).mul_(online.scales[index - 1])
-
-    def _backward_actor(self, batch: Minibatch) -> None:
+    def _backward_actor(self, batch: Minibatch, by_actions: Tensor, of_second_critic: Tensor) -> None:
         n, d = batch.actions.shape
-        gradient, actions, by_actions = self._by_hidden[-1], self._actions[:n], self._by_actions[0]
-        by_actions.add_(self._by_actions[1])
+        gradient, actions = self._by_hidden[-1], self._actions[:n]
+        by_actions.add_(of_second_critic)
         aten.tanh_backward.grad_input(by_actions, actions, grad_input=by_actions)
         gradient[:, :d] = by_actions.addcmul_(actions, self._temperature, value=2 / n)
         by_actions.mul_(self._std[:n]).mul_(batch.noise[:n]).sub_(self._temperature, alpha=1 / n).mul_(_HALF_RANGE)

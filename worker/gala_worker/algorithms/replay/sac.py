@@ -17,7 +17,7 @@ from gala_worker.algorithms.replay.minibatch import Losses, Minibatch
 from gala_worker.model.flat import FlatState
 from gala_worker.model.policy import Inputs, SoftActorCritic
 
-TARGET_RATE: Final = 0.02
+TARGET_RATE: Final = 0.05
 """The share by which the target critics approach the critics in a step (tau)."""
 TARGET_ENTROPY: Final = -1.0
 """In nats for each dimension of an action in [-1, 1]."""

@@ -19,7 +19,7 @@ from gala_worker.system.notices import notify
 BLOCK_MINIBATCHES: Final = 8
 """Minibatches that are drawn and prepared together, within `MAX_BLOCK_BYTES`."""
 MAX_BLOCK_BYTES: Final = 4 << 20
-REWARD_GAIN: Final = 0.2
+REWARD_GAIN: Final = 1.0
 """The root mean square of the scaled rewards."""
 SCALE_RATE: Final = 0.05
 """The share by which the ring's reward scale approaches this learner's in a block."""

@@ -11,7 +11,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
-NORM_EPSILON: Final = 1e-6
+NORM_EPSILON: Final = 1e-8
 INITIAL_TEMPERATURE: Final = 0.03
 OUTPUT_GAIN: Final = 0.1
 """Small first values keep the first targets from drowning the rewards."""
@@ -20,7 +20,7 @@ OUTPUT_GAIN: Final = 0.1
 class Critics(nn.Module):
     """Two MLPs from features and an action to a value. Each layer of both is one batched product.
 
-    The hidden layers are normalised (RMSNorm, then ReLU). That bounds the values of actions that the buffer lacks,
+    The hidden layers are normalised (ReLU, then RMSNorm). That bounds the values of actions that the buffer lacks,
     which lets a critic learn from recorded steps and at a high rate (Ball et al. 2023, arXiv 2302.02948).
     """
 
@@ -54,5 +54,5 @@ class Critics(nn.Module):
         """Return both values [2, N] of features [N, F] and actions [N, D]. `tensors` are like `online`."""
         hidden = torch.cat((features, actions), 1).expand(2, -1, -1)
         for weight, bias in zip(tensors[:-2:2], tensors[1::2], strict=False):
-            hidden = functional.rms_norm(torch.baddbmm(bias, hidden, weight), weight.shape[2:], eps=NORM_EPSILON).relu()
+            hidden = functional.rms_norm(torch.baddbmm(bias, hidden, weight).relu(), weight.shape[2:], eps=NORM_EPSILON)
         return torch.baddbmm(tensors[-1], hidden, tensors[-2]).squeeze(-1)

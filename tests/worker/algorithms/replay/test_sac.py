@@ -1,0 +1,147 @@
+"""GALA-SAC's gradient step, against the paper's formulas and for both of its implementations."""
+
+import copy
+
+import numpy as np
+import pytest
+import torch
+from gymnasium.spaces import Box
+from torch.distributions import Normal, TanhTransform, TransformedDistribution
+from torch.profiler import profile
+
+from gala.spec import Hyperparameters, Policy
+from gala_worker.algorithms.replay import mlp_gradient, sac
+from gala_worker.algorithms.replay.minibatch import Minibatch
+from gala_worker.model import make_policy
+from gala_worker.model.flat import FlatState
+
+OBSERVATIONS, ACTIONS, SIZE = 5, 3, 24
+RATE = 1e-2
+POLICIES = {
+    "tanh": {"hiddenSizes": [8, 6], "critic": {"hiddenSizes": [12, 10]}},
+    "relu": {"hiddenSizes": [8], "activation": "relu", "critic": {"hiddenSizes": [12, 9, 10]}},
+    "one layer": {"hiddenSizes": [8, 8, 8], "critic": {"hiddenSizes": [16]}},
+    "autograd": {"hiddenSizes": [8], "activation": "elu", "headSizes": [7], "critic": {"hiddenSizes": [12]}},
+}
+
+
+def make_learner(settings):
+    """Return an untypical policy, in which no term is negligible, with its flat state and its update."""
+    spaces = Box(-9, 9, (OBSERVATIONS,)), Box(-2, 7, (ACTIONS,))
+    policy = make_policy(*spaces, Policy.model_validate(settings), seed=1, algorithm="GALA-SAC")
+    flat = FlatState(policy, policy.gossiped_buffers())
+    flat.vector.add_(0.2 * torch.randn(len(flat.vector), generator=torch.Generator().manual_seed(2)))
+    policy.critics.log_temperature.data.fill_(-1.0)
+    return policy, flat, sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000), torch.float32)
+
+
+def make_batch(seed, size=SIZE):
+    rng = np.random.default_rng(seed)
+    inputs, noise, rewards = (rng.normal(size=it) for it in ((2 * size, OBSERVATIONS), (2 * size, ACTIONS), size))
+    arrays = inputs, inputs, rng.uniform(-1, 1, (size, ACTIONS)), rewards, rng.choice([0, 0.9], size), noise
+    return Minibatch(*(torch.tensor(each, dtype=torch.float32) for each in arrays))
+
+
+class Oracle:
+    """Soft actor-critic in float64, with one critic at a time, torch's distributions and an Adam for each loss."""
+
+    def __init__(self, policy):
+        self.policy = policy = copy.deepcopy(policy).double()
+        critics = policy.critics
+        actor = [each for name, each in policy.named_parameters() if not name.startswith("critics.")]
+        self.groups = critics.online, actor, [critics.log_temperature]
+        self.optimizers = [torch.optim.Adam(group, RATE, eps=1e-5) for group in self.groups]
+
+    def act(self, inputs, noise):
+        policy = self.policy
+        features = policy.trunk(inputs)
+        mean, encoded = policy.policy_head((policy.policy_layers or torch.nn.Identity())(features)).chunk(2, 1)
+        normal, tanh = Normal(mean, (3.5 * encoded.tanh() - 1.5).exp()), TanhTransform(cache_size=1)
+        actions = tanh(mean + normal.scale * noise)
+        return actions, TransformedDistribution(normal, tanh, validate_args=False).log_prob(actions).sum(1)
+
+    @staticmethod
+    def evaluate(tensors, which, inputs, actions):
+        hidden = torch.cat((inputs, actions), 1)
+        for index in range(0, len(tensors) - 2, 2):
+            hidden = (hidden @ tensors[index][which] + tensors[index + 1][which]).relu()
+            hidden = hidden / (hidden.square().mean(1, keepdim=True) + 1e-8).sqrt()
+        return (hidden @ tensors[-2][which] + tensors[-1][which])[:, 0]
+
+    def step(self, batch):
+        batch, critics = Minibatch(*(each.double() for each in batch)), self.policy.critics
+        (before, after), (noise, next_noise) = batch.actor_inputs.chunk(2), batch.noise.chunk(2)
+        alpha = float(critics.log_temperature.detach().exp())
+        actions, log_probs = self.act(after, next_noise)
+        following = torch.minimum(*(self.evaluate(critics.target, it, after, actions) for it in (0, 1)))
+        target = (batch.rewards + batch.discounts * (following - alpha * log_probs)).detach()
+        errors = [(self.evaluate(critics.online, it, before, batch.actions) - target).square().mean() for it in (0, 1)]
+        actions, log_probs = self.act(before, noise)
+        value = sum(self.evaluate(critics.online, it, before, actions) for it in (0, 1)) / 2
+        losses = (
+            sum(errors) / 2,
+            (alpha * log_probs - value).mean(),
+            -(critics.log_temperature * (log_probs.detach() - ACTIONS)).mean(),
+        )
+        for loss, group in zip(losses, self.groups, strict=True):
+            for parameter, gradient in zip(group, torch.autograd.grad(loss, group), strict=True):
+                parameter.grad = gradient
+        for optimizer in self.optimizers:
+            optimizer.step()
+        for old, new in zip(critics.target, critics.online, strict=True):
+            old.copy_((1 - sac.TARGET_RATE) * old + sac.TARGET_RATE * new.detach())
+        return [float(each.detach()) for each in (losses[0], losses[1], -log_probs.mean())]
+
+
+@pytest.mark.parametrize("name", POLICIES)
+def test_gradient_steps_follow_the_formulas(name):
+    policy, flat, update = make_learner(POLICIES[name])
+    oracle = Oracle(policy)
+    assert mlp_gradient.is_supported(policy, torch.float32) == (name != "autograd")
+    for seed, size in enumerate((SIZE, SIZE, 10)):
+        batch = make_batch(seed, size)
+        assert [float(each) for each in update.step(batch, RATE)] == pytest.approx(oracle.step(batch), 1e-3, 1e-4)
+        gradient = torch.cat([each.grad.flatten() for each in oracle.policy.parameters()])
+        torch.testing.assert_close(flat.gradient, gradient.float(), atol=2e-4, rtol=2e-3)
+    for key, expected in oracle.policy.state_dict().items():
+        torch.testing.assert_close(policy.state_dict()[key], expected.float(), atol=RATE / 10, rtol=0, msg=key)
+
+
+@pytest.mark.parametrize("name", ["tanh", "relu", "one layer"])
+def test_the_hand_written_gradient_equals_autograds(name):
+    policy, flat, update = make_learner(POLICIES[name])
+    losses, expected = update.differentiate(make_batch(1)), flat.gradient.clone()
+    flat.gradient.fill_(torch.nan)
+    found = mlp_gradient.MlpGradient(policy, flat, sac.TARGET_ENTROPY * ACTIONS).differentiate(make_batch(1))
+    torch.testing.assert_close(found, losses)
+    torch.testing.assert_close(flat.gradient, expected, atol=2e-5, rtol=1e-4)
+
+
+def test_a_gradient_that_is_not_finite_changes_no_parameter():
+    _, flat, update = make_learner(POLICIES["tanh"])
+    batch, before = make_batch(1), flat.trainable.clone()
+    batch.rewards[3] = torch.inf
+    update.step(batch, RATE)
+    assert not np.isfinite(update.optimizer.finish_steps()).any()
+    assert torch.equal(flat.trainable, before)
+    assert flat.vector.isfinite().all()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "allocates"), [("default", False), ("autograd", True)])
+def test_a_step_of_the_built_in_network_allocates_nothing_but_scalars(name, allocates):
+    _, _, update = make_learner(POLICIES.get(name, {}))
+    update.step(batch := make_batch(1, 128), RATE)
+    with profile(profile_memory=True) as profiler:
+        update.step(batch, RATE)
+    assert (max(event.self_cpu_memory_usage for event in profiler.events()) > 16) == allocates
+
+
+def test_densities_of_sampled_actions_equal_those_of_the_update():
+    policy, _, _ = make_learner(POLICIES["tanh"])
+    parameters = 0.3 * torch.randn(50, 2 * ACTIONS, generator=torch.Generator().manual_seed(1))
+    noise = torch.randn(50, ACTIONS, generator=torch.Generator().manual_seed(3))
+    actions, log_probs = policy.actions.reparameterise(parameters, noise)
+    torch.testing.assert_close(policy.actions.sample(parameters, torch.Generator().manual_seed(3)), actions)
+    torch.testing.assert_close(policy.actions.log_prob(parameters, actions), log_probs, atol=1e-2, rtol=0)
+    np.testing.assert_allclose(policy.actions.to_environment(actions), 2.5 + 4.5 * actions, atol=1e-5)
