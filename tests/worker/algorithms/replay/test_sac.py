@@ -127,6 +127,23 @@ def test_a_gradient_that_is_not_finite_changes_no_parameter():
     assert flat.vector.isfinite().all()
 
 
+def test_an_image_network_learns_at_a_lower_rate():
+    spaces = Box(0, 1, (1, 10, 10)), Box(-1, 1, (ACTIONS,))
+    policy = make_policy(*spaces, Policy(), seed=1, algorithm="GALA-SAC")
+    flat, inputs = FlatState(policy), torch.rand(2 * SIZE, 100, generator=torch.Generator().manual_seed(1))
+    update, before = sac.SAC(policy, flat, Hyperparameters(maxGradientNorm=1000), torch.float32), flat.tensors()
+    update.step(make_batch(1)._replace(actor_inputs=inputs, critic_inputs=inputs), RATE)
+    changes = {name: float((each - before[name]).abs().max()) for name, each in flat.tensors().items()}
+    for part, factor in {
+        "trunk": sac.TRUNK_RATE,
+        "critic_trunk": sac.TRUNK_RATE,
+        "policy_head": 1,
+        "critics": 1,
+    }.items():
+        largest = max(change for name, change in changes.items() if name.startswith(f"{part}."))
+        assert largest == pytest.approx(factor * RATE, rel=0.05)  # Adam's first step
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "allocates"), [("default", False), ("autograd", True)])
 def test_a_step_of_the_built_in_network_allocates_nothing_but_scalars(name, allocates):

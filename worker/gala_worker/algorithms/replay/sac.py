@@ -15,12 +15,15 @@ from gala_worker.algorithms.optimizers.adam import Adam
 from gala_worker.algorithms.replay import mlp_gradient
 from gala_worker.algorithms.replay.minibatch import Losses, Minibatch
 from gala_worker.model.flat import FlatState
+from gala_worker.model.networks.network import Mlp
 from gala_worker.model.policy import Inputs, SoftActorCritic
 
 TARGET_RATE: Final = 0.05
 """The share by which the target critics approach the critics in a step (tau)."""
 TARGET_ENTROPY: Final = -1.0
 """In nats for each dimension of an action in [-1, 1]."""
+TRUNK_RATE: Final = 0.1
+"""The factor on the learning rate of an image or custom network, whose layers need not be normalised."""
 
 
 class SAC:
@@ -33,6 +36,9 @@ class SAC:
         self._target_entropy = TARGET_ENTROPY * policy.actions.num_outputs
         self._target, self._online = policy.critics.target, [each.detach() for each in policy.critics.online]
         self.optimizer = Adam(flat.trainable, epsilon=hyper.adam_epsilon)
+        trunks = tuple(f"{name}." for name in ("trunk", "critic_trunk") if type(getattr(policy, name)) is not Mlp)
+        self._trunks = [policy.get_parameter(it).detach() for it in flat.trainable_names if it.startswith(trunks)]
+        self._earlier = [torch.empty_like(each) for each in self._trunks]
         self._differentiate = self.differentiate
         if mlp_gradient.is_supported(policy, compute_type):
             self._differentiate = mlp_gradient.MlpGradient(policy, flat, self._target_entropy).differentiate
@@ -45,7 +51,11 @@ class SAC:
         """
         losses = self._differentiate(batch)
         rate, max_norm = rate_factor * learning_rate, self._hyper.max_gradient_norm
+        for earlier, present in zip(self._earlier, self._trunks, strict=True):
+            earlier.copy_(present)
         self.optimizer.queue_step(self._flat.gradient, learning_rate=rate, max_gradient_norm=max_norm)
+        for earlier, present in zip(self._earlier, self._trunks, strict=True):
+            present.lerp_(earlier, 1 - TRUNK_RATE)
         torch._foreach_lerp_(self._target, self._online, rate_factor * TARGET_RATE)
         return losses
 
