@@ -188,7 +188,8 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
     """A function that returns a GalaRun which trains on SlowPole for ever; keyword arguments override its spec."""
     folder = PROJECT / "tests/support/environments"
     files = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "environments"}}
-    namespace.apply({**files, "data": {name: (folder / name).read_text() for name in ("slow_pole.py", "levers.py")}})
+    modules = ("slow_pole.py", "slow_dial.py", "levers.py")
+    namespace.apply({**files, "data": {name: (folder / name).read_text() for name in modules}})
 
     def make(name: str, *, env: dict[str, str] | None = None, worker: Object | None = None, **spec: Any) -> Object:
         # A step after a sleep costs more CPU time, so the five steps of A2C's rollout share one. Updates stay regular.

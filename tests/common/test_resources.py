@@ -37,6 +37,8 @@ def spec_with(environment: dict[str, Any] | None = None, algorithm: str = "GALA-
         pytest.param(spec_with(POLE | {"kwargs": {"vectorization_mode": "async"}}), 0, "2", "2304Mi", id="async"),
         pytest.param(spec_with(POLE | {"processes": 4}, gpus=0), 0, "500m", "832Mi", id="processes"),
         pytest.param(spec_with(POLE | {"independent": True, "processes": 4}), 0, "1500m", "2112Mi", id="independent"),
+        pytest.param(spec_with(POLE, "GALA-SAC", gpus=0), 0, "1", "1257Mi", id="replay buffer"),
+        pytest.param(spec_with(POLE | {"processes": 4}, "GALA-SAC"), 0, "1500m", "2601Mi", id="the same with a GPU"),
         pytest.param(spec_with(None, "IMPALA", cpuRoles=["actor"]), 0, "1", "2048Mi", id="no simulators"),
         pytest.param(spec_with(None, "IMPALA", cpuRoles=["actor"]), 1, "2", "1024Mi", id="actor on the CPU"),
     ],

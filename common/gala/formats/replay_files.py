@@ -21,7 +21,7 @@ def is_part(path: str) -> bool:
     return _PATH.fullmatch(path) is not None
 
 
-def list_replaced(paths: Iterable[str], buffer_steps: int) -> list[str]:
+def list_replaced(paths: Iterable[str], buffer_steps: float) -> list[str]:
     """Return the parts among `paths` whose learner has newer ones with `buffer_steps` steps in all.
 
     A copy of a folder drops only these, so that it keeps what a cleaner of old files has removed from the original.

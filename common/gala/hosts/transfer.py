@@ -1,6 +1,7 @@
 """Copies the changes of a learner's folder between a host and the leader, as a tar.
 
 The tar has the changed files, of growing files only the new end, and `_CHANGES`. Applying it twice does no harm.
+A large replay buffer takes several of them.
 """
 
 from __future__ import annotations
@@ -19,11 +20,14 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from gala import names
-from gala.formats import frozen_files
+from gala.formats import frozen_files, replay_files
 from gala.storage.format import layout
 from gala.support import atomic, tar
 
 _CHANGES: Final = ".changes.json"
+MAX_BUFFER_BYTES: Final = 256 << 20
+"""A tar takes no further part of a replay buffer once it has this many bytes of them. Both sides hold it in a temporary
+file, and a request times out while it is being packed or applied."""
 
 
 class Version(NamedTuple):
@@ -52,12 +56,28 @@ def list_files(folder: Path) -> dict[str, Version]:
     return found
 
 
-def pack(folder: Path, known: Mapping[str, Version], target: IO[bytes]) -> dict[str, Version]:
+def list_parts(folder: Path) -> set[str]:
+    """Return the relative paths of a learner's replay buffer."""
+    return set(filter(replay_files.is_part, _list_paths(folder)))
+
+
+def pack(
+    folder: Path, known: Mapping[str, Version], target: IO[bytes], buffer_steps: int | None = None
+) -> dict[str, Version]:
     """Write the changes since `known` to `target`, rewind it, and return the next `known`.
+
+    With `buffer_steps`, the capacity of the replay buffer, the other side removes the parts that have been replaced.
 
     Raises: OSError, also if a file is removed meanwhile.
     """
-    files, offsets = list_files(folder), {}
+    files, offsets, room = list_files(folder), {}, MAX_BUFFER_BYTES
+    for name in sorted(filter(replay_files.is_part, files)):
+        if name in known:  # a part never changes, except by damage
+            files[name] = known[name]
+        elif room > 0:
+            room -= files[name].size
+        else:
+            del files[name]
     with tarfile.open(fileobj=target, mode="w") as archive:
         for name in [name for name in files if files[name] != known.get(name)]:
             with frozen_files.locate(folder, name).open("rb") as file:
@@ -70,7 +90,7 @@ def pack(folder: Path, known: Mapping[str, Version], target: IO[bytes]) -> dict[
                 member.size, offsets[name], files[name] = size - start, start, files[name]._replace(size=size)
                 file.seek(start)
                 archive.addfile(member, file)
-        changes = json.dumps({"offsets": offsets, "files": list(files)}).encode()
+        changes = json.dumps({"offsets": offsets, "files": list(files), "bufferSteps": buffer_steps}).encode()
         member = tarfile.TarInfo(_CHANGES)
         member.size = len(changes)
         archive.addfile(member, io.BytesIO(changes))
@@ -79,7 +99,7 @@ def pack(folder: Path, known: Mapping[str, Version], target: IO[bytes]) -> dict[
 
 
 def apply(source: IO[bytes], folder: Path, *, keep_checkpoints: bool = False) -> list[str]:
-    """Apply the result of `pack` to `folder`, and return the paths that have arrived.
+    """Apply the result of `pack` to `folder`. Return the paths that have arrived, and the parts that both sides have.
 
     A checkpoint appears whole or not at all. With `keep_checkpoints`, those that the other side lacks stay.
 
@@ -111,11 +131,15 @@ def apply(source: IO[bytes], folder: Path, *, keep_checkpoints: bool = False) ->
             else:
                 shutil.rmtree(folder / name, ignore_errors=True)  # a checkpoint of the same step
                 (staged / name).replace(folder / name)
-    # Only superseded checkpoints are removed: a cleaner of temporary files on a host must not cost the leader any.
+    # Only superseded files are removed: a cleaner of temporary files on a host must not cost the leader any.
     if not keep_checkpoints and (current := set(filter(None, map(layout.checkpoint_of, changes["files"])))):
         for checkpoint in set(filter(None, map(layout.checkpoint_of, list_files(folder)))) - current:
             shutil.rmtree(folder / checkpoint, ignore_errors=True)
-    return received
+    parts = set(filter(replay_files.is_part, changes["files"]))
+    if buffer_steps := changes.get("bufferSteps"):
+        for name in set(replay_files.list_replaced(list_parts(folder), buffer_steps)) - parts:
+            (folder / name).unlink(missing_ok=True)
+    return sorted({*received, *parts})
 
 
 def _only_grows(name: str) -> bool:

@@ -18,7 +18,7 @@ from gala.formats import conventions
 from gala.local.admission import foreign_directory_error
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
-from gala.spec import GalaRun
+from gala.spec import GalaRun, RunSpec
 from gala.storage.format import layout
 from gala.storage.format.claims import suggest_other_name
 from gala.storage.writer.restoring import refuse_separate_history
@@ -76,7 +76,7 @@ class StoredRun:
         )
         self._warnings: deque[str] = deque()
         """From the mirror's thread."""
-        self._mirror = self._make_mirror(run.spec.checkpoint.keep)
+        self._mirror = self._make_mirror(run.spec)
         self._is_restored = stored is not None
         try:
             if stored is None and len(self._lease.uids) > 1:
@@ -89,8 +89,10 @@ class StoredRun:
             self.close()
             raise
 
-    def _make_mirror(self, keep: int) -> storage.Mirror:
-        return storage.Mirror(self._lease, self._directory.path, keep=keep, report=self._warnings.append)
+    def _make_mirror(self, spec: RunSpec) -> storage.Mirror:
+        keep, steps = spec.checkpoint.keep, spec.hyperparameters.buffer_capacity
+        folder, report = self._directory.path, self._warnings.append
+        return storage.Mirror(self._lease, folder, keep=keep, buffer_steps=steps, report=report)
 
     def _restore(self, run: GalaRun) -> None:
         directory = self._directory
@@ -105,7 +107,7 @@ class StoredRun:
         if record is None:
             directory.write_record(RunRecord(uid=self.uid, state="stopped", start_time=time.time()))
         elif record.state == "finished":  # its launcher may have been killed during the last uploads
-            with contextlib.closing(self._make_mirror(self._mirror.keep)) as mirror:
+            with contextlib.closing(self._make_mirror(run.spec)) as mirror:
                 mirror.flush(STOP_SECONDS, with_copies=True)
 
     def start_mirroring(self) -> None:

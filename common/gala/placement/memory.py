@@ -7,6 +7,7 @@ is higher, so a run above half of a limit gets a warning.
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -24,6 +25,8 @@ PROCESS_BYTES: Final = 30 * 10**6
 ATARI_OBSERVATION_BYTES: Final = 4 * 84 * 84
 STEP_BYTES: Final = 12
 """A transition besides its observation: action, reward and value."""
+STORED_STEP_BYTES: Final = 13
+"""A step in a replay buffer besides its observations and its action: two rewards, its end and its simulator."""
 TRAINING_COPIES: Final = 3
 """The parameters, their gradient, and the optimiser's state."""
 LARGE_BYTES: Final = 64 * 10**9
@@ -81,6 +84,23 @@ def estimate_tensors(spec: RunSpec, rank: int, sizes: Sizes) -> list[Need]:
     subject = f"rollouts of {length:,} x {sizes.rows:,} steps of {size:,} bytes"
     rollout = Need(length * sizes.rows * size, field, subject, remedy)
     return [network] if is_server else [network, rollout]
+
+
+def estimate_buffers(spec: RunSpec, learners: int, observation_bytes: int, action_size: int) -> Need:
+    """Return the replay buffers of that many learners at the run's end, which take as much disk as memory."""
+    steps = min(spec.hyperparameters.buffer_capacity, math.ceil(spec.total_steps / spec.learners))
+    size = 2 * observation_bytes + 4 * action_size + STORED_STEP_BYTES
+    subject = f"replay buffers of {learners:,} x {steps:,} steps of {size:,} bytes"
+    return Need(learners * steps * size, "spec.hyperparameters.bufferSteps", subject, f"set it below {steps:,}")
+
+
+def check_disk(buffers: Need, room: int, place: str) -> None:
+    """Raise UsageError if the buffers exceed `room`, the bytes of `place` that are free or hold them already."""
+    if buffers.size > room:
+        raise UsageError(
+            f"{buffers.field}: the run needs {_format_bytes(buffers.size)} of disk for {buffers.subject}, but {place} "
+            f"has room for {_format_bytes(room)}; {buffers.remedy}, or provide more space"
+        )
 
 
 def estimate_messages(spec: RunSpec, sizes: Sizes) -> Need:

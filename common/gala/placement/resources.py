@@ -11,9 +11,10 @@ from fractions import Fraction
 from typing import Final
 
 from gala import scores
-from gala.algorithms import ALGORITHMS
+from gala.algorithms import ALGORITHMS, GALA_SAC
 from gala.placement import pods
 from gala.spec import Environment, RunSpec
+from gala.spec.learning import DEFAULT_BUFFER_STEPS
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
 from gala.spec.pod.worker import GPU_RESOURCE, Resources, Worker, is_extended_resource
@@ -41,6 +42,10 @@ class ResourceDefaults:
 
 
 BUILT_IN: Final = ResourceDefaults()
+REPLAY_CPU_FACTOR: Final = 4
+"""On the least CPU of a GALA-SAC learner without a GPU, which makes gradient steps for the steps of the whole run."""
+REPLAY_STEP_BYTES: Final = 512
+"""The memory for each step of a replay buffer, up to its default size. It holds observations of about 60 numbers."""
 SIDECAR_REQUESTS: Final = {"cpu": "100m", "memory": "128Mi"}
 """A ResourceQuota refuses a pod unless all its containers have requests."""
 
@@ -133,14 +138,20 @@ def is_atari(environment: Environment) -> bool:
 
 def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     least = parse_quantity(defaults.cpu_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.cpu_per_learner)
+    is_independent = spec.environment.independent
+    if spec.algorithm == GALA_SAC:
+        least *= 1 if pods.uses_gpu(spec, rank) else REPLAY_CPU_FACTOR
+        is_independent = is_independent is not False
     simulators = _count_parallel_simulators(spec, rank) * parse_quantity(defaults.cpu_per_simulator)
     simulators = min(simulators, parse_quantity(defaults.max_cpu_per_learner))
-    return least + simulators if spec.environment.independent else max(least, simulators)  # both compute at once
+    return least + simulators if is_independent else max(least, simulators)  # both compute at once
 
 
 def _estimate_memory(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     """Return a learner's memory in bytes."""
     own = parse_quantity(defaults.memory_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.memory_per_learner)
+    if spec.algorithm == GALA_SAC and own:  # not by totalSteps or learners, whose changes must keep the pods' size
+        own += REPLAY_STEP_BYTES * min(spec.hyperparameters.buffer_capacity, DEFAULT_BUFFER_STEPS)
     return own + _count_parallel_simulators(spec, rank) * parse_quantity(defaults.memory_per_simulator)
 
 

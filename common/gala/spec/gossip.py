@@ -7,10 +7,18 @@ from typing import Annotated, ClassVar, Final, Literal
 from pydantic import Field
 
 from gala import names
+from gala.algorithms import GALA_SAC
 from gala.spec.base import IMMUTABLE, Integer, Number, ObjectName, Rule, Section, Switch
 
 DEFAULT_BYTES_PER_SECOND: Final = 500_000
 """worker/gala_worker/gossip/README.md has the measurements behind it."""
+REPLAY_BYTES_PER_SECOND: Final = 2_000_000
+"""GALA-SAC's default. Its messages also hold four critics, and this allows all of them up to 50 steps a second."""
+
+
+def choose_default_limit(algorithm: str) -> int:
+    """Return the default of `gossip.maxBytesPerSecond` in a cluster."""
+    return REPLAY_BYTES_PER_SECOND if algorithm == GALA_SAC else DEFAULT_BYTES_PER_SECOND
 
 
 class Topology(Section):

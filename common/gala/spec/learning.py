@@ -174,6 +174,11 @@ class Hyperparameters(Section):
         default=1.0, description="IMPALA: upper bound (c) of the importance weights in V-trace's traces."
     )
 
+    @property
+    def buffer_capacity(self) -> int:
+        """`buffer_steps`, or its default."""
+        return self.buffer_steps or DEFAULT_BUFFER_STEPS
+
     def is_derived(self, name: str) -> bool:
         return name == "rollout_length" and self.steps_per_update is not None and name not in self.model_fields_set
 

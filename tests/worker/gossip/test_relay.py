@@ -4,6 +4,8 @@ Every step of a learner adds 1 to its own entry of the vector and to the last. T
 training, and the others show whose steps have arrived.
 """
 
+from dataclasses import replace
+
 import pytest
 
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
@@ -15,9 +17,11 @@ from running_fleet import use_window
 STEP = 0.1
 
 
-def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topology="Ring", **gossip):
+def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topology="Ring", sac=False, **gossip):
     """Start learners that step every `periods[rank]` times `STEP`, until a test changes that."""
     plan = small_plan(learners=len(periods), topology={"type": topology}, gossip=gossip)
+    if sac:
+        plan = replace(plan, spec=plan.spec.model_copy(update={"algorithm": "GALA-SAC"}))
     fleet = Fleet(plan, num_elements=elements)
     if frequent:
         use_window(fleet)
@@ -138,3 +142,9 @@ def test_the_default_limit_holds_back_only_offers_that_are_not_due(is_due):
     fleet = start([1, 1], elements=DEFAULT_BYTES_PER_SECOND // 8, is_due=is_due)  # two messages a second
     fleet.network.advance(5.0)
     assert count_sent(fleet.learners[0]) == pytest.approx(50 if is_due else 10, abs=2)
+
+
+def test_the_default_limit_of_gala_sac_allows_its_larger_messages():
+    fleet = start([1, 1], elements=310_000 // 4, is_due=False, frequent=False, relays=False, sac=True)
+    fleet.network.advance(5.0)
+    assert count_sent(fleet.learners[0]) == pytest.approx(5 * 2_000_000 / 310_000, abs=2)

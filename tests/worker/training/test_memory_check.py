@@ -1,9 +1,11 @@
 """A run that cannot fit into the memory is refused before it allocates, with the estimate and the field to change."""
 
+import shutil
 from types import SimpleNamespace
 
 import pytest
 import torch
+from gymnasium.spaces import Box
 
 from gala.errors import UsageError
 from gala.plan import Address, plan
@@ -94,3 +96,32 @@ def test_gala_run_exits_with_code_2_and_restarts_nothing(live_run, fields, field
     run = live_run({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "large"}, "spec": spec})
     code, log = run.process.wait(250), run.log.read_text()
     assert (code, f"{field}: " in log, "restart" in log, "Traceback" in log) == (2, True, False, False), log
+
+
+@pytest.mark.parametrize(
+    ("host_ranks", "fields", "expected"),
+    [
+        (None, {}, "33.0 MB of disk for replay buffers of 1 x .* this pod's volume .* room for 30.0 MB"),
+        (None, {"worker": {"learnersPerPod": 2}}, "of 2 x"),
+        (None, {"checkpoint": {"volume": {"claimName": "shared"}}}, "of 4 x"),
+        (
+            None,
+            {
+                "hyperparameters": {"bufferSteps": 500_000},
+                "worker": {"resources": {"limits": {"ephemeral-storage": "10M"}}},
+            },
+            "16.5 MB .*ephemeral-storage has room for 10.0 MB; set it below 500,000",
+        ),
+        ("1,2", {}, "of 2 x .* the disk of"),
+        ("0,1", {}, "of 4 x"),  # the leader keeps a copy of every host's
+    ],
+)
+def test_a_disk_must_hold_the_buffers_of_all_that_write_to_it(monkeypatch, tmp_path, host_ranks, fields, expected):
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=30 * 10**6))
+    if host_ranks:
+        monkeypatch.setenv("GALA_HOST_RANKS", host_ranks)
+    made = plan(a_run(algorithm="GALA-SAC", learners=4, totalSteps=10**9, **fields))
+    check = memory_check.MemoryCheck(made, 1, CPU)
+    check.add_rollout(Box(0, 1, (2,)), 2)
+    with pytest.raises(UsageError, match=expected):
+        check.add_buffer(Box(-1, 1, (1,)), tmp_path / "run")

@@ -29,7 +29,7 @@ from gala import names
 from gala.formats.mode import Mode
 from gala.placement import pods
 from gala.plan import NO_ADDRESS, RunPlan
-from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
+from gala.spec.gossip import choose_default_limit
 from gala_worker.gossip.bootstrap import StateFetcher
 from gala_worker.gossip.buffers import Buffers, ParameterSnapshot, ReceivedMessage
 from gala_worker.gossip.history import History
@@ -115,7 +115,7 @@ class GossipPeer:
         self.relay = Relay(self._neighbours, self._forward)
         self._budget = ByteBudget(transport.now)
         is_free = is_local_run or names.ENV_HOST_RANKS in os.environ  # the default is for clouds, which bill traffic
-        self._default_bytes_per_second = math.inf if is_free else DEFAULT_BYTES_PER_SECOND
+        self._default_bytes_per_second = math.inf if is_free else choose_default_limit(plan.spec.algorithm)
         self._distance = Distance(0.0, 0.0)
         self._mixes = self._skips = self._offers = self._withheld_offers = 0
         self._seconds = self._waited_seconds = 0.0

@@ -1,6 +1,6 @@
 """The connection of a learner in a cluster to the run's storage.
 
-    acquire the lease -> restore learner-<rank>/ -> mirror it -> flush and release
+    acquire the lease -> restore learner-<rank>/ -> mirror it -> fetch its replay buffer -> flush and release
 
 All requests but those for a start state run on other threads. The learner waits only for the first attempt to connect.
 If that meets an outage, the learner may train without the storage: nothing is uploaded until its folder has been
@@ -21,8 +21,9 @@ from typing import Any, Final
 from gala import names, storage
 from gala.algorithms import ALGORITHMS
 from gala.errors import GalaError, RunError, describe_exception
-from gala.formats import frozen_files, worker_status
+from gala.formats import frozen_files, replay_files, worker_status
 from gala.plan import RunPlan
+from gala.storage.reader.download import download_part
 from gala.support.safe_json import count, json_file
 from gala_worker.checkpointing import best_model
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
@@ -34,6 +35,9 @@ POLL_SECONDS: Final = 0.2
 """Interval at which waits poll the stop flag: a signal handler can do no more than set a variable."""
 RUN_FILES_SECONDS: Final = 60.0
 """Interval at which the run's best model is compared with this learner's; a save causes a comparison at once."""
+BUFFER_SECONDS: Final = 240.0
+"""The longest that a start waits for its replay buffer, well within the pod's startup probe. Later parts join the
+buffer at the next checkpoint."""
 FLUSHED: Final = "flushed"
 """A key of `worker_status.STORAGE`: whether a finished learner's last files are stored."""
 
@@ -63,8 +67,8 @@ def acquire_lease(store: storage.Store, plan: RunPlan, member: str, incarnation:
 
 
 def _is_restored(path: str) -> bool:
-    """Leave out the models: a learner that has trained through an outage may have newer ones."""
-    return path.partition("/")[0] not in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY)
+    """Leave out the models: a learner that has trained through an outage may have newer ones. The buffer follows."""
+    return path.partition("/")[0] not in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY, names.REPLAY_DIRECTORY)
 
 
 class LearnerStorage:
@@ -110,8 +114,11 @@ class LearnerStorage:
             SupersededError: a newer process of this rank has connected.
         """
         threading.Thread(target=self._run, name="storage", daemon=True).start()
+        until = time.monotonic() + BUFFER_SECONDS
         while not (self._has_tried.wait(POLL_SECONDS) or give_up()):
-            pass
+            if self._mirror is not None and time.monotonic() >= until:
+                log.warning("starting before the whole replay buffer has been downloaded")
+                break
         self.check()
         return self._plan
 
@@ -150,6 +157,7 @@ class LearnerStorage:
         self._plan = plan
         if self._mirror is not None:
             self._mirror.keep = plan.spec.checkpoint.keep
+            self._mirror.buffer_steps = plan.spec.hyperparameters.buffer_capacity
         self._has_news.set()
 
     def on_saved(self) -> None:
@@ -203,6 +211,8 @@ class LearnerStorage:
     def _run(self) -> None:
         try:
             storage.retry(self._try_to_connect, report=log.warning, should_stop=lambda: self._is_closed)
+            if ALGORITHMS[self._plan.spec.algorithm].update == "SAC":
+                storage.retry(self._fetch_buffer, report=log.warning, should_stop=lambda: self._is_closed)
             self._has_tried.set()
             while not self._is_closed:
                 self._has_news.clear()
@@ -248,10 +258,18 @@ class LearnerStorage:
         run_files.store_description(lease, self._plan, self._run_dir)
         with self._lock:
             if not self._is_closed:
-                mirror = storage.Mirror(lease, self._folder, prefix=self._prefix, keep=self._plan.spec.checkpoint.keep)
+                keep, steps = self._plan.spec.checkpoint.keep, self._plan.spec.hyperparameters.buffer_capacity
+                mirror = storage.Mirror(lease, self._folder, prefix=self._prefix, keep=keep, buffer_steps=steps)
                 mirror.start()
                 self._mirror = mirror
         log.info("storing this learner's files in %s/%s", self._store.uri, self._prefix)
+
+    def _fetch_buffer(self) -> None:
+        """Download the parts of the replay buffer that the folder lacks, the newest first."""
+        stored = storage.RunFiles(self._store, f"{self._prefix}/{names.REPLAY_DIRECTORY}")
+        for path in sorted(filter(replay_files.is_part, stored.files), reverse=True):
+            if not self._is_closed:
+                download_part(stored, path, self._run_dir / path)
 
     def _restore_best(self, lease: storage.Lease) -> None:
         """Keep the better of the stored best model and one that was saved during an outage."""

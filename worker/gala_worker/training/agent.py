@@ -117,7 +117,7 @@ class Agent:
             may_unwrap: take the conventions `UNWRAPPED` if the environment has a wrapper that they bypass.
         Raises:
             SimulatorError: the simulators or the policy cannot be created.
-            UsageError: they cannot fit into the memory.
+            UsageError: they cannot fit into the memory, or a replay buffer onto the disk.
         """
         self._me, self._device, self._cores = me, device, threads
         environment = plan.spec.environment
@@ -150,6 +150,8 @@ class Agent:
                 fresh.close()
             if policy.encoders is not None:
                 memory.add_rollout(policy.encoders.space, self._simulators.num_simulators)
+            if isinstance(policy, SoftActorCritic):
+                memory.add_buffer(spaces[1], run_dir)
             memory.add_network(policy)
             self._has_numpy_form = numpy_mlp.is_supported(policy, torch.float32)  # on the CPU, where it still is
             policy.to(device)

@@ -1,10 +1,13 @@
-"""The check that a learner's rollout, network and messages fit into its memory, before they are allocated."""
+"""The check that a learner's rollout, replay buffer, network and messages fit, before they are allocated."""
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
+import shutil
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import gymnasium
@@ -13,6 +16,7 @@ import torch
 from gala import names
 from gala.placement import memory, pods
 from gala.plan import RunPlan
+from gala.spec.pod.quantity import parse_quantity
 from gala.support.cgroups import find_memory_limit
 from gala_worker.environments.spaces.packing import MaskedSpace
 from gala_worker.model.networks.trunks import plan_trunks
@@ -27,6 +31,9 @@ class MemoryCheck:
         """Check what the spec tells, since making thousands of simulators takes long."""
         self._plan, self._rank, self._device = plan, rank, device
         self._sizes = memory.read_sizes(plan.spec)
+        self._buffers: list[memory.Need] = []
+        self._is_local = address.is_loopback(address.split(plan.learner(rank).address.gossip)[0])
+        """Whether all learners are on this machine, as those of `gala run` are."""
         self._check()
 
     def add_rollout(self, space: gymnasium.Space[Any], rows: int) -> None:
@@ -43,6 +50,24 @@ class MemoryCheck:
         )
         self._check()
 
+    def add_buffer(self, actions: gymnasium.Space[Any], run_dir: Path | None) -> None:
+        """Check the replay buffers, after the rollout. They are in the host's memory, and in `run_dir`."""
+        plan, spec = self._plan, self._plan.spec
+        sizes = self._sizes.observation_bytes, gymnasium.spaces.flatdim(actions)
+        here = [each for each in plan.ranks if self._is_local or each in pods.local_ranks(spec, self._rank)]
+        self._buffers = [memory.estimate_buffers(spec, len(here), *sizes)]
+        self._check()
+        if run_dir is None:
+            return
+        is_host, volume = names.ENV_HOST_RANKS in os.environ, spec.checkpoint.volume
+        is_pod = not (self._is_local or is_host)
+        has_all = plan.ranks[0] in here if is_host else volume is not None and volume.claim_name is not None
+        buffers = memory.estimate_buffers(spec, len(plan.ranks if has_all else here), *sizes)
+        place = "this pod's volume (spec.checkpoint.volume)" if is_pod else f"the disk of {run_dir}"
+        memory.check_disk(buffers, _measure_room(run_dir), place)
+        if is_pod and volume is None and (limit := spec.worker.resources.limits.get("ephemeral-storage")):
+            memory.check_disk(buffers, int(parse_quantity(limit)), "spec.worker.resources.limits.ephemeral-storage")
+
     def add_network(self, network: torch.nn.Module) -> None:
         """Check the built network, and log a warning if the learner may not fit."""
         trainable = sum(each.numel() for each in network.parameters() if each.requires_grad)
@@ -56,12 +81,20 @@ class MemoryCheck:
         if is_on_gpu := self._device.type == "cuda":
             limit = torch.cuda.get_device_properties(self._device).total_memory
             warnings.append(memory.check_fit(tensors, limit, "the GPU"))
-        if address.is_loopback(
-            address.split(plan.learner(rank).address.gossip)[0]
-        ):  # the learners of `gala run` share it
+        if self._is_local:
             alike = [each for each in plan.ranks if pods.uses_gpu(spec, each) == pods.uses_gpu(spec, rank)]
             needs, place = memory.estimate_machine(spec, [] if is_on_gpu else alike, sizes), "this machine"
         else:
             needs, place = [memory.estimate_messages(spec, sizes), *([] if is_on_gpu else tensors)], "this pod"
             place = "this machine" if names.ENV_HOST_RANKS in os.environ else place
-        return [*warnings, memory.check_fit(needs, find_memory_limit(), place)]
+        return [*warnings, memory.check_fit([*needs, *self._buffers], find_memory_limit(), place)]
+
+
+def _measure_room(run_dir: Path) -> int:
+    """Return the free bytes, and those of the run's buffers and of the ones that `--force` has set aside."""
+    existing = next(filter(Path.exists, (run_dir, *run_dir.absolute().parents)))
+    room = shutil.disk_usage(existing).free  # first, so that a part that is being written counts twice instead of never
+    for file in (file for each in ("", ".*/") for file in run_dir.glob(f"{each}learner-*/{names.REPLAY_DIRECTORY}/*")):
+        with contextlib.suppress(OSError):
+            room += file.stat().st_size
+    return room

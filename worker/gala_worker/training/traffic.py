@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from gala.formats.notices import Kind
 from gala.plan import RunPlan
-from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
+from gala.spec.gossip import choose_default_limit
 from gala_worker.gossip.history import NEAR_ROUNDS
 from gala_worker.system.notices import notify
 from gala_worker.training.checks import Check, Training
@@ -74,7 +74,7 @@ class TrafficCheck(Check):
         elif limit is None and offers < min(FEW_OFFERS, wanted / 2) and update_seconds >= MIN_UPDATE_SECONDS:
             notify(
                 f"spec.gossip.maxBytesPerSecond: with messages of {stats.message_bytes:,} bytes, the default of "
-                f"{DEFAULT_BYTES_PER_SECOND:,} allows {offers:.0f} of {wanted:.0f} exchanges per update, so the ring "
-                f"may need more steps; raise it if traffic between the machines is free: {remedy}",
+                f"{choose_default_limit(plan.spec.algorithm):,} allows {offers:.0f} of {wanted:.0f} exchanges per "
+                f"update, so the ring may need more steps; raise it if traffic between the machines is free: {remedy}",
                 Kind.LIMIT_COSTS_STEPS,
             )

@@ -17,7 +17,7 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from gala import names
-from gala.formats import access
+from gala.formats import access, replay_files
 from gala.hosts import protocol, transfer
 from gala.local.hosts.table import HostTable
 from gala.run_folder.rundir import RunDirectory
@@ -105,9 +105,11 @@ class LeaderServer:
         return web.Response(text=orders.model_dump_json())
 
     async def _get_folder(self, request: web.Request) -> web.StreamResponse:
+        parts = filter(replay_files.is_part, await request.json() if request.body_exists else ())
+        known = dict.fromkeys(parts, transfer.Version(0, 0))
         with tempfile.TemporaryFile() as file:
             async with self._files:
-                await asyncio.to_thread(transfer.pack, self._directory.learner(self._find_rank(request)), {}, file)
+                await asyncio.to_thread(transfer.pack, self._directory.learner(self._find_rank(request)), known, file)
             response = web.StreamResponse()
             await response.prepare(request)
             while chunk := file.read(1 << 18):

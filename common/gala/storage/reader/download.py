@@ -12,7 +12,7 @@ from typing import Final, Literal
 
 from gala import names
 from gala.errors import CheckpointError
-from gala.formats import model_card
+from gala.formats import model_card, replay_files
 from gala.storage.backend.errors import StorageError, StorageRefusedError
 from gala.storage.backend.store import open_store
 from gala.storage.format import layout
@@ -43,7 +43,7 @@ def download_run(
 
     Args:
         checkpoints: which intact checkpoints of each learner to copy.
-        include: selects files by their relative paths.
+        include: selects files by their relative paths; by default all but the replay buffers, which can be huge.
         report: receives a warning for each damaged checkpoint or model that is left out.
 
     Raises:
@@ -58,14 +58,14 @@ def download_run(
         runs = sorted({path.rpartition("/")[0] for path in stored.files if path.endswith(f"/{names.PLAN_FILE}")})
         hint = f"did you mean {store.uri}/{runs[0]}?" if runs else "a run is at <spec.storage.uri>/<name>"
         raise StorageRefusedError(f"there is no run at {store.uri}; {hint}")
-    paths = [path for path in stored.files if include is None or include(path)]
+    paths = [path for path in stored.files if (include(path) if include else not replay_files.is_part(path))]
     copied = []
     if checkpoints != "none":
         for parent in layout.group_checkpoints(paths):
             copied += _download_newest(stored, parent, folder, 1 if checkpoints == "newest" else None, report)
     for path in sort_plain_files(paths):
         target = folder / path
-        is_final = layout.is_growing(path) or layout.is_named_by_hash(path)
+        is_final = layout.is_growing(path) or layout.is_named_by_hash(path) or replay_files.is_part(path)
         is_current = is_final and target.is_file() and target.stat().st_size == stored.files[path].size
         if is_current or stored.download(path, target):
             copied.append(path)
@@ -146,6 +146,17 @@ def _download_newest(stored: RunFiles, parent: str, folder: Path, count: int | N
     raise StorageError(
         f"{stored.store.uri}/{parent}: checkpoints are replaced faster than they can be downloaded; try again"
     )
+
+
+def download_part(stored: RunFiles, path: str, target: Path) -> bool:
+    """Copy a part of a replay buffer, unless `target` is whole already. Return whether it has been copied.
+
+    Raises: StorageError, StorageRefusedError, OSError.
+    """
+    with contextlib.suppress(FileNotFoundError):
+        if target.stat().st_size >= stored.files[path].size:
+            return False
+    return stored.download(path, target)
 
 
 def download_checkpoint(stored: RunFiles, checkpoint: str, target: Path) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from gala import names
+from gala.formats import replay_files
 from gala.storage.format import layout
 from gala.storage.format.listing import RunFiles
 from gala.storage.format.versions import NO_SESSION
@@ -22,7 +23,9 @@ log = logging.getLogger(__name__)
 
 
 def copy_to_own_paths(lease: Lease, folder: str = "", *, keep: int) -> None:
-    """Bring the copies below `folder` up to date, with each learner's newest `keep` checkpoints and no diagnostics.
+    """Bring the copies below `folder` up to date, with each learner's newest `keep` checkpoints.
+
+    Diagnostics and replay buffers get none.
 
     Raises: what the lease does.
     """
@@ -41,6 +44,7 @@ def _group_files(stored: RunFiles, keep: int) -> Iterator[list[str]]:
     """Yield each file, or tensors with their record. The most needed come first, since a stop has a deadline."""
     checkpoints = layout.group_checkpoints(stored.files).values()
     others = {path for path in stored.files if not (layout.checkpoint_of(path) or layout.is_diagnostic(path))}
+    others -= set(filter(replay_files.is_part, others))
     records = {path: record for path in others if (record := layout.record_of(path)) in others}
     yield from (layout.files_of(found[0]) for found in checkpoints)
     for path in sorted(others - set(records.values()), key=lambda path: (not path.endswith(names.METRICS_FILE), path)):

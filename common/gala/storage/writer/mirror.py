@@ -20,7 +20,7 @@ from typing import IO, Any, NamedTuple
 
 from gala import names
 from gala.errors import GalaError, SupersededError, describe_exception
-from gala.formats import diagnostics, frozen_files
+from gala.formats import diagnostics, frozen_files, replay_files
 from gala.storage.backend.errors import MAX_BACKOFF_SECONDS, backoff_seconds
 from gala.storage.format import layout
 from gala.storage.writer.copying import copy_to_own_paths
@@ -74,8 +74,9 @@ class Mirror:
     """Copies `folder` to `prefix` of the lease's store. Call `restore` first: only what a growing file has beyond
     the stored size is uploaded.
 
-    It removes only checkpoints beyond `keep` and diagnostics snapshots that the learner has deleted, so losing the
-    local folder loses nothing stored. A failed deletion is reported once, and holds nothing up.
+    It removes only checkpoints beyond `keep`, replaced parts of a replay buffer, and diagnostics snapshots that the
+    learner has deleted, so losing the local folder loses nothing stored. A failed deletion is reported once, and holds
+    nothing up.
     """
 
     def __init__(
@@ -85,6 +86,7 @@ class Mirror:
         *,
         prefix: str = "",
         keep: int,
+        buffer_steps: float = math.inf,
         include: Callable[[str], bool] | None = None,
         intervals: MirrorIntervals | None = None,
         report: Callable[[str], object] = log.warning,
@@ -93,10 +95,11 @@ class Mirror:
 
         Args:
             keep: `spec.checkpoint.keep`.
+            buffer_steps: the capacity of each learner's replay buffer.
             include: selects files by their paths relative to `folder`.
             report: receives warnings, on the mirror's thread.
         """
-        self.keep = keep
+        self.keep, self.buffer_steps = keep, buffer_steps
         self._lease = lease
         self._report = report
         self._folder = folder
@@ -235,6 +238,8 @@ class Mirror:
                     self._extend(writer, path)
             elif not layout.checkpoint_of(path):
                 self._upload(writer, [path, records[path]] if path in records else [path], local)
+        for path in set(replay_files.list_replaced(writer.stored.files, self.buffer_steps)) - local.keys():
+            writer.remove(path)
         for path in self._uploaded.keys() - local.keys():
             if f"/{diagnostics.DIRECTORY}/snapshot-" in path and self._local_path(path).parent.is_dir():
                 writer.remove(path)
@@ -340,9 +345,11 @@ class Mirror:
 
 
 def _is_stored(writer: FileWriter, paths: list[str], files: Sequence[IO[bytes]], size: int) -> bool:
-    """Return whether a file is stored already, if its name or its record has the content's checksum."""
+    """Return whether a file is stored already, if its name or its record identifies the content."""
     if frozen_files.is_frozen(paths[0]):  # a learner's listing does not cover it
         return writer.stored.store.size(paths[0]) == size
+    if replay_files.is_part(paths[0]):  # one that has been cut short must not replace the whole
+        return (writer.size(paths[0]) or 0) >= size
     if writer.size(paths[0]) != size:
         return False
     if layout.checkpoint_of(paths[0]):

@@ -12,13 +12,14 @@ from typing import IO, Final
 
 from gala import names
 from gala.errors import CheckpointError
+from gala.formats import replay_files
 from gala.storage.backend.errors import StorageRefusedError
 from gala.storage.backend.store import PART_BYTES
 from gala.storage.format import layout
 from gala.storage.format.claims import Claim
 from gala.storage.format.listing import RunFiles
 from gala.storage.format.versions import NO_SESSION
-from gala.storage.reader.download import Report, download_checkpoint, sort_plain_files
+from gala.storage.reader.download import Report, download_checkpoint, download_part, sort_plain_files
 from gala.storage.writer.lease import Lease
 from gala.storage.writer.writing import find_end_of_lines
 from gala.support import atomic
@@ -80,7 +81,9 @@ def restore(
                         restored += [path] if stored.download(start + path, folder / path) else []
     for path in sort_plain_files(paths):
         target = folder / path
-        if not target.exists():
+        if replay_files.is_part(path):
+            is_restored = download_part(stored, start + path, target)
+        elif not target.exists():
             is_restored = stored.download(start + path, target)
         elif layout.is_growing(path):
             may_lack = not is_original or target.stat().st_size < stored.files[start + path].size

@@ -19,7 +19,7 @@ import torch
 
 from gala import names
 from gala.formats.notices import Kind
-from gala.spec.learning import DEFAULT_BUFFER_STEPS, DEFAULT_GRADIENT_STEPS
+from gala.spec.learning import DEFAULT_GRADIENT_STEPS
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.replay import rows
@@ -84,7 +84,7 @@ class ReplayLearner:
         self._sac = SAC(acting.policy, setup.flat, self._hyper, acting.compute_type)
         self.optimizer = self._sac.optimizer
         expected = math.ceil(spec.total_steps / spec.learners) + self._num_rows
-        self.buffer = ReplayBuffer(self._hyper.buffer_steps or DEFAULT_BUFFER_STEPS, expected, self._num_rows)
+        self.buffer = ReplayBuffer(self._hyper.buffer_capacity, expected, self._num_rows)
         self.gradient_steps = self.dropped_steps = 0
         """The gradient steps that this process has made, and those that it was too slow for."""
         self._owed = 0.0
@@ -98,9 +98,9 @@ class ReplayLearner:
         self._collector, self._counters, self._counted = collector, counters, counters.global_steps
         self.sampler = Sampler(self._policy, self.buffer, self._hyper, setup.me.seed + (counters.steps << 32))
         spaces = rows.describe_spaces(self._policy, self._acting.observation_space)
-        self._store = ReplayStore(setup.learner_dir / names.REPLAY_DIRECTORY, self.buffer, spaces)
+        self._store = ReplayStore(setup.learner_dir / names.REPLAY_DIRECTORY, self.buffer, spaces, counters.steps)
         problems = self._store.load(setup.on_work)
-        if counters.steps:
+        if counters.steps or len(self.buffer):
             log.info("the replay buffer has %s steps", f"{len(self.buffer):,}")
         if problems or self._store.made < min(counters.steps, self.buffer.capacity):
             cause = f"{len(problems)} of its files are unusable ({problems[0]})" if problems else _MISSING

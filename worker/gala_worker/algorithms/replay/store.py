@@ -72,11 +72,12 @@ def _compute_checksum(steps: Steps) -> str:
 class ReplayStore:
     """Keeps a folder and a buffer in step. Owned by the learner thread."""
 
-    def __init__(self, folder: Path, buffer: ReplayBuffer, spaces: Mapping[str, Any]) -> None:
+    def __init__(self, folder: Path, buffer: ReplayBuffer, spaces: Mapping[str, Any], first: int = 0) -> None:
+        """`first` is the learner's steps so far. New parts then sort after those that have not arrived yet."""
         self._folder, self._buffer, self._spaces = folder, buffer, json.loads(json.dumps(spaces))
         self._sizes: dict[Path, int] = {}
         """The steps of every part that this process has read or written; 0 if it is unusable."""
-        self._saved = self._next_first = 0
+        self._saved, self._next_first = 0, first
         """`ReplayBuffer.added` at the last write, and the FIRST of the next part."""
         self.made = 0
         """The steps that the learner has made for the usable parts."""

@@ -1,0 +1,26 @@
+"""A continuous task for tests that keep a replay buffer, rather than learn. It mostly sleeps."""
+
+import os
+import time
+
+import gymnasium
+import numpy as np
+
+STEP_SECONDS = float(os.environ.get("STEP_SECONDS", "0.02"))
+
+
+class Dial(gymnasium.Env):
+    """The reward is the action. An episode has eight steps."""
+
+    observation_space = gymnasium.spaces.Box(0, 1, (2,))
+    action_space = gymnasium.spaces.Box(-1, 1, (1,))
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.steps = 0
+        return self.np_random.random(2, np.float32), {}
+
+    def step(self, action):
+        time.sleep(STEP_SECONDS)
+        self.steps += 1
+        return self.np_random.random(2, np.float32), float(action[0]), False, self.steps == 8, {}
