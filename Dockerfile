@@ -83,8 +83,11 @@ COPY --from=worker-packages /opt/gala /opt/gala
 COPY --from=code /opt/gala /opt/gala
 # GKE's device plugin mounts the NVIDIA driver under /usr/local/nvidia and does not register it with the dynamic linker.
 # By default torch sends some bmm calls to Triton, which needs a C compiler; the image has none.
+# Slurm's Pyxis adds the driver only to an image that has the two NVIDIA variables (enroot's hook 98-nvidia.sh).
 ENV PATH=${PATH}:/usr/local/nvidia/bin \
     LD_LIBRARY_PATH=/usr/local/nvidia/lib64 \
+    NVIDIA_VISIBLE_DEVICES=all \
+    NVIDIA_DRIVER_CAPABILITIES=compute,utility \
     TORCH_DISABLE_NATIVE_JIT=1
 # GALA is Apache-2.0. The image also contains the Arcade Learning Environment (ale-py) under GPL-2.0-only, torch under
 # BSD-3-Clause, and imageio-ffmpeg's build of ffmpeg under GPL-3.0-or-later. These licences apply to redistribution.

@@ -127,6 +127,10 @@ class RunError(GalaError):
     """A run cannot start, or ended without having reached its total steps."""
 
 
+class HostsLostError(RunError):
+    """A run cannot train without hosts that its Slurm job has lost. It can in the requeued job."""
+
+
 class SupersededError(RunError):
     """A newer process has taken over this one's rank or stored run. This one must exit, and save nothing more."""
 

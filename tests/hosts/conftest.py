@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hosted_run import Hosts, require
+from hosted_run import Hosts, Slurm, require
 
 
 @pytest.fixture
@@ -20,3 +20,9 @@ def hosts(tmp_path, monkeypatch):
         yield made
     for file in sorted([*tmp_path.glob("*.out"), *tmp_path.glob("home/*.out")]):
         sys.stdout.write(f"--- {file.name}\n{file.read_text()}")
+
+
+@pytest.fixture
+def slurm(hosts):
+    require("slurmctld", "slurmd", "sbatch", "munged")
+    return Slurm(hosts)

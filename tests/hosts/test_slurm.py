@@ -1,19 +1,15 @@
 """`srun gala run` under a real Slurm, with the batch file of `gala init slurm`."""
 
 import json
+import re
 
 import pytest
 
-from hosted_run import PATIENCE_SECONDS, HostedRun, Slurm, require
+from gala.run_folder.rundir import RunDirectory
+from hosted_run import PATIENCE_SECONDS, HostedRun
 from waiting import eventually
 
 pytestmark = [pytest.mark.processes, pytest.mark.fresh_interpreters, pytest.mark.timeout(900)]
-
-
-@pytest.fixture
-def slurm(hosts):
-    require("slurmctld", "slurmd", "sbatch", "munged")
-    return Slurm(hosts)
 
 
 def test_two_nodes_train_one_model_and_a_further_job_ends_at_once(slurm):
@@ -74,3 +70,42 @@ def test_two_tasks_of_one_node_train_together_on_fixed_ports_and_then_alone(slur
     assert [each.address.gossip[-5:] for each in run.directory.read_plan().learners] == [":9001", ":9002"]
     for output in ("runs", "own-0", "own-1"):
         assert json.loads((slurm.home / output / "ring/run.json").read_text())["state"] == "finished"
+
+
+def test_an_array_requeues_only_the_element_that_was_warned(slurm):
+    (slurm.home / "gala").write_text("""#!/bin/bash
+trap 'exit 138' USR1
+echo "$SLURM_ARRAY_TASK_ID" >> starts
+while [ "$SLURM_ARRAY_TASK_ID" != 1 ]; do sleep 1 & wait $!; done
+""")
+    slurm.run("gala init slurm; chmod +x gala; touch starts; PATH=$PWD:$PATH sbatch --array=1-4 --nodes=1 gala.sbatch")
+    eventually(lambda: len(slurm.run("cat starts").split()) == 4, PATIENCE_SECONDS, pause=0.5)
+    assert slurm.read_job("1_4")["JobId"] == "1"
+    slurm.run("scancel 1_2; scancel --signal=USR1 1_4")
+    eventually(lambda: len(slurm.run("cat starts").split()) > 4, PATIENCE_SECONDS, pause=0.5)
+    assert [slurm.read_job(f"1_{element}")["Restarts"] for element in (1, 2, 3, 4)] == ["0", "0", "0", "1"]
+
+
+def test_a_heterogeneous_job_from_an_interactive_shell_trains_one_ring_under_a_generated_name(slurm):
+    run = HostedRun(slurm.home, learners=3)
+    document = slurm.home / "galarun.yaml"
+    document.write_text(document.read_text().replace('"name": "ring"', '"generateName": "ring-"'))
+    with (slurm.home / "world.py").open("a") as file:
+        file.write("import os; print('place', os.environ.get('GALA_GPU_INDEX', os.environ.get('GALA_RANK')))")
+    slurm.run("""
+        gala init slurm
+        sed -i 's/--nodes=2/--nodes=1/; s/^srun /&--het-group=0,1 /' gala.sbatch
+        sed -i '/open-mode/a #SBATCH hetjob\\n#SBATCH --nodes=1 --ntasks=2 --cpus-per-task=2 --requeue' gala.sbatch
+        script --quiet --return --command "srun --ntasks=2 --pty sh -c '[ ! -t 0 ] || sbatch gala.sbatch'" /dev/null
+    """)
+    eventually(lambda: list(slurm.home.glob("runs/*/run.json")), PATIENCE_SECONDS, pause=0.5)
+    (folder,) = slurm.home.glob("runs/*")
+    run.directory = RunDirectory(folder)
+    rows = run.wait_for("training", "training", "training").learners
+    places = {(row.node[:5], re.search(r"place (\d)", run.read_log(row.rank))[1]) for row in rows}
+    assert sorted(place for _, place in places) == ["0", "0", "1"]
+
+    slurm.run("scancel --signal=USR1 2")
+    eventually(lambda: f"{folder.name} resumes:" in slurm.read_output(2), PATIENCE_SECONDS, pause=0.5)
+    assert list(slurm.home.glob("runs/*")) == [folder]
+    assert slurm.read_output(2).count(f"{folder.name} gets 3 of its 3 tasks") == 2

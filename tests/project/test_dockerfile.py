@@ -8,11 +8,12 @@ from packaging.requirements import Requirement
 DOCKERFILE = (Path(__file__).parents[2] / "Dockerfile").read_text()
 
 
-def test_the_worker_image_finds_the_driver_that_gke_mounts_and_needs_no_compiler():
+def test_the_worker_image_finds_the_driver_of_gke_and_pyxis_and_needs_no_compiler():
     stage = DOCKERFILE.replace("\\\n", " ").partition("FROM base AS worker\n")[2]
     env = dict(word.split("=", 1) for line in re.findall(r"^ENV (.*)", stage, re.MULTILINE) for word in line.split())
     assert env["LD_LIBRARY_PATH"].split(":") == ["/usr/local/nvidia/lib64"]
     assert env["PATH"].split(":") == ["${PATH}", "/usr/local/nvidia/bin"]
+    assert (env["NVIDIA_VISIBLE_DEVICES"], env["NVIDIA_DRIVER_CAPABILITIES"]) == ("all", "compute,utility")
     assert env["TORCH_DISABLE_NATIVE_JIT"] == "1"
 
 

@@ -69,3 +69,8 @@ def test_a_cap_takes_the_cheapest_measured_groups_and_the_others_stay_due(run, t
     assert run("--changed", "--max-cpu-seconds=59") == "bc"
     assert "left for the release: a\n" in capsys.readouterr().out
     assert run("--changed") == "a"
+
+
+def test_ci_never_chooses_a_group_for_the_release():
+    groups = [Group("soak", [], [], for_release=True), Group("other", [], [])]
+    assert long_tests.choose_within(groups, {group.name: {"cpuSeconds": 1} for group in groups}, 200) == groups[1:]

@@ -23,6 +23,8 @@ class Group:
     subjects: list[str]
     in_ci: list[str] = field(default_factory=list)
 
+    for_release: bool = False
+
     @property
     def needs_node(self) -> bool:
         return any(test.startswith("tests/cluster/") for test in self.tests)
@@ -51,10 +53,10 @@ def list_files(*pathspecs: str) -> list[str]:
 
 
 def choose_within(groups: list[Group], passed: dict[str, dict], cpu_seconds: float) -> list[Group]:
-    """Return the cheapest groups that took at most `cpu_seconds` together, and none that was never measured."""
+    """Return the cheapest groups that took at most `cpu_seconds` together, and none never measured or `for_release`."""
     costs = {group.name: passed.get(group.name, {}).get("cpuSeconds", math.inf) for group in groups}
     chosen = []
-    for group in sorted(groups, key=lambda group: costs[group.name]):
+    for group in sorted((group for group in groups if not group.for_release), key=lambda group: costs[group.name]):
         cpu_seconds -= costs[group.name]
         if cpu_seconds >= 0:
             chosen.append(group)

@@ -110,6 +110,7 @@ def run(
     Under srun, the learners are divided among Slurm's tasks.
     """
     from gala import local
+    from gala.hosts import slurm
     from gala.pickled import code_file
     from gala.run_folder.rundir import RunDirectory
     from gala.spec import check_new_document, parse, with_generated_name
@@ -118,12 +119,13 @@ def run(
     file = file or find_default_file()
     assignments = collect_overrides(overrides, learners, name)
     data = loader.override(loader.read(file), assignments)
-    document = parse(data)
+    document, generated_name = parse(data), with_generated_name(data) is not data
+    if generated_name:
+        document = slurm.name_for_job(data, output) or document
     directory = RunDirectory(output / document.metadata.name)
     with translate_read_errors(directory.path):
         if force or not directory.has_results():  # a run that has trained with such values must remain resumable
             check_new_document(data)
-    generated_name = with_generated_name(data) is not data
     source = file if not overrides and file.is_file() else None
     asked = tuple(override.partition("=")[0].strip() for override in assignments)
     with hosts.lead_or_join(document, directory.path, listen=listen, address=address, debug=debug) as listening:

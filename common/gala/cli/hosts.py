@@ -54,10 +54,11 @@ def join(
 @contextlib.contextmanager
 def lead_or_join(run: GalaRun, run_dir: Path, *, listen: bool, address: str, debug: bool) -> Iterator[Listen | None]:
     """Yield how this `gala run` takes other hosts, if it does. A task of Slurm that does not lead never returns."""
-    from gala.hosts import slurm
+    from gala.hosts import requeue, slurm
     from gala.local.hosts.listener import Listen
     from gala.local.hosts.table import Blocks
     from gala.processes.ports import parse_address
+    from gala.run_folder.rundir import RunDirectory
 
     host, port = parse_address(address, "--address")
     if debug and listen:
@@ -65,22 +66,23 @@ def lead_or_join(run: GalaRun, run_dir: Path, *, listen: bool, address: str, deb
     if address and not (listen or "SLURM_JOB_ID" in os.environ):
         raise UsageError("--address is for other hosts; add --listen")
     group = None if debug else slurm.meet(run_dir, run.model_dump_json(), typer.echo)
-    if group is not None and not group.is_leader:
-        if (invitation := group.wait_for_invitation()) is None:
-            raise typer.Exit  # the leader says why
-        per_task = len(Blocks(run.spec.learners, len(group.names)).first)
-        first_port = port + 1 + int(os.environ.get("SLURM_LOCALID", 0)) * per_task
-        _become_host(*invitation, "--slurm", f"--address=:{first_port}" if port else "--address=")
     try:
+        if group is not None and not group.is_leader:
+            if (invitation := group.wait_for_invitation(RunDirectory(run_dir).is_live)) is None:
+                raise typer.Exit  # the leader says why
+            per_task = len(Blocks(run.spec.learners, len(group.names)).first)
+            first_port = port + 1 + int(os.environ.get("SLURM_LOCALID", 0)) * per_task
+            _become_host(*invitation, f"--slurm={run_dir}", f"--address=:{first_port}" if port else "--address=")
         yield Listen(host=host, port=port, group=group) if group or listen else None
     except FinishedError as error:
-        if not (group or slurm.find_requeued_job()):
+        if not (group or requeue.count_restarts()):
             raise
         typer.echo(error)  # a chain of jobs may be longer than its run
         raise typer.Exit from error
     finally:
-        if group is not None:
+        if group is not None and group.is_leader:
             group.close()
+        requeue.requeue_if_last(run_dir, typer.echo, leads=group is None or group.is_leader)
 
 
 def _become_host(leaders: list[str], token: str, *options: str) -> NoReturn:

@@ -17,7 +17,7 @@ SECRET: Final = "looks like a secret"
 _CLUTTER: Final = re.compile(
     r"\.git|\.hg|\.svn|\.gitignore|\.galaignore|__pycache__|.*\.py[co]|\.(mypy|pytest|ruff)_cache|\.hypothesis"
     r"|\.ipynb_checkpoints|\.tox|\.nox|.*\.egg-info|\.DS_Store|\.idea|\.vscode|\..*\.sw[op]"
-    rf"|{re.escape(manifest.FILE)}"
+    rf"|{re.escape(manifest.FILE)}|{re.escape(names.JOB_FOLDER_PREFIX)}\d+"
     r"|\.\..*"  # the versioned folders of a mounted ConfigMap
 )
 """Names of version control's files and of caches. They are left out silently."""

@@ -93,6 +93,8 @@ class Orders(_Message):
     """plan.json, unless the host has it."""
     ranks: list[int] = []
     """The host's consecutive ranks, planned or not; empty for a spare."""
+    first_place: int = 0
+    """The number of its first learner among those of all hosts on its machine, which share the GPUs."""
     learners: dict[int, Order] = {}
     """By incarnation."""
     notices: str = ""

@@ -13,16 +13,18 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from gala import names
+from gala import names, spec
 from gala.errors import RunError, UsageError
+from gala.hosts import requeue
 from gala.support import atomic
 
 MEETING_SECONDS: Final = 60.0
@@ -31,8 +33,6 @@ INVITATION_SECONDS: Final = 3600.0
 """The wait for a leader that installs requirements, restores the run and checks the environment."""
 KEEP_SECONDS: Final = 30 * 24 * 3600.0
 POLL_SECONDS: Final = 0.2
-_STEP_VARIABLES: Final = ("SLURM_JOB_ID", "SLURM_RESTART_COUNT", "SLURM_STEP_ID", "SLURM_SRUN_COMM_PORT")
-"""The port tells steps apart whose job ids are the same, as on two clusters with one home folder."""
 _ENDED: Final = "ended"
 _ALONE: Final = "alone"
 
@@ -57,8 +57,12 @@ class Group:
         with contextlib.suppress(OSError):
             atomic.replace(self.file, _ENDED.encode())
 
-    def wait_for_invitation(self) -> tuple[list[str], str] | None:
-        """Return the leader's addresses and the token; None if the leader has ended. Raises: RunError."""
+    def wait_for_invitation(self, is_live: Callable[[], bool] = lambda: True) -> tuple[list[str], str] | None:
+        """Return the leader's addresses and the token; None if the leader has ended.
+
+        Raises: RunError if it takes too long, or if `is_live` says that the run has no launcher.
+        """
+        has_begun = time.monotonic() + 2 * MEETING_SECONDS  # the leader may wait for other tasks first
         for _ in _poll(INVITATION_SECONDS):
             if content := _read(self.file):
                 token, *addresses = content.split()
@@ -66,6 +70,8 @@ class Group:
             with contextlib.suppress(OSError):
                 if not self.own_file.exists():
                     return None
+            if time.monotonic() > has_begun and not is_live():
+                raise RunError(f"{self.names[0]} has ended before it had started the run; see its output")
         raise RunError(f"{self.names[0]} has not started the run within {INVITATION_SECONDS:,.0f} s; see its output")
 
 
@@ -74,9 +80,41 @@ def describe_task() -> str:
     return f"{os.environ.get('SLURMD_NODENAME')} (task {os.environ.get('SLURM_PROCID')})"
 
 
-def find_requeued_job() -> str | None:
-    """Return the id of this job, if Slurm has started it before."""
-    return os.environ.get("SLURM_JOB_ID") if os.environ.get("SLURM_RESTART_COUNT", "0") != "0" else None
+def name_for_job(data: Mapping[str, Any], output: Path) -> spec.GalaRun | None:
+    """Return a document that has `generateName`, with the name that all tasks of the job get, also after a requeue.
+
+    A task that repeats its command gets the next name. None outside Slurm, or if `output` is not writable.
+    """
+    own, size = _find_task()
+    with contextlib.suppress(OSError):
+        for number in itertools.count() if requeue.find_job() else ():
+            seed = ascii((os.environ.get("SLURM_CLUSTER_NAME"), requeue.find_job(), size, number, str(output), data))
+            run = spec.parse(spec.with_generated_name(data, seed))
+            taken = output / run.metadata.name / f"{names.SLURM_PREFIX}named-{requeue.count_restarts()}.{own}"
+            if not taken.exists():
+                taken.mkdir(parents=True)
+                return run
+    return None
+
+
+def _find_task(report: Callable[[str], None] = lambda line: None) -> tuple[int, int]:
+    """Return this task's number, and how many tasks of its step may run the same command."""
+    size, own = (os.environ.get(name, "") for name in ("SLURM_STEP_NUM_TASKS", "SLURM_PROCID"))
+    if not (size.isdecimal() and own.isdecimal() and int(own) < int(size) > 1):
+        return 0, 1
+    # A command in a batch script, or in the shell of `srun --pty`, runs once. Jobs and steps inherit the variables of
+    # the step that they are started from, so only the task's own process shows which it is.
+    task = Path("/proc", os.environ.get("SLURM_TASK_PID", "0"))
+    with contextlib.suppress(OSError):
+        if b"/slurm_script\0" in (task / "cmdline").read_bytes():
+            return 0, 1
+        may_be_shell = "SLURM_PTY_PORT" in os.environ and task.name != str(os.getpid())
+        if may_be_shell and (task / "fd/0").readlink().parent == Path("/dev/pts"):
+            report(
+                f"warning: a shell of srun --pty is one of its {size} tasks; to use all, run: srun --overlap gala run"
+            )
+            return 0, 1
+    return int(own), int(size)
 
 
 def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group | None:
@@ -84,11 +122,12 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
 
     Raises: UsageError if the output folder is not writable.
     """
-    # A batch script has SLURM_NTASKS too, but runs once. So does a command in the shell of `srun --pty`.
-    size, own = (os.environ.get(name, "") for name in ("SLURM_STEP_NUM_TASKS", "SLURM_PROCID"))
-    if not (size.isdecimal() and own.isdecimal() and int(own) < int(size) > 1) or "SLURM_PTY_PORT" in os.environ:
+    own, size = map(str, _find_task(report))
+    if size == "1":
         return None
-    step = ".".join(os.environ.get(name, "0") for name in _STEP_VARIABLES)
+    # srun's port tells equal job ids apart, as of two clusters, but it has one for each part of a heterogeneous job.
+    origin = "CLUSTER_NAME" if "SLURM_HET_SIZE" in os.environ else "SRUN_COMM_PORT"
+    step = ".".join(os.environ.get(f"SLURM_{name}", "0") for name in ("JOB_ID", "RESTART_COUNT", "STEP_ID", origin))
     within = Path(f"{names.SLURM_PREFIX}{os.getuid()}", step)
     home = Path(os.path.expanduser("~/.cache/gala/slurm"), step)  # noqa: PTH111 - never raises
     folder, key = run_dir / within, hashlib.sha256(ascii((str(run_dir), document)).encode()).hexdigest()[:16]
@@ -125,7 +164,8 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
         raise UsageError(f"cannot write to {folder}: {error.strerror}; choose another folder with --output") from error
     if is_leader:
         job, nodes = os.environ.get("SLURM_JOB_ID"), os.environ.get("SLURM_STEP_NODELIST")
-        report(f"Slurm job {job} on {nodes}: {run_dir.name} gets {len(group)} of its {size} tasks")
+        rest = "; the others train apart, with another name, spec or --output" * (len(group + missing) < int(size))
+        report(f"Slurm job {job} on {nodes}: {run_dir.name} gets {len(group)} of its {size} tasks{rest}")
         if missing:
             report(
                 f"warning: task {', '.join(missing)} did not appear in {run_dir.parent} within {MEETING_SECONDS:g} s; "

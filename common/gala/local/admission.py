@@ -151,10 +151,9 @@ def amend(directory: RunDirectory, run: GalaRun, *, force: bool, asked: tuple[st
     """
     name = run.metadata.name
     if force:
-        raise UsageError(
-            f"run {name} is running; stop it with Ctrl-C in its terminal before starting over with "
-            f"{spell_switch('force')}"
-        )
+        place = directory.locate_launcher()
+        how = f" {place}; stop it" if place else "; stop it with Ctrl-C in its terminal"
+        raise UsageError(f"run {name} is running{how} before starting over with {spell_switch('force')}")
     record = directory.read_record()
     if record is None and not directory.is_empty():  # an experiment's launcher has the same lock
         raise foreign_directory_error(directory)

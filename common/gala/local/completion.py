@@ -8,7 +8,7 @@ from functools import partial
 
 from gala import names
 from gala.display.console import print_line
-from gala.errors import RunError, UsageError
+from gala.errors import HostsLostError, RunError, UsageError
 from gala.local.process import WorkerProcess
 from gala.local.session_state import Session
 from gala.local.stored_run import StoredRun
@@ -36,12 +36,12 @@ def conclude(session: Session, outcome: Outcome) -> int:
         return _finish(session)
     if outcome == "stopped" and not session.failure:
         return _report_stop(session)
-    session.write_record("failed")
+    session.write_record("stopped" if session.failure_type is HostsLostError else "failed")
     failure, rest = session.failure or session.supervisor.failure, session.restore_replaced_run()
     if not failure and not rest:
         log = summaries.format_path(session.directory.learner(0) / names.LOG_FILE)
         rest = f"; learner 0's log is {log}; {session.resume_command} resumes the run"
-    raise RunError((failure or f"no learner of {name} is left: {session.supervisor.last_failure}") + rest)
+    raise session.failure_type((failure or f"no learner of {name} is left: {session.supervisor.last_failure}") + rest)
 
 
 def _report_stop(session: Session) -> int:

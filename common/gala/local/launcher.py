@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from rich.console import Console
 
@@ -20,9 +21,17 @@ from gala import code, names
 from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
-from gala.errors import GalaError, RunError, UsageError, describe_io_error, require_training, translate_read_errors
+from gala.errors import (
+    GalaError,
+    HostsLostError,
+    RunError,
+    UsageError,
+    describe_io_error,
+    require_training,
+    translate_read_errors,
+)
 from gala.formats.notices import MAX_MESSAGE_LENGTH
-from gala.hosts import protocol, slurm
+from gala.hosts import protocol, requeue
 from gala.local import completion, preparation
 from gala.local.admission import admit, amend, foreign_directory_error, with_defaults_of_plan
 from gala.local.debug import shrink
@@ -35,7 +44,11 @@ from gala.processes.supervisor import SupervisorTimeouts
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
+from gala.support import safe_json
 from gala.support.arguments import spell_option, spell_override, spell_switch
+
+MAX_JOBS: Final = 100
+"""The length of `RunRecord.jobs`."""
 
 
 def start(
@@ -91,7 +104,8 @@ def start(
     with translate_read_errors(directory.path):
         if directory.is_foreign():
             raise foreign_directory_error(directory)
-    if not directory.acquire():
+    report = partial(print_line, console)
+    if not directory.acquire(report):
         if debug:
             raise UsageError(
                 f"{spell_switch('debug')}: run {run.metadata.name} is running; stop it, or use another "
@@ -101,17 +115,21 @@ def start(
         return 0
     stored, advice, is_ring = None, list_training_advice(run.spec), run.spec.learners > 1
     listener, own_learners = None, names.MAX_LEARNERS
-    if force and (job := slurm.find_requeued_job()) and job == directory.read_leader().get("job"):
-        print_line(console, f"Slurm has requeued job {job}, so it resumes its run despite {spell_switch('force')}")
-        force = False
+    recording = contextlib.ExitStack()
     try:
         with _remove_if_unused(directory):
+            is_shared = listen is not None and listen.group is not None
+            attempt = recording.enter_context(requeue.record_attempt(directory, report, is_shared=is_shared))
+            job, earlier_jobs = requeue.find_job(), _list_jobs(directory)
+            if force and requeue.count_restarts() and job in earlier_jobs:
+                report(f"Slurm has requeued job {job}, so it resumes its run despite {spell_switch('force')}")
+                force = False
             if run.spec.run_policy.suspend:
                 raise UsageError(
                     "spec.runPolicy.suspend: is true, so there is nothing to start; "
                     f"add {spell_override('spec.runPolicy.suspend', False)}"
                 )
-            packed = code.prepare_local(run, relative_to, files=files, echo=partial(print_line, console))
+            packed = code.prepare_local(run, relative_to, files=files, echo=report)
             run = packed.run
             if run.spec.storage is not None:
                 stored = StoredRun(directory, run, force=force, report=Display(console, live=False).log)
@@ -134,6 +152,7 @@ def start(
                 uid=uid,
                 own_learners=own_learners,
             )
+        admission.record.jobs = [*dict.fromkeys(filter(None, (*earlier_jobs, job)))][-MAX_JOBS:]
         launcher = Launcher(
             run=run,
             directory=directory,
@@ -153,9 +172,12 @@ def start(
             stored=stored,
             debug=debug,
             debugs_ring=debug and is_ring,
-            advice=() if admission.resumed else advice,
+            advice=[*requeue.list_advice(), *(() if admission.resumed else advice)],
         )
-        return launcher.run_to_end()
+        return attempt.note_exit(launcher.run_to_end())
+    except HostsLostError:
+        attempt.state = "stopped"
+        raise
     except CallbackError as error:
         cause: OSError = error.args[0]
     except OSError as error:
@@ -165,8 +187,17 @@ def start(
             listener.socket.close()
         if stored is not None:
             stored.close()
+        recording.close()
         directory.release()
     raise cause  # outside the handler, so that its traceback shows no wrapper
+
+
+def _list_jobs(directory: RunDirectory) -> list[str]:
+    """Return `RunRecord.jobs`. 0.6.0 recorded only the job of a leader."""
+    with contextlib.suppress(RunError):
+        if (record := directory.read_record()) is not None and record.jobs:
+            return record.jobs
+    return [safe_json.text(directory.read_leader(), "job")]
 
 
 @contextlib.contextmanager

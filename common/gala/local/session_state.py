@@ -114,6 +114,7 @@ class Session:
         self.note = ""
         self.failure = ""
         """The reason why the launcher itself has stopped the workers; see `fail`."""
+        self.failure_type = RunError
         self.suspended = False
         """Whether the run is suspended or its workers are stopping for a suspension."""
         self.was_changed = False
@@ -213,6 +214,9 @@ class Session:
         self._is_released = True
         if self.stored is not None:
             self.stored.stop_mirroring()
+        if place := self.directory.locate_launcher():
+            self.supervisor.kill()  # their checkpoints would mix with those of its workers
+            raise RunError(f"a launcher {place} has taken the run over, since this one seemed to have ended")
         if not self.directory.plan_file.exists():
             self.supervisor.kill()  # a final checkpoint would recreate the directory with nothing else in it
         raise RunError(

@@ -103,7 +103,8 @@ class WatchLoop:
         if session.is_stopping or session.suspended or any(learner.is_done for learner in learners.values()):
             return
         if failure:
-            session.fail(failure, "hosts are missing", now)
+            session.failure_type = type(failure)
+            session.fail(str(failure), "hosts are missing", now)
             return
         self._moved_ranks.update(table.place(spec.learners))
         with contextlib.suppress(OSError):  # a full disk is reported elsewhere; the next tick retries

@@ -25,21 +25,23 @@ print(0 if driver.cuInit(0) or driver.cuDeviceGetCount(ctypes.byref(count)) else
 """
 
 
-def assign_gpu(spec: RunSpec, rank: int, environment: Mapping[str, str]) -> dict[str, str]:
+def assign_gpu(spec: RunSpec, rank: int, environment: Mapping[str, str], place: int | None = None) -> dict[str, str]:
     """Return the variables that put a rank's GPU first, for a worker that would otherwise have `environment`.
 
-    There are none if the user may rely on the GPUs' numbers: a custom trainer may derive one from its rank, and a
-    spec may name one other than `cuda:0`.
+    The GPUs are dealt out by `place`, the learner's number on its machine. It defaults to the rank.
+    Their order stays if the user may rely on their numbers: a custom trainer may derive one from its rank, and a spec
+    may name one other than `cuda:0`.
     """
+    place = rank if place is None else place
     is_numbered = spec.trainer is not None or re.search(r"cuda:[1-9]", spec.model_dump_json())
     if rank == 0 or is_numbered or not pods.uses_gpu(spec, rank) or environment.get(names.ENV_REORDER_GPUS) == "0":
-        return {}
+        return {} if place == rank or names.ENV_GPU_INDEX in environment else {names.ENV_GPU_INDEX: str(place)}
     count = _count_gpus(frozenset(environment.items()))
     if count < 2:
         return {}
     # CUDA ignores the rest of a list from its first invalid entry.
     gpus = environment[VISIBLE].split(",")[:count] if VISIBLE in environment else list(map(str, range(count)))
-    own = rank % len(gpus)
+    own = place % len(gpus)
     return {VISIBLE: ",".join(gpu.strip() for gpu in gpus[own:] + gpus[:own]), names.ENV_GPU_INDEX: "0"}
 
 

@@ -2,7 +2,8 @@
 
     runs/<name>/  galarun.yaml  plan.json  run.json  launcher.lock  learner-<rank>/...  final/...  report.html
 
-The launcher or a fetch holds a lock on launcher.lock. The kernel releases it however the process exits.
+The launcher or a fetch holds a lock on launcher.lock. The kernel releases it however the process exits. Other
+machines may not see that lock, so its holder also keeps a `heartbeat`.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ import os
 import shutil
 import socket
 import sys
-import time
+import threading
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Final, Literal
@@ -25,6 +26,7 @@ from gala import names, spec
 from gala.early_end import lifts_a_limit
 from gala.errors import MAX_SHOWN_VALUE, RunError, SpecError, UsageError
 from gala.plan import RunPlan
+from gala.run_folder import heartbeat
 from gala.spec.parsing import loader
 from gala.support import atomic, locks, safe_json
 from gala.support.arguments import spell_option, spell_switch
@@ -37,9 +39,9 @@ _MOVING: Final = f"{_REPLACED}.moving"
 """That folder's name while entries move in or out. If a launcher finds it, its predecessor was killed mid-move."""
 _DISCARDED: Final = f"{_REPLACED}.forgotten"
 """That folder's name while it is being deleted."""
+_UNMOVED: Final = (names.SLURM_PREFIX, names.HEARTBEAT_PREFIX)
+"""The prefixes of entries that belong to processes, and not to the run."""
 _SNAPSHOT: Final = ".snapshot"
-_LIVE_SECONDS: Final = 90.0
-"""The age up to which a snapshot shows a launcher on another machine. NFS may cache a file's time for 60 s."""
 MAX_RECORD_BYTES: Final = 1 << 19
 """An upper bound on a line of metrics.jsonl, even for a hub with edges to and from 1,023 other learners."""
 MAX_PID: Final = 2**22
@@ -65,6 +67,8 @@ class RunRecord:
     """Whether the workers were told to stop and this launcher will not restart them. Changes are refused."""
     energy: dict[str, dict[str, str]] = field(default_factory=dict)
     """For `cpu` and `gpu`, the source of the values in energy.jsonl or the reason why they are missing."""
+    jobs: list[str] = field(default_factory=list)
+    """The latest Slurm jobs that have started this run or one that it replaced. Their --force is used up."""
 
     def to_json(self) -> str:
         document = {
@@ -79,6 +83,8 @@ class RunRecord:
             document |= {mark: True for mark, is_set in marks.items() if is_set}
         if self.energy:
             document["energy"] = self.energy
+        if self.jobs:
+            document["jobs"] = self.jobs
         return json.dumps(document, indent=2) + "\n"
 
     @classmethod
@@ -95,6 +101,7 @@ class RunRecord:
             worker_pids=[pid for pid in pids if pid is not None and 0 < pid <= MAX_PID],
             is_ending=bool(document.get("isEnding")),
             is_stopping=bool(document.get("isStopping")),
+            jobs=list(map(str, document.get("jobs", []))),
         )
 
 
@@ -111,6 +118,8 @@ class RunDirectory:
         self._lock: IO[bytes] | None = None
         self._created: list[Path] = []
         """The folders that `acquire` created, innermost first."""
+        self._heartbeat_file = heartbeat.find_file(self.path)
+        self._heartbeat: threading.Event | None = None
 
     @property
     def spec_file(self) -> Path:
@@ -144,8 +153,11 @@ class RunDirectory:
     def learner(self, rank: int) -> Path:
         return self.path / names.learner_directory(rank)
 
-    def acquire(self) -> bool:
-        """Take the lock, creating the folder if needed. Return False if another launcher holds it."""
+    def acquire(self, report: Callable[[str], None] = lambda line: None) -> bool:
+        """Take the lock, creating the folder if needed. Return False if another launcher holds it.
+
+        If one on another machine has just been killed, it waits for up to a minute, and tells `report`.
+        """
         try:
             self._created = [folder for folder in (self.path, *self.path.parents) if not folder.exists()]
             atomic.make_folder(self.path)
@@ -165,9 +177,27 @@ class RunDirectory:
                 f"with {spell_option('output')}"
             ) from error
         self._lock = lock
-        with contextlib.suppress(OSError):
-            self.snapshot_file.unlink()  # that of a killed launcher
+        with contextlib.suppress(OSError):  # a full disk is reported by whatever needs it
+            self._heartbeat = heartbeat.start(self._heartbeat_file)
+        with contextlib.ExitStack() as unless_acquired:
+            unless_acquired.callback(self.release)
+            others = self._list_other_heartbeats()
+            if any(heartbeat.is_beating(file, report) for file in others):
+                return False
+            unless_acquired.pop_all()
+        for file in (*others, self.snapshot_file):  # a launcher that was only paused ends when it misses its file
+            with contextlib.suppress(OSError):
+                file.unlink()
         return True
+
+    def _list_other_heartbeats(self) -> list[Path]:
+        """Return the files that launchers on other machines touch. A leader of 0.6.0 has only its snapshot."""
+        is_led_elsewhere = safe_json.text(self.read_leader(), "host") not in ("", socket.gethostname())
+        return heartbeat.list_others(self._heartbeat_file) or ([self.snapshot_file] if is_led_elsewhere else [])
+
+    def locate_launcher(self) -> str:
+        """Return where a launcher on another machine is, such as `on node3 in Slurm job 17`; else ""."""
+        return next(map(heartbeat.describe, heartbeat.list_others(self._heartbeat_file)), "")
 
     def read_token(self) -> str:
         """Return a random text that identifies this folder. It is kept in the lock file, which must be held."""
@@ -178,22 +208,26 @@ class RunDirectory:
             self._lock.flush()
         return file.read_text(encoding="utf-8", errors="replace")
 
-    def is_live(self) -> bool:
-        """Return whether a launcher holds the lock, without keeping it or creating anything."""
+    def is_live(self, *, wait: bool = False) -> bool:
+        """Return whether a launcher holds the lock, without keeping it or creating anything.
+
+        One on another machine counts for a minute after it was killed, unless `wait` takes that time to find out.
+        """
         try:
             with (self.path / names.LOCK_FILE).open("rb") as lock:
                 if not locks.try_lock(lock, shared=True):
                     return True
-            # A login node may not see the locks of a compute node.
-            is_elsewhere = safe_json.text(self.read_leader(), "host") not in ("", socket.gethostname())
-            return is_elsewhere and abs(time.time() - self.snapshot_file.stat().st_mtime) < _LIVE_SECONDS
+            files = self._list_other_heartbeats()
+            return any(heartbeat.is_beating(file) if wait else heartbeat.is_recent(file) for file in files)
         except OSError:
             return False
 
     def is_lock_lost(self) -> bool:
-        """Return whether the lock file is gone, usually with its folder, so that another launcher could start here."""
+        """Return whether the lock file is gone, usually with its folder, or another machine has taken the run."""
         try:
             (self.path / names.LOCK_FILE).stat()
+            if self._heartbeat is not None:
+                self._heartbeat_file.stat()
         except OSError as error:  # an unresponsive file server does not mean that the file is gone
             return error.errno in (errno.ENOENT, errno.ENOTDIR)
         return False
@@ -204,7 +238,15 @@ class RunDirectory:
         ours = any(file.exists() for file in (self.path / names.LOCK_FILE, *records))
         return self.path.is_dir() and not ours and not self.is_empty()
 
+    def _stop_heartbeat(self) -> None:
+        if self._heartbeat is not None:
+            self._heartbeat.set()
+            self._heartbeat = None
+            with contextlib.suppress(OSError):
+                self._heartbeat_file.unlink()
+
     def release(self) -> None:
+        self._stop_heartbeat()
         if self._lock is not None:
             self._lock.close()
             self._lock = None
@@ -222,6 +264,7 @@ class RunDirectory:
         self.clear()
         for meeting in self.path.glob(f"{names.SLURM_PREFIX}*"):
             shutil.rmtree(meeting, ignore_errors=True)
+        self._stop_heartbeat()
         if sys.platform == "win32":  # it deletes no file that is open
             self.release()
         (self.path / names.LOCK_FILE).unlink(missing_ok=True)
@@ -286,7 +329,7 @@ class RunDirectory:
 
     def is_empty(self) -> bool:
         """Return whether the folder holds only the lock, a run set aside, Slurm's meeting or temporary files."""
-        ours = (names.LOCK_FILE, _REPLACED, names.SLURM_PREFIX, f".{names.RUN_FILE}.")
+        ours = (names.LOCK_FILE, _REPLACED, *_UNMOVED, f".{names.RUN_FILE}.")
         return all(entry.name.startswith(ours) for entry in self.path.iterdir())
 
     def has_results(self) -> bool:
@@ -306,7 +349,7 @@ class RunDirectory:
     def _entries(self) -> list[Path]:
         assert self._lock is not None, "only the launcher that holds the lock may clear a run"
         ours = (names.LOCK_FILE, _REPLACED, _MOVING, _DISCARDED)
-        entries = (entry for entry in self.path.iterdir() if not entry.name.startswith(names.SLURM_PREFIX))
+        entries = (entry for entry in self.path.iterdir() if not entry.name.startswith(_UNMOVED))
         return [entry for entry in entries if entry.name not in ours]
 
     def read_record(self) -> RunRecord | None:

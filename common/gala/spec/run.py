@@ -7,6 +7,7 @@ one SpecError that lists every problem.
 
 from __future__ import annotations
 
+import random
 import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -510,10 +511,10 @@ class GalaRun(Section):
         return self.model_dump(mode="json", by_alias=True)
 
 
-def with_generated_name(data: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_generated_name(data: Mapping[str, Any], seed: str | None = None) -> Mapping[str, Any]:
     """Return the document with a random `metadata.name` if it has only `generateName`, as an API server would.
 
-    Any other document is returned unchanged.
+    Any other document is returned unchanged. The same `seed` gives the same name.
 
     Raises: SpecError if the prefix cannot begin a run's name.
     """
@@ -525,7 +526,8 @@ def with_generated_name(data: Mapping[str, Any]) -> Mapping[str, Any]:
         message = f"must be at most {MAX_GENERATE_NAME} lower-case letters, digits and dashes, and begin with a letter"
         remedy = f"write a prefix such as pong-; {_SUFFIX_LENGTH} random characters are added to it"
         raise SpecError([Problem(path="metadata.generateName", value=prefix, message=message, remedy=remedy)])
-    suffix = "".join(secrets.choice(_SUFFIX_ALPHABET) for _ in range(_SUFFIX_LENGTH))
+    choose = secrets.choice if seed is None else random.Random(seed).choice
+    suffix = "".join(choose(_SUFFIX_ALPHABET) for _ in range(_SUFFIX_LENGTH))
     return {**data, "metadata": {**metadata, "name": prefix + suffix}}
 
 

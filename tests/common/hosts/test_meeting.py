@@ -1,11 +1,17 @@
 """The grouping of a Slurm step's tasks into runs. tests/hosts has a real Slurm."""
 
+import os
+import pty
 import shutil
+import subprocess
+from pathlib import Path
 
 import pytest
 
 from gala.hosts import slurm
 from gala.run_folder.rundir import RunDirectory
+from local_run import a_run
+from waiting import eventually
 
 
 @pytest.fixture
@@ -34,7 +40,7 @@ def meet_both(meet, first=("a",), second=("a",), **variables):
     return meet(0, *first, meanwhile=lambda: found.append(meet(1, *second, **variables)), **variables), *found
 
 
-@pytest.mark.parametrize("variables", [{"STEP_NUM_TASKS": "", "NTASKS": 4}, {"STEP_NUM_TASKS": 1}, {"PTY_PORT": 9}])
+@pytest.mark.parametrize("variables", [{"STEP_NUM_TASKS": "", "NTASKS": 4}, {"STEP_NUM_TASKS": 1}])
 def test_a_command_that_runs_once_meets_nobody(meet, tmp_path, variables):
     assert meet(0, "a", **variables) is None
     assert not list(tmp_path.iterdir())
@@ -46,6 +52,7 @@ def test_tasks_with_their_own_runs_train_alone_and_wait_for_nobody(meet, other, 
     if follows_a_common_run:
         assert [group.is_leader for group in meet_both(meet)] == [True, False]
     assert meet_both(meet, second=other) == (None, None)
+    assert "gets 1 of its 2 tasks; the others train apart" in meet.lines[-1]
     assert meet(1, "next") is None
     assert not any("warning" in line for line in meet.lines)
 
@@ -94,3 +101,44 @@ def test_tasks_meet_again_after_their_last_run_was_removed(meet, tmp_path):
     meet_both(meet)
     shutil.rmtree(tmp_path / "a")
     assert [group.is_leader for group in meet_both(meet)] == [True, False]
+
+
+@pytest.mark.parametrize("task", ["shell", "script", "step"])
+def test_only_the_shell_of_srun_pty_and_a_batch_script_run_once_though_all_inherit_its_variables(meet, task):
+    main, terminal = pty.openpty()
+    name = "/var/spool/slurmd/job00007/slurm_script" if task == "script" else "cat"
+    stdin = terminal if task == "shell" else subprocess.PIPE
+    with subprocess.Popen([name], executable="cat", stdin=stdin) as process:
+        eventually(Path(f"/proc/{process.pid}/cmdline").read_bytes)
+        groups = meet_both(meet, PTY_PORT=9, TASK_PID=process.pid)
+        process.kill()
+    os.close(main)
+    os.close(terminal)
+    assert [group and group.is_leader for group in groups] == ([True, False] if task == "step" else [None])
+    assert any("srun --overlap gala run" in line for line in meet.lines) == (task == "shell")
+
+
+def test_the_parts_of_a_heterogeneous_job_meet_although_their_ports_differ(meet):
+    found = []
+    leader = meet(0, "a", meanwhile=lambda: found.append(meet(1, "a", SRUN_COMM_PORT=2)), SRUN_COMM_PORT=1, HET_SIZE=2)
+    assert (leader.is_leader, found[0].is_leader, found[0].file) == (True, False, leader.file)
+
+
+def test_a_task_does_not_wait_for_a_leader_that_was_killed_before_it_invited(meet, monkeypatch):
+    _, follower = meet_both(meet)
+    monkeypatch.setattr(slurm, "MEETING_SECONDS", -1)
+    with pytest.raises(slurm.RunError, match="has ended before it had started the run"):
+        follower.wait_for_invitation(lambda: False)
+
+
+def test_a_generated_name_is_the_same_in_all_tasks_and_after_a_requeue_and_else_new(tmp_path, monkeypatch):
+    def name(task, job=7, restart=0, seed=1):
+        for key, value in {"JOB_ID": job, "STEP_NUM_TASKS": 2, "PROCID": task, "RESTART_COUNT": restart}.items():
+            monkeypatch.setenv(f"SLURM_{key}", str(value))
+        document = a_run(seed=seed).document() | {"metadata": {"generateName": "t-"}}
+        return slurm.name_for_job(document, tmp_path).metadata.name
+
+    first, repeated = name(0), name(0)
+    assert [name(1), name(1), name(0, restart=1), name(0, restart=1)] == [first, repeated] * 2
+    assert len({first, repeated, name(0, job=8), name(1, seed=2)}) == 4
+    assert RunDirectory(tmp_path / first).is_empty()

@@ -65,3 +65,17 @@ def test_leaving_is_no_failure_and_a_worker_without_a_host_stops_at_once(table):
     report(table, "b").seen -= LOST_SECONDS
     table.workers[1].terminate()
     assert table.workers[1].exit_code() == -signal.SIGTERM
+
+
+@pytest.mark.parametrize("learners", [6, 8])
+def test_the_learners_of_a_node_have_consecutive_places_in_any_order_of_arrival(learners):
+    for nodes in set(itertools.permutations(["", "b", "b", "c", "c"])):  # "" is the leader's
+        table = HostTable(Blocks(learners, 6), lambda line: None, itertools.count(1).__next__)
+        places = {"": list(table.blocks.first), "b": [], "c": []}
+        for task, node in enumerate(nodes):
+            host = table.receive(Report(session="", id=str(task), name=node, address="", ports=[]), node)
+            table.place(learners)
+            orders = table.orders_for(host)
+            places[node] += range(orders.first_place, orders.first_place + len(orders.ranks))
+        assert sum(map(len, places.values())) == learners
+        assert all(each == list(range(len(each))) for each in places.values())

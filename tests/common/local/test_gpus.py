@@ -61,3 +61,12 @@ def test_the_driver_counts_the_gpus(tmp_path):
     environment = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
     assert assign(2, environment | {"LD_LIBRARY_PATH": str(tmp_path)})["CUDA_VISIBLE_DEVICES"] == "2,0,1"
     assert assign(2, environment | {"CUDA_VISIBLE_DEVICES": ""}) == {}
+
+
+def test_the_place_on_the_machine_chooses_the_gpu_also_where_the_order_stays(three_gpus):
+    spec = a_run(learners=6).spec
+    assert [gpus.assign_gpu(spec, rank, {}, place)[gpus.VISIBLE] for place, rank in enumerate((2, 5))] == [
+        "0,1,2",
+        "1,2,0",
+    ]
+    assert gpus.assign_gpu(spec, 5, {"GALA_REORDER_GPUS": "0"}, 1) == {"GALA_GPU_INDEX": "1"}

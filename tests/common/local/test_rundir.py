@@ -153,8 +153,8 @@ def test_an_earlier_run_that_cannot_be_set_aside_stays_whole(tmp_path: Path, mon
     monkeypatch.setattr(Path, "rename", of_files_only)
     with pytest.raises(PermissionError):
         directory.set_aside()
-    assert {entry.name for entry in directory.path.iterdir()} == {"a model", "launcher.lock", "learner-0", "the plan"}
     directory.release()
+    assert {entry.name for entry in directory.path.iterdir()} == {"a model", "launcher.lock", "learner-0", "the plan"}
 
 
 @pytest.mark.slow
@@ -185,9 +185,9 @@ def test_an_interrupted_move_is_recovered_by_the_next_launcher(
         after.acquire()
         with pytest.raises(UsageError, match="run pole is finished"):
             admit(after, a_run(), force=False, grace_seconds=0.0)
+        after.release()
         found = {entry.name for entry in after.path.iterdir()}
         assert found == {"galarun.yaml", "launcher.lock", "learner-0", "model", "run.json"}
-        after.release()
         if not killed:
             return
     pytest.fail("the move takes more operations than this test covers")
@@ -266,8 +266,8 @@ def test_a_discarded_run_is_not_restored_even_if_deletion_fails(
     assert not directory.restore_replaced()
     assert (directory.path / "model").read_text() == "the later one"
     directory.discard_replaced()
-    assert {entry.name for entry in directory.path.iterdir()} == {"launcher.lock", "model"}
     directory.release()
+    assert {entry.name for entry in directory.path.iterdir()} == {"launcher.lock", "model"}
 
 
 def test_a_record_says_that_the_run_is_being_evaluated_only_while_it_is() -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -100,7 +101,10 @@ class HostedRun:
 
 
 class Slurm:
-    """A controller on the hub, which is also the login node, and a daemon on each host. `home` is shared."""
+    """A controller on the hub, which is also the login node, and a daemon on each host. `home` is shared.
+
+    A job of the partition `high` pre-empts others, with a grace time.
+    """
 
     def __init__(self, hosts):
         self.hosts, self.home, state = hosts, hosts.folder / "home", hosts.folder / "slurm"
@@ -114,16 +118,28 @@ class Slurm:
             SchedulerParameters=sched_interval=1,batch_sched_delay=0 SlurmdTimeout=30 ReturnToService=2
             StateSaveLocation=/mnt SlurmdSpoolDir=/mnt/%n SlurmctldPidFile=/mnt/hub.pid SlurmdPidFile=/mnt/%n.pid
             SlurmctldLogFile=/mnt/hub.log SlurmdLogFile=/mnt/%n.log
+            PreemptType=preempt/partition_prio PreemptMode=REQUEUE
         """.split()
         settings += [f"NodeName={name} NodeAddr={hosts.ips[name]} CPUs=4" for name in hosts.names]
-        (state / "slurm.conf").write_text("\n".join([*settings, "PartitionName=all Nodes=ALL Default=YES\n"]))
+        settings += ["PartitionName=all Nodes=ALL Default=YES PriorityTier=1 GraceTime=120"]
+        settings += ["PartitionName=high Nodes=ALL PriorityTier=2 PreemptMode=OFF\n"]
+        (state / "slurm.conf").write_text("\n".join(settings))
         (state / "key").write_bytes(os.urandom(64))
         for name in hosts.ips:
             hosts.run(name, "mount --bind slurm /mnt")  # the path of a socket must be short
         files = " ".join(f"--{kind}-file=/mnt/{kind}" for kind in ("key", "log", "pid", "seed"))
         hosts.run("hub", f"munged --force --socket=/mnt/munge {files} 2>/dev/null; {self._variable} slurmctld")
         for name in hosts.names:
-            hosts.run(name, f"mkdir /mnt/{name}; {self._variable} slurmd")
+            self.boot(name)
+
+    def boot(self, name):
+        """Start a node, or bring a dead one back."""
+        self.hosts.set_link(name, is_up=True)
+        self.hosts.run(name, f"rm -rf /mnt/{name} /mnt/{name}.pid; mkdir /mnt/{name}; {self._variable} slurmd")
+
+    def read_job(self, job):
+        """Return the fields of `scontrol show job`."""
+        return dict(re.findall(r"(\S+?)=(\S*)", self.run(f"scontrol show job {job}")))
 
     def run(self, script):
         """Run a script on the login node, and return its output."""

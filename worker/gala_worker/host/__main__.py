@@ -17,7 +17,7 @@ from typing import Final
 
 from gala import names
 from gala.errors import GalaError, describe_io_error
-from gala.hosts import slurm
+from gala.hosts import requeue, slurm
 from gala.processes.ports import parse_address
 from gala_worker.host.client import LeaderClient
 from gala_worker.host.runner import HostRunner
@@ -48,7 +48,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m gala_worker.host")
     parser.add_argument("leaders", nargs="+", help="host:port of the leader; several are tried in turn")
     parser.add_argument("--address", default="")
-    parser.add_argument("--slurm", action="store_true")
+    parser.add_argument("--slurm", type=Path, help="the run's folder, for a task of srun")
     options = parser.parse_args()
     name = slurm.describe_task() if options.slurm else socket.gethostname()
     level = logging.WARNING if options.slurm else logging.INFO  # the leader writes to the same file
@@ -60,6 +60,9 @@ def main() -> int:
     except (GalaError, OSError) as error:
         sys.stderr.write(f"error: {describe_io_error(name, error) if isinstance(error, OSError) else error}\n")
         return error.exit_code if isinstance(error, GalaError) else 1
+    finally:
+        if options.slurm:
+            requeue.requeue_if_last(options.slurm, log.warning)
 
 
 if __name__ == "__main__":

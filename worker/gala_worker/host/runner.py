@@ -194,7 +194,9 @@ class HostRunner:
             **self._code_variables,
             **protocol.build_environment(self._folder, spec, ranks),
             **build_worker_environment(learner.rank, threads_per_learner(len(ranks), available_cores()), incarnation),
-            **assign_gpu(spec, learner.rank, os.environ),
+            **assign_gpu(
+                spec, learner.rank, os.environ, self._orders.first_place + learner.rank - min(ranks, default=0)
+            ),
             notices.VARIABLE: self._orders.notices,
             names.ENV_PLAN_FILE: str(self._folder / names.PLAN_FILE),
             names.ENV_OUTPUT_DIR: str(self._folder),

@@ -12,6 +12,7 @@ from typing import Final
 from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.display.table import ACTIVE_STATES, LearnerRow, RunSnapshot
+from gala.errors import HostsLostError, RunError
 from gala.hosts import credentials, slurm
 from gala.local.hosts.listener import Listener, is_routable
 from gala.local.hosts.server import LeaderServer
@@ -27,7 +28,7 @@ from gala.spec import RunSpec
 UNREACHED_SECONDS: Final = 30.0
 """A host whose learners get no connection from the others for this long is reported."""
 ESSENTIAL_SECONDS: Final = 120.0
-"""Under Slurm, which replaces no node, a run that cannot train without a missing host fails after this long."""
+"""Under Slurm, which replaces no node, a run that cannot train without a missing host ends after this long."""
 
 
 class Leader:
@@ -122,8 +123,10 @@ class Leader:
         worker = self.table.workers[rank] = RemoteWorker(rank)
         return worker
 
-    def update(self, supervisor: Supervisor, statuses: dict[int, PolledStatus], spec: RunSpec, now: float) -> str:
-        """Pass the hosts' reports to the supervisor and `statuses`. Return the reason to fail the run, if any."""
+    def update(
+        self, supervisor: Supervisor, statuses: dict[int, PolledStatus], spec: RunSpec, now: float
+    ) -> RunError | None:
+        """Pass the hosts' reports to the supervisor and `statuses`. Return the error that ends the run, if any."""
         learners, vacant = supervisor.learners, self.table.list_vacant(spec.learners)
         waiting = {rank for block in vacant for rank in block if rank in learners and learners[rank].process}
         is_over = any(learner.is_done for learner in learners.values())
@@ -138,15 +141,18 @@ class Leader:
                 supervisor.terminate(learner, now)
         phases = [learner.phase for rank, learner in learners.items() if rank not in waiting]
         if waiting and set(phases) == {"given up"}:
-            return f"no learner with a host is left: {supervisor.last_failure}"
+            return RunError(f"no learner with a host is left: {supervisor.last_failure}")
         traits, left = ALGORITHMS[spec.algorithm], len(phases) - phases.count("given up")
         is_short = left < spec.run_policy.min_learners or traits.count_acting_ranks(left) < 1
         if not (self.group and waiting and (is_short or waiting & set(traits.essential_ranks(spec.learners)))):
             self._last_complete = now
         elif now - self._last_complete >= ESSENTIAL_SECONDS:
             lacking = _describe_vacancies(vacant, spec)
-            return f"{lacking}; the run cannot continue with {left} of its learners; submit the job again to resume it"
-        return ""
+            return HostsLostError(
+                f"{lacking}; the run cannot continue with {left} of its learners; "
+                "it resumes when the job is requeued or submitted again"
+            )
+        return None
 
     def annotate(self, snapshot: RunSnapshot, statuses: Mapping[int, PolledStatus], spec: RunSpec) -> RunSnapshot:
         """Return the snapshot with the learners' hosts and the warnings about them, and report the new ones."""

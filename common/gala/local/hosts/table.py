@@ -51,6 +51,8 @@ class Host:
     statuses: dict[int, tuple[dict[str, Any], float]] = field(default_factory=dict)
     """By incarnation: the latest /status, and its arrival."""
     ranks: range = range(0)
+    first_place: int = 0
+    """See `Orders.first_place`."""
     arrived: float | None
     """Its first report, until it has had ranks or the run has been enlarged for it."""
     was_present: bool = True
@@ -135,7 +137,7 @@ class HostTable:
         """Return the host's ranks and processes."""
         workers = [each for each in list(self.workers.values()) if each.host is host and each.code is None]
         orders = {each.incarnation: Order(rank=each.rank, should_stop=each.should_stop) for each in workers}
-        return Orders(ranks=list(host.ranks), learners=orders)
+        return Orders(ranks=list(host.ranks), first_place=host.first_place, learners=orders)
 
     def is_ordered(self, rank: int, incarnation: int) -> bool:
         """Return whether this is the process that may write the rank's folder."""
@@ -173,10 +175,18 @@ class HostTable:
             block = next((each for each in vacant if each.start == host.report.first_rank), vacant[0])
             if (former := self.find_host(block.start)) is not None:
                 former.ranks = range(0)
+            host.first_place = self._find_free_place(host, len(block))
             host.ranks, host.arrived = block, None
             placed += block
             self.report(f"host {host} takes {describe_ranks(block, learners)}")
         return placed
+
+    def _find_free_place(self, host: Host, size: int) -> int:
+        """Return the first of `size` consecutive places that no learner on the host's machine has."""
+        others = (it for it in self.list_hosts() if it is not host and it.address == host.address and it.is_present)
+        taken = {it.first_place + index for it in others for index in range(len(it.ranks))}
+        taken.update(() if host.address else self.blocks.first)
+        return next(start for start in itertools.count() if taken.isdisjoint(range(start, start + size)))
 
     def take_newcomer(self, learners: int) -> Host | None:
         """Return a new host for which the run has no rank, once. It may have come to replace one that is silent."""

@@ -118,7 +118,7 @@ class Destination:
         for path in _list_files(old, with_folders=True):
             if has_parameters and path.split("/")[1:2] == [names.CHECKPOINTS_DIRECTORY] and path.startswith("learner-"):
                 continue  # those of an earlier fetch
-            if path in (*_REWRITTEN, names.LOCK_FILE) or path.startswith(".replaced"):
+            if path in (*_REWRITTEN, names.LOCK_FILE) or path.startswith((".replaced", names.HEARTBEAT_PREFIX)):
                 continue
             source, target = old / path, self.content / path
             if source.is_dir() and not source.is_symlink():
@@ -164,7 +164,7 @@ def open_destination(path: Path, uid: str, *, force: bool) -> Iterator[Destinati
         raise RunError(f"{directory.path} cannot be written: {error.strerror or error}") from error
     finally:
         with contextlib.suppress(OSError):
-            if is_new and os.listdir(directory.path) == [names.LOCK_FILE]:  # noqa: PTH208 the names are compared
+            if is_new and directory.is_empty():
                 directory.remove()
         directory.release()
 

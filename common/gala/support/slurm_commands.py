@@ -1,0 +1,36 @@
+"""Calls of Slurm's commands. They may be missing, as in a container."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from typing import Final
+
+TIMEOUT_SECONDS: Final = 60.0
+
+
+def is_paused(job: str) -> bool:
+    """Return whether Slurm has suspended or stopped a job, whose processes will then go on later."""
+    return (_call("squeue", "--noheader", f"--jobs={job}", "--format=%T") or "").strip() in ("SUSPENDED", "STOPPED")
+
+
+def read_batch_script(job: str) -> str:
+    """Return a job's batch file; empty if it has none."""
+    return _call("scontrol", "write", "batch_script", job, "-") or ""
+
+
+def requeue(job: str) -> bool:
+    """Requeue the job of this process, unless it has been cancelled. Return False if Slurm refuses."""
+    if job == os.environ.get("SLURM_ARRAY_JOB_ID"):  # the id of one element is also that of the whole array
+        job += f"_{os.environ.get('SLURM_ARRAY_TASK_ID')}"
+    return _call("scontrol", "requeue", "incomplete", job) is not None
+
+
+def _call(*command: str) -> str | None:
+    try:
+        done = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_SECONDS, check=True
+        )
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return None
+    return done.stdout.decode(errors="replace")

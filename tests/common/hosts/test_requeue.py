@@ -1,0 +1,170 @@
+"""A job whose run is unfinished comes back, unless its user has cancelled it or the run has failed."""
+
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from fake_slurm import OLD_BATCH_FILE, FakeSlurm
+from gala import cli
+from gala.errors import HostsLostError
+from gala.hosts import requeue
+from gala.local import watch
+from gala.run_folder.rundir import RunDirectory
+
+BATCH_FILE = Path(cli.__file__).with_name("gala.sbatch")
+REQUEUED = ["requeue incomplete 7"]
+
+
+@pytest.fixture
+def slurm(tmp_path, monkeypatch):
+    monkeypatch.setenv("GALA_JOB_FOLDER", str(tmp_path / ".gala-job-7"))
+    return FakeSlurm(tmp_path, monkeypatch)
+
+
+def end_script(slurm, srun):
+    """Run the batch file with these commands as its srun. Return its exit code and its calls of scontrol."""
+    slurm.install("srun", srun)
+    return subprocess.run(["bash", BATCH_FILE], cwd=slurm.folder.parent, check=False).returncode, slurm.calls
+
+
+def train_and_stop(machine, *arguments, number=signal.SIGUSR1, name="pole"):
+    """Return the output of a launcher that gets a signal once its learners run."""
+    machine.run = machine.folder / "runs" / name
+    launcher = machine.gala("--name", name, *arguments)
+    machine.eventually(lambda: machine.uid() and machine.record()["workerPids"])
+    machine.eventually(lambda: not (machine.run / ".replaced").exists())
+    launcher.send_signal(number)
+    return machine.wait_for_exit(launcher, 128 + number)
+
+
+def leave_killed(run_dir):
+    """Leave the record of a launcher that was killed."""
+    run_dir.mkdir(parents=True)
+    with requeue.record_attempt(RunDirectory(run_dir), print, is_shared=True) as attempt:
+        attempt.state = "running"
+
+
+@pytest.mark.parametrize(
+    ("number", "code", "calls"),
+    [
+        pytest.param(signal.SIGTERM, 143, REQUEUED, id="pre-empted with a grace time"),
+        pytest.param(signal.SIGUSR1, 1, REQUEUED, id="time limit after an OOM kill"),
+        pytest.param(signal.SIGUSR1, 137, REQUEUED, id="time limit after a task was killed"),
+        pytest.param(signal.SIGINT, 130, [], id="stopped by its user"),
+    ],
+)
+def test_a_stopped_run_comes_back_whatever_sruns_exit_code(machine, slurm, number, code, calls):
+    train_and_stop(machine, number=number)
+    assert end_script(slurm, f"exit {code}") == (code, calls)
+
+
+@pytest.mark.parametrize(("script", "code"), [("finish", 0), ("mistake no such level", 2)])
+def test_a_finished_or_failed_run_does_not_come_back(machine, slurm, tmp_path, script, code):
+    machine.script("all", script)
+    machine.wait_for_exit(machine.gala(), code)
+    assert list(tmp_path.glob(".gala-job-7/*"))
+    assert end_script(slurm, "exit 137") == (137, [])
+    assert not (tmp_path / ".gala-job-7").exists()
+
+
+def test_a_run_that_lacks_an_essential_host_comes_back(machine, slurm, monkeypatch):
+    def lose_host(loop, now):
+        if not loop._session.failure:
+            loop._session.failure_type = HostsLostError
+            loop._session.fail("no host runs learner 1", "hosts are missing", now)
+
+    monkeypatch.setattr(watch.WatchLoop, "_follow_hosts", lose_host)
+    assert "no host runs learner 1" in machine.wait_for_exit(machine.gala(), 1)
+    assert machine.record()["state"] == "stopped"
+    assert end_script(slurm, "exit 1") == (1, REQUEUED)
+
+
+@pytest.mark.parametrize(("restart", "calls"), [(0, REQUEUED), (1, [])])
+def test_a_killed_launcher_counts_only_in_its_own_start_of_the_job(slurm, tmp_path, restart, calls):
+    leave_killed(tmp_path / "runs/a")
+    slurm.set(RESTART_COUNT=restart)
+    assert end_script(slurm, "exit 2") == (2, calls)
+
+
+@pytest.mark.parametrize(("reason", "calls"), [("TimeLimit", ["requeue 7"]), ("None", [])])
+def test_a_job_that_slurm_ends_comes_back_only_from_its_time_limit(slurm, tmp_path, reason, calls):
+    leave_killed(tmp_path / "runs/a")
+    slurm.install("squeue", f"echo {reason}")
+    assert end_script(slurm, "kill $PPID; while kill -0 $PPID 2>/dev/null; do sleep 0.01; done") == (143, calls)
+
+
+@pytest.mark.parametrize(("array", "job"), [(7, "7_4"), (5, "7")])
+def test_an_element_of_an_array_requeues_only_itself(slurm, tmp_path, array, job):
+    slurm.set(ARRAY_JOB_ID=array, ARRAY_TASK_ID=4, NODEID=1)
+    assert end_script(slurm, "exit 138") == (138, [f"requeue incomplete {job}"])
+    leave_killed(tmp_path / "runs/a")
+    requeue.requeue_if_last(tmp_path / "runs/a", print)
+    assert slurm.calls == [f"requeue incomplete {job}"] * 2
+
+
+@pytest.mark.parametrize("has_old_script", [False, True])
+def test_a_task_on_another_node_requeues_once_the_launcher_is_dead(slurm, tmp_path, monkeypatch, has_old_script):
+    if has_old_script:
+        monkeypatch.delenv("GALA_JOB_FOLDER")
+    leave_killed(run_dir := tmp_path / "runs/a")
+    slurm.set(NODEID=1, JOB_ID=8, JOB_ID_HET_GROUP_0=7, JOB_ID_HET_GROUP_1=8)
+    directory = RunDirectory(run_dir)
+    assert directory.acquire()
+    requeue.requeue_if_last(run_dir, print)
+    assert slurm.calls == []
+    directory.release()
+    requeue.requeue_if_last(run_dir, print)
+    assert slurm.calls == REQUEUED
+
+
+def test_the_last_task_of_a_sweep_requeues_for_a_run_that_died_with_the_first_node(machine, slurm, tmp_path):
+    leave_killed(tmp_path / "runs/seed-0")
+    slurm.set(NODEID=1)
+    machine.script("all", "finish")
+    assert "seed-0 is unfinished; requeuing Slurm job 7" in machine.wait_for_exit(machine.gala(), 0)
+    assert slurm.calls == REQUEUED
+
+
+@pytest.mark.parametrize(("leads", "calls"), [(False, []), (True, REQUEUED)])
+def test_only_its_leader_requeues_a_run_that_has_stopped(machine, slurm, leads, calls):
+    train_and_stop(machine)
+    slurm.set(NODEID=1)
+    requeue.requeue_if_last(machine.run, print, leads=leads)
+    assert slurm.calls == calls
+
+
+@pytest.mark.slow
+def test_requeues_end_when_they_bring_no_new_checkpoint(machine, slurm, monkeypatch):
+    for restart in range(2 + requeue.MAX_IDLE_STARTS):
+        slurm.set(RESTART_COUNT=restart)
+        train_and_stop(machine)
+        if restart == 1:
+            monkeypatch.setattr(RunDirectory, "saved_steps", lambda directory: 999_999)
+    slurm.set(RESTART_COUNT=7)
+    assert "5 times without a new checkpoint" in machine.wait_for_exit(machine.gala(), 1)
+    assert end_script(slurm, "exit 1") == (1, [])
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_the_batch_file_of_0_6_0_gets_a_notice(machine, slurm, monkeypatch, is_old):
+    monkeypatch.setenv("GALA_JOB_FOLDER", "/inherited/.gala-job-6")
+    (slurm.folder / "script").write_text(OLD_BATCH_FILE if is_old else "srun gala run")
+    assert ("gala init slurm" in train_and_stop(machine)) == is_old
+
+
+@pytest.mark.slow
+def test_force_starts_each_run_over_once_for_a_job(machine, slurm):
+    def start(name, job, restart):
+        slurm.set(JOB_ID=job, RESTART_COUNT=restart)
+        train_and_stop(machine, "--force", name=name)
+        return machine.uid()
+
+    earlier = {name: start(name, 6, 0) for name in ("a", "b")}
+    assert (first := start("a", 7, 0)) != earlier["a"]
+    assert start("a", 7, 1) == first
+    assert (late := start("b", 7, 1)) != earlier["b"]  # the job's first start had not come so far
+    assert start("b", 7, 2) == late
+    assert (of_another_job := start("a", 8, 0)) != first
+    assert start("a", 7, 2) == of_another_job
