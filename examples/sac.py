@@ -1,7 +1,7 @@
 """A custom trainer for soft actor-critic (Haarnoja et al. 2018, arXiv 1812.05905).
 
 Run it with `gala run examples/sac.yaml`. It supports any environment with continuous, bounded actions. See
-docs/reference/trainers.md for the trainer interface.
+docs/reference/trainers.md for the trainer interface. To use SAC without changing it, set `algorithm: GALA-SAC` instead.
 """
 
 import copy

@@ -1,4 +1,5 @@
 # A custom algorithm: soft actor-critic, from examples/sac.py. Two learners swing up a pendulum.
+# For the built-in one, which keeps its replay buffer, set algorithm: GALA-SAC and remove the trainer.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:
