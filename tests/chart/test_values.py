@@ -14,6 +14,7 @@ import pytest
 import yaml
 
 from conda_forge import OLDEST_KUBERNETES
+from gala.errors import UsageError
 from gala.spec import parse
 from gala_operator.kube.leader_election import LEASE_NAME
 from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
@@ -134,6 +135,9 @@ def test_the_readme_lists_every_value_with_its_default() -> None:
         pytest.param({"fullnameOverride": "3d"}, "does not match pattern", id="digit first"),
         pytest.param({"controller": {"workers": 0}}, "minimum", id="workers"),
         pytest.param({"controller": {"pollSeconds": "soon"}}, "does not match pattern", id="seconds"),
+        pytest.param({"controller": {"pollSeconds": "0.05"}}, "pollSeconds must be from 0.1", id="fraction by --set"),
+        pytest.param({"leaderElection": {"leaseSeconds": "2.5"}}, "leaseSeconds must be from 3", id="short lease"),
+        pytest.param({"gangScheduling": {"volcano": "a", "coscheduling": "a"}}, "must differ", id="one scheduler"),
         pytest.param({"controller": {"logFormat": "xml"}}, "logFormat", id="log format"),
         pytest.param({"crds": {"keep": "yes"}}, "got string, want boolean", id="boolean"),
         pytest.param(
@@ -192,6 +196,53 @@ def settings(manifests: list[dict[str, Any]]) -> OperatorSettings:
         for variable in container["env"]
     }
     return OperatorSettings.from_environment(environment)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "defaults",
+    [
+        {"labels": {"team": "ML Platform"}},
+        {"labels": {"cost center": "a"}},
+        {"labels": {"gala.dev/run": "a"}},
+        {"labels": {"kueue.x-k8s.io/pod-group-name": "a"}},
+        {"labels": {f"key{number}": "a" for number in range(65)}},
+        {"annotations": {"a/b/c": "a"}},
+        {"annotations": {"note": "a" * 4097}},
+        {"annotations": {"container.apparmor.security.beta.kubernetes.io/learner": "unconfined"}},
+        {"nodeSelector": {"Example.com/pool": "a"}},
+        {"nodeSelector": {f"{'a' * 254}/pool": "a"}},
+        {"tolerations": [{"key": "gpu", "operater": "Exists"}]},
+        {"tolerations": [{"key": "gpu", "effect": "noSchedule"}]},
+        {"tolerations": [{"key": "gpu", "value": True}]},
+        {"tolerations": [{"key": "gpu", "operator": "Exists", "value": "a"}]},
+        {"tolerations": [{"effect": "NoSchedule"}]},
+        {"tolerations": [{"key": "gpu", "tolerationSeconds": 0}]},
+        {"priorityClassName": "a..b"},
+        {"imagePullSecrets": [{"secretName": "a"}]},
+    ],
+    ids=lambda defaults: str(defaults)[:60],
+)
+def test_the_chart_refuses_the_defaults_of_runs_that_would_stop_the_operator(
+    template: Template, defaults: dict[str, Any]
+) -> None:
+    with pytest.raises(UsageError):
+        OperatorSettings.from_environment({f"{PREFIX}RUN_DEFAULTS": json.dumps(defaults)})
+    done = template({"runDefaults": defaults})
+    assert done.returncode == 1
+    assert re.search(f"runDefaults.{min(defaults)}|invalid propertyName", done.stderr)
+
+
+def test_it_accepts_unusual_ones_that_the_operator_does(render: Render) -> None:
+    tolerations = [
+        {"operator": "Exists"},
+        {"key": "", "operator": "Exists", "value": ""},
+        {"key": "a.b/c", "operator": None, "value": None, "effect": None, "tolerationSeconds": None},
+        {"key": "a", "value": "b", "effect": "NoExecute", "tolerationSeconds": 0},
+    ]
+    defaults = {"labels": {"a.b/C_d": ""}, "annotations": {"Example.com/note": "ML Platform"}}
+    defaults |= {"tolerations": tolerations, "imagePullSecrets": [{"name": "a.b"}]}
+    assert len(settings(render({"runDefaults": defaults})).run_defaults.tolerations) == 4
 
 
 def test_the_charts_defaults_are_the_operators(render: Render) -> None:

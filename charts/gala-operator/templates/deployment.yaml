@@ -4,9 +4,7 @@
 {{- if and (gt (int .Values.replicas) 1) (not .Values.leaderElection.enabled) }}
 {{- fail "replicas > 1 needs leaderElection.enabled=true: without it all replicas would reconcile the same runs" }}
 {{- end }}
-{{- if lt (float64 .Values.controller.restartSecondsMax) (float64 .Values.controller.restartSeconds) }}
-{{- fail "controller.restartSecondsMax must be at least controller.restartSeconds" }}
-{{- end }}
+{{- include "gala-operator.checkSettings" . }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
