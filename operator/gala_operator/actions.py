@@ -124,6 +124,8 @@ class Actions:
     pod_groups: tuple[Manifest, ...] = ()
     """The run's PodGroups, for server-side apply. They are not watched, since most clusters lack their kind."""
     adopt: tuple[tuple[str, str], ...] = ()
-    """The kinds and names of objects without an owner, which become the run's."""
+    """The kinds and names of objects without an owner, which become the run's in this order."""
+    mark_released: tuple[str, ...] = ()
+    """Names of claims without an owner, which get `ANNOTATION_RELEASED`. Best effort."""
     final_status: str | None = None
     """A new value for `names.ANNOTATION_FINAL_STATUS`."""

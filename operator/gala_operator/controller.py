@@ -252,6 +252,11 @@ class Controller:
         """Perform the actions. Return whether a pod has rejected a token."""
         if actions.adopt:
             await adoption.adopt(self._cluster, self._cache, run, actions.adopt)
+        if actions.mark_released:
+            try:
+                await adoption.mark_released(self._cluster, self._cache, run, actions.mark_released)
+            except ApiError as error:  # it must not hold up the run, and the next reconcile tries again
+                log.warning("cannot mark a claim as released: %s", error.message)
         if actions.final_status is not None:
             await self._record_final_status(key, run, actions.final_status)
         if actions.create_secret:
@@ -383,6 +388,7 @@ class Controller:
         kind, name = manifest["kind"], manifest["metadata"]["name"]
         if self._cache.has_child(key, kind, name):
             log.info("applying %s %s", kind, name)
+            await self._cluster.remove_outdated_metadata(manifest)
             self._cache.put(kind, await self._cluster.apply(manifest))
         else:
             # An unlabelled object is not in the cache, and an apply would take it over.

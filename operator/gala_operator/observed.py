@@ -34,6 +34,8 @@ PREEMPTIONS: Final = _NODE_ENDINGS | {
     "WorkloadEvictedDueToPreempted",
 }
 """The reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
+ANNOTATION_RELEASED: Final = f"{names.GROUP}/released"
+"""On a claim without an owner: it is the user's, and no restored run adopts it. Users may set it too."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -115,6 +117,8 @@ class Sidecar:
     """Time of that exit, or else of its start."""
     waiting: str = ""
     """The kubelet's reason for not restarting it yet, with the length of a back-off."""
+    has_hook: bool = False
+    """Whether it has a postStart hook."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -105,13 +105,46 @@ def test_a_run_meets_a_policy_on_labels(namespace, start):
     assert [(each["labels"]["app"], each["annotations"]["owner"]) for _, each in found] == [("a", "b")] * 8
 
 
+def restore(namespace, name):
+    """Do what `kubectl delete --cascade=orphan` and a new `kubectl apply` do. Return the old run and the new one."""
+    old = namespace.wait("galaruns", name, lambda run: "epoch" in run.get("status", {}) and run)
+    namespace.delete("galaruns", name).checked()  # no garbage collector runs here
+    for kind, metadata in list_objects(namespace, name):
+        namespace.patch(kind, metadata["name"], {"metadata": {"ownerReferences": None}}).checked()
+    return old, namespace.create(old | {"metadata": {"name": name}}).checked()
+
+
+def test_a_label_or_annotation_that_leaves_the_spec_leaves_the_objects_and_those_of_others_stay(namespace, start):
+    start("tagged", commonMetadata={"labels": {"old": "x"}, "annotations": {"old": "x"}})
+    namespace.patch("services", "tagged", {"metadata": {"annotations": {"theirs": "z"}}}).checked()
+    change = {"old": None, "new": "y"}
+    namespace.patch(
+        "galaruns", "tagged", {"spec": {"commonMetadata": {"labels": change, "annotations": change}}}
+    ).checked()
+
+    def list_keys():
+        found = [each for _, each in list_objects(namespace, "tagged", KINDS[1:-1]) if "gala.dev/run" in each["labels"]]
+        return [each[part].keys() & change for each in found for part in ("labels", "annotations")]
+
+    wait_until("all have the new keys alone", lambda: list_keys() == [{"new"}] * 8)
+    assert namespace.get("services", "tagged")["metadata"]["annotations"]["theirs"] == "z"
+
+
+def test_a_released_claim_is_used_and_stays_released_through_a_restore(namespace, start):
+    start("kept")
+    namespace.patch("persistentvolumeclaims", "kept-0", {"metadata": {"ownerReferences": None}}).checked()
+    namespace.wait("persistentvolumeclaims", "kept-0", lambda it: "gala.dev/released" in it["metadata"]["annotations"])
+    restore(namespace, "kept")
+    namespace.wait("galaruns", "kept", lambda run: "epoch" in run.get("status", {}))
+    first = namespace.get("pods", "kept-0")["metadata"]["uid"]
+    namespace.remove_pod("kept-0")
+    namespace.wait("pods", "kept-0", lambda pod: pod["metadata"]["uid"] != first)
+    assert "ownerReferences" not in namespace.get("persistentvolumeclaims", "kept-0")["metadata"]
+
+
 def test_a_restored_run_adopts_its_objects_and_its_code_and_keeps_its_storage(namespace, start):
     pod = start("restored")
-    old = namespace.wait("galaruns", "restored", lambda run: "epoch" in run["status"] and run)
-    namespace.delete("galaruns", "restored").checked()  # no garbage collector runs here
-    for kind, metadata in list_objects(namespace, "restored"):
-        namespace.patch(kind, metadata["name"], {"metadata": {"ownerReferences": None}}).checked()
-    new = namespace.create(old | {"metadata": {"name": "restored"}}).checked()
+    old, new = restore(namespace, "restored")
 
     def list_owners():
         return [

@@ -15,6 +15,7 @@ from gala import names
 from gala.formats.pod_status import LearnerState
 from gala_operator.actions import Actions
 from gala_operator.observed import (
+    ANNOTATION_RELEASED,
     LearnerProgress,
     Observed,
     ObservedChild,
@@ -189,6 +190,8 @@ class RunScenario:
             )
         if actions.final_status is not None:
             self.children["ConfigMap/pong-plan"].annotations[names.ANNOTATION_FINAL_STATUS] = actions.final_status
+        for name in actions.mark_released:
+            self.children[f"PersistentVolumeClaim/{name}"].annotations[ANNOTATION_RELEASED] = "true"
         for kind, name in actions.adopt:
             objects, key = (self.pods, name) if kind == "Pod" else (self.children, f"{kind}/{name}")
             objects[key] = dataclasses.replace(objects[key], owner_uid=self.run.uid, is_orphan=False)

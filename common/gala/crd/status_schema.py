@@ -317,6 +317,9 @@ class FinalModel(Record):
     global_steps: Count64 | None = field("Environment steps that it was trained on.")
     mean_return: Number | None = field("Mean return (raw score) of the greedy policy.")
     sampled_mean_return: Number | None = field("Mean return (raw score) of the policy that samples its actions.")
+    checked_mean_return: Number | None = field(
+        "meanReturn with the episodes that its actions made fail, which evaluation.minReturn checks too."
+    )
     success_rate: Number | None = field("Share of the greedy policy's episodes that ended with is_success.")
     evaluation_error: str | None = field("Reason why it has no score; absent if it has one.", maxLength=1024)
     sha256: str | None = field("SHA-256 of the file model.safetensors.", maxLength=64)

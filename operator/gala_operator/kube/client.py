@@ -22,7 +22,7 @@ from kubernetes.aio.config import ConfigException, load_incluster_config, load_k
 
 from gala import names
 from gala.errors import GalaError
-from gala.support.safe_json import json_object
+from gala.support.safe_json import items, json_object, mapping
 from gala_operator.kinds import CLAIM, FIELD_MANAGER, POD, RESOURCES, RUN, Resource
 from gala_operator.kube.clock import ClusterClock
 
@@ -152,6 +152,23 @@ class KubeClient:
         """Apply a manifest with forced server-side apply, and return the object."""
         place = manifest["kind"], manifest["metadata"]["namespace"], manifest["metadata"]["name"]
         return await self._request_object("patch", *place, query=APPLY, body=dict(manifest), content_type=APPLY_PATCH)
+
+    async def remove_outdated_metadata(self, manifest: Mapping[str, Any]) -> None:
+        """Remove the labels and annotations that the operator has set on an object, and that its manifest now lacks.
+
+        An apply keeps them, because it shares them with the request that created or restored the object.
+        """
+        wanted = manifest["metadata"]
+        place = manifest["kind"], wanted["namespace"], wanted["name"]
+        managed = items(await self.get(*place), "metadata", "managedFields")
+        own = [mapping(each, "fieldsV1", "f:metadata") for each in managed if each.get("manager") == FIELD_MANAGER]
+        patch: Raw = {}
+        for part in ("labels", "annotations"):
+            written = {key[2:] for each in own for key in mapping(each, f"f:{part}") if key.startswith("f:")}
+            if outdated := written - mapping(wanted, part).keys():
+                patch[part] = dict.fromkeys(outdated)
+        if patch:
+            await self.patch_metadata(*place, patch)
 
     async def apply_pod_group(self, manifest: Mapping[str, Any]) -> None:
         """Apply a PodGroup of the API that it names.

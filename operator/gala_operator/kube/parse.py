@@ -291,6 +291,7 @@ def _find_awaited_container(spec: Raw, status: Raw) -> AwaitedContainer | None:
 def _find_troubled_sidecars(spec: Raw, status: Raw, worker: Raw) -> Iterator[Sidecar]:
     """Yield the native sidecars, and the containers that a webhook has added, that have exited or are not ready."""
     sidecars, end = _list_sidecars(spec), _terminated_state(worker)
+    hooked = {text(each, "name") for each in items(spec, "initContainers") if mapping(each, "lifecycle", "postStart")}
     native = (each for each in items(status, "initContainerStatuses") if text(each, "name") in sidecars)
     added = (each for each in items(status, "containerStatuses") if _exit_code(_terminated_state(each)) != 0)
     for each in (*native, *added):
@@ -309,6 +310,7 @@ def _find_troubled_sidecars(spec: Raw, status: Raw, worker: Raw) -> Iterator[Sid
                 last_exit=_describe_exit(last),
                 since=iso_time(last, "finishedAt") or iso_time(state, "running", "startedAt"),
                 waiting=text(state, "waiting", "reason") + (f" for {delay[1]}" if delay else ""),
+                has_hook=text(each, "name") in hooked,
             )
 
 

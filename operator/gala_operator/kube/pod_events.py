@@ -84,12 +84,16 @@ class PodEvents:
 
 
 def find_warning(events: Iterable[Raw]) -> str | None:
-    """Return the reason and message of a pod's latest Event, if that is a warning. The scheduler's are over by now."""
+    """Return the reason and message of a pod's latest Event, if that is a warning.
+
+    The scheduler's are over by now, and a kill or a back-off only follows from an earlier Event.
+    """
 
     def order(event: Raw) -> tuple[int, str]:
         version = text(event, "metadata", "resourceVersion")  # a repetition updates it; times have only whole seconds
         return len(version), version
 
-    of_node = (event for event in events if event.get("reason") not in ("FailedScheduling", "Scheduled"))
+    ignored = ("FailedScheduling", "Scheduled", "Killing", "BackOff")
+    of_node = (event for event in events if event.get("reason") not in ignored)
     last = max(of_node, key=order, default={})
     return f"{text(last, 'reason')}: {text(last, 'message')}"[:MAX_MESSAGE] if last.get("type") == "Warning" else None

@@ -65,6 +65,7 @@ def decide(run: RunObject, observed: Observed, now: datetime, settings: Operator
     if not run.deleting and (adoption := restore.decide_adoption(run, observed, now)) is not None:
         return adoption
     actions = _decide_by_state(protections.recall(run, observed), observed, now, settings)
+    actions = replace(actions, mark_released=restore.list_unmarked_claims(run, observed))
     if (group := build_remainder_group(run, actions.create, settings)) is None:
         return actions
     create = tuple(map(group.add_to, actions.create))

@@ -26,6 +26,7 @@ from gala_operator.reconcile.base import conditions, failure_policy, pod_diagnos
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import FailureHistory
 from gala_operator.reconcile.base.pod_diagnosis import FULL_NODES
+from gala_operator.reconcile.children import children
 from gala_operator.reconcile.learners import shared_pods
 from gala_operator.reconcile.learners.learners import FAILED, FINISHED, LOST, WORKING, LearnerAssessment
 
@@ -191,10 +192,12 @@ def _assess_host(
 
     This needs no room beyond what the run had while it trained. The choice is written to the status before the learner
     is asked, so that only one learner does the work. Without storage the results pod serves until the run is deleted,
-    and must not hold a GPU or sidecars that long. A learner then evaluates instead, once the model `is_due`.
+    and must not hold a GPU or sidecars that long. A learner then evaluates instead, once the model `is_due`. It
+    also does if the results claim is released, whose model the user wants to keep.
     """
     needs_gpu = _needs_gpu(ctx)
-    is_preferred = (needs_gpu or bool(ctx.spec.worker.sidecars)) and ctx.spec.storage is None
+    is_kept = _is_claim_kept(ctx)
+    is_preferred = (is_kept or needs_gpu or bool(ctx.spec.worker.sidecars)) and ctx.spec.storage is None
     recorded = ctx.recorded.results
     history, chosen = FailureHistory.from_status(recorded), (recorded.host, recorded.host_rank)
     # After a restart of the operator the host has no progress until it is polled.
@@ -221,6 +224,7 @@ def _assess_host(
         if is_preferred
         else "the results pod cannot start"
     )
+    cause = f"the claim {names.results_name(ctx.run.name)} is released" if is_kept else cause
     finish = FinishState(
         since=since,
         message=f"{MAKING_MESSAGE} in {host.name}, because {cause}.",
@@ -236,6 +240,12 @@ def _assess_host(
         request = WorkerRequest(ip=host.pod.ip, port=host.pod.http_port(host.rank), path="/finalize")
         finish = replace(finish, requests=(request,)) if ctx.is_shared else replace(finish, finalize=(request.ip,))
     return _with_answer(ctx, replace(finish, delete=plan_deletions([pod])), host.pod, answer)
+
+
+def _is_claim_kept(ctx: ReconcileContext) -> bool:
+    """Return whether the claim that the results pod would write to is released."""
+    volume, released = ctx.spec.checkpoint.volume, children.select_released_claims(ctx.run, ctx.observed)
+    return bool(volume and volume.size and not ctx.spec.storage) and names.results_name(ctx.run.name) in released
 
 
 def _identify_host(ctx: ReconcileContext, learner: LearnerAssessment) -> tuple[str, int | None]:
@@ -381,6 +391,9 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
     now = ctx.now
     before = FailureHistory.from_status(ctx.recorded.results)
     message = f"{MAKING_MESSAGE}."
+    if pod is None and _is_claim_kept(ctx):
+        message = "No learner can make the final model, and the results claim is released; back it up and delete it."
+        return FinishState(since=since, message=message, history=before)
     if pod is None:
         retry_at = before.retry_at(ctx.settings, now) if before.failures else None
         if retry_at is not None and retry_at > now:
@@ -484,25 +497,31 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
     if answer.state != "ready":
         return None
     place = FinalModel(location=f"pod/{pod.name}") if ctx.spec.storage is None else FinalModel(uri=answer.uri)
-    made = read_final_model(answer) | place
-    model, greedy, error = made.to_json(), made.mean_return, made.evaluation_error
-    least = ctx.spec.evaluation.min_return
+    model, tally = read_final_model(answer) | place, RestartTally.read(mapping(answer.card))
+    outcome = judge_model(model, ctx.spec.evaluation.min_return)
+    if not outcome.succeeded:
+        return outcome
+    message = outcome.message
+    if tally.cut_episodes and not model.evaluation_error:
+        message += f" {tally.describe()}, and no score counts them."
+    return replace(outcome, message=f"{ctx.early_end.describe()}. {message}" if ctx.early_end else message)
+
+
+def judge_model(model: FinalModel, least: float | None) -> RunOutcome:
+    """Return the outcome of a run with this model and `least` as its `evaluation.minReturn`."""
+    greedy, checked = model.mean_return, model.checked_mean_return
     message = f"The final model's mean return is {_format_score(greedy)}."
-    if error:
+    if error := model.evaluation_error:
         unchecked = "" if least is None else f", so it does not meet evaluation.minReturn {least:g}"
         message = f"The final model is saved but has no score{unchecked}: {error.rstrip('. ')}."
     elif least is not None and (greedy is None or greedy < least):
         message = f"The final model's mean return is {_format_score(greedy)}, below evaluation.minReturn {least:g}."
-    elif least is not None and (checked := find_checked_return(mapping(answer.card))) is not None and checked < least:
+    elif least is not None and checked is not None and checked < least:
         greedy = checked
         message += f" With the episodes that failures cut off it is {checked:g}, below evaluation.minReturn {least:g}."
-    elif (tally := RestartTally.read(mapping(answer.card))).cut_episodes:
-        message += f" {tally.describe()}, and no score counts them."
-    if least is not None and (greedy is None or greedy < least):
-        return RunOutcome(succeeded=False, reason="ScoreTooLow", message=message, final_model=model)
-    if ctx.early_end is not None:
-        message = f"{ctx.early_end.describe()}. {message}"
-    return RunOutcome(succeeded=True, reason="Completed", message=message, final_model=model)
+    succeeded = least is None or (greedy is not None and greedy >= least)
+    reason = "Completed" if succeeded else "ScoreTooLow"
+    return RunOutcome(succeeded=succeeded, reason=reason, message=message, final_model=model.to_json())
 
 
 def read_final_model(answer: ResultsProgress) -> FinalModel:
@@ -514,6 +533,7 @@ def read_final_model(answer: ResultsProgress) -> FinalModel:
         global_steps=count(card, "globalSteps"),
         mean_return=greedy,
         sampled_mean_return=sampled,
+        checked_mean_return=find_checked_return(card),
         success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
         evaluation_error=error if error and greedy is None else None,
         sha256=None if answer.sha256 is None else answer.sha256[:64],

@@ -193,4 +193,4 @@ def test_a_model_whose_learners_claims_are_lost_too_waits_for_its_node(scene: An
     run = ended_without_its_claim(scene, "z", "z", "z")
     actions = run.step(after=86_400)
     assert (given_up(actions), deleted(actions), made(actions)) == ([], [], [])
-    assert "The model is on the claim pong-results" in run.condition("ModelAvailable")["message"]
+    assert "The model was saved on the claim pong-results" in run.condition("ModelAvailable")["message"]

@@ -4,8 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from action_names import made
+from gala import names
+from gala_operator.observed import ResultsProgress
+
 VOLUME = {"volume": {"size": "1Gi"}}
 CLAIM = "PersistentVolumeClaim/pong-0"
+RESULTS = "PersistentVolumeClaim/pong-results"
 
 
 def restore(run, *, pods=False, status=False):
@@ -13,6 +18,16 @@ def restore(run, *, pods=False, status=False):
     run.children = {key: replace(each, owner_uid=None, is_orphan=True) for key, each in run.children.items()}
     run.pods = {key: replace(each, owner_uid=None, is_orphan=True) for key, each in run.pods.items() if pods}
     run.progress, run.results = {}, None
+    return run
+
+
+def release(run, key):
+    run.children[key] = replace(run.children[key], owner_uid=None, is_orphan=True)
+
+
+def end(run):
+    """End the run, and let the operator record its final status."""
+    run.start().end().step()
     return run
 
 
@@ -45,11 +60,13 @@ def test_a_finished_run_only_serves_its_model_and_its_ttl_starts_again(scene):
     assert (run.step(after=59).delete_run, run.step(after=1).delete_run) == (False, True)
 
 
-def test_claims_alone_are_adopted_and_keep_their_spec(scene):
+def test_claims_alone_are_used_as_they_are_and_outlive_the_run(scene):
     run = restore(scene(checkpoint=VOLUME).start())
     run.children = {CLAIM: replace(run.children[CLAIM], annotations={})}
-    actions = adopt(run)
+    [event] = run.step().events
+    actions = run.step()
     assert (len(actions.create), "pong-0" in [each["metadata"]["name"] for each in actions.apply]) == (3, False)
+    assert ("outlive it: pong-0" in event.message, run.step().adopt, run.status["originalUID"]) == (True, (), "run-1")
 
 
 @pytest.mark.parametrize("fields", [{"is_orphan": False}, {"run_uid": ""}])
@@ -76,10 +93,103 @@ def test_a_different_run_of_the_same_name_adopts_nothing(scene, has_plan):
     assert "checkpoints" in run.condition("Accepted")["message"]
 
 
-def test_a_claim_that_is_taken_from_an_ended_run_stays_free(scene):
-    run = scene(checkpoint=VOLUME).start().end()
-    run.children[CLAIM] = replace(run.children[CLAIM], owner_uid=None, is_orphan=True)
-    assert run.step().adopt == ()
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_released_claim_stays_released_also_through_a_restore(scene, has_ended, is_restored):
+    run = end(scene(checkpoint=VOLUME)) if has_ended else scene(checkpoint=VOLUME).start()
+    if is_restored:
+        adopt(restore(run))
+    release(run, CLAIM)
+    run.pods.clear()
+    actions = run.step()
+    assert (actions.adopt, actions.mark_released, run.step().mark_released) == ((), ("pong-0",), ())
+    assert ("pong-0" in made(actions)) != has_ended
+    adopt(restore(run))
+    assert [key for key, each in run.children.items() if each.owner_uid != run.run.uid] == [CLAIM]
+
+
+def test_the_plan_is_adopted_only_once_the_cache_shows_the_claims_as_orphans(scene):
+    run = restore(scene(checkpoint=VOLUME).start())
+    run.children[CLAIM] = replace(run.children[CLAIM], owner_uid="run-1", is_orphan=False)
+    assert run.step().adopt == run.step().adopt == ()
+    release(run, CLAIM)
+    assert ("PersistentVolumeClaim", "pong-0") in run.step().adopt
+
+
+@pytest.mark.parametrize("change", [{}, {"environment": {"id": "Acrobot-v1"}}])
+def test_a_new_run_neither_reads_nor_writes_a_kept_results_claim(scene, change):
+    run = scene(checkpoint=VOLUME, learners=1, **change)
+    run.run = replace(run.run, uid="run-2")
+    run.children[RESULTS] = restore(end(scene(checkpoint=VOLUME))).children[RESULTS]
+    run.start().answer(0, state="finished")
+    assert (made(run.step()), made(run.step(after=10)), "originalUID" in run.status) == ([], [], False)
+    assert "results claim is released" in run.status["message"]
+    run.answer(0, state="finished", results=ResultsProgress(pod_uid="uid-pong-0", state="idle"))
+    assert (made(run.step()), run.step().finalize) == ([], ("10.0.0.0",))
+    run.answer(0, state="finished", results=ResultsProgress(pod_uid="uid-pong-0", state="ready", card={}))
+    run.step()
+    assert (run.status["finalModel"]["claimName"], run.children[RESULTS].owner_uid) == ("pong-0", None)
+
+
+def test_the_event_of_the_ttl_names_a_released_claim(scene):
+    run = end(scene(checkpoint=VOLUME, runPolicy={"ttlSecondsAfterFinished": 60}))
+    release(run, RESULTS)
+    assert "remain: pong-results" in run.step(after=60).events[0].message
+
+
+@pytest.mark.parametrize("status", [False, True])
+@pytest.mark.parametrize(
+    ("first", "change", "state"),
+    [
+        (None, {}, "Succeeded"),
+        (100, {}, "Failed"),
+        (None, {"totalSteps": 10**9}, "Succeeded"),
+        (None, {"totalSteps": 10**9, "evaluation": {"minReturn": 100}}, "Failed"),
+        (100, {"evaluation": {"minReturn": 9}}, "Succeeded"),
+        (100, {"evaluation": {}}, "Succeeded"),
+    ],
+)
+def test_an_ended_run_says_that_it_does_not_train_and_is_judged_by_its_present_spec(
+    scene, first, change, state, status
+):
+    run = end(scene(checkpoint=VOLUME, evaluation={"minReturn": first}))
+    run.edit(**change)
+    for keeps_status in (status, False):
+        restore(run, status=keeps_status)
+        assert "does not train again" in run.decide().events[0].message
+        assert made(adopt(run)) == ["pong-results"]
+        message, is_low = run.status["message"], state == "Failed"
+        assert (run.status["state"], run.condition(state)["status"]) == (state, "True")
+        assert (message.count("does not train again"), "changed spec is not run" in message) == (1, bool(change))
+        assert ("below evaluation.minReturn 100" in message, bool(run.condition("Stalled"))) == (is_low, is_low)
+
+
+@pytest.mark.parametrize("is_of_0_6_0", [False, True])
+@pytest.mark.parametrize(("least", "state"), [(9, "Failed"), (4, "Succeeded")])
+def test_episodes_that_counted_against_its_score_still_do(scene, monkeypatch, least, state, is_of_0_6_0):
+    monkeypatch.setattr("gala_operator.reconcile.results.find_checked_return", lambda card: 4.5)
+    run = end(scene(checkpoint=VOLUME, evaluation={"minReturn": 8}))
+    notes, key = run.children["ConfigMap/pong-plan"].annotations, names.ANNOTATION_FINAL_STATUS
+    assert (run.status["state"], '"checkedMeanReturn":4.5,' in notes[key]) == ("Failed", True)
+    if is_of_0_6_0:
+        notes[key] = notes[key].replace('"checkedMeanReturn":4.5,', "")
+    run.edit(evaluation={"minReturn": least})
+    adopt(restore(run))
+    assert run.status["state"] == state
+
+
+def test_a_claim_that_was_not_restored_does_not_have_the_model_until_it_is(scene):
+    run = restore(end(scene(checkpoint=VOLUME)))
+    del run.children[RESULTS]
+    adopt(run)
+    cause = '0/1 nodes are available: persistentvolumeclaim "pong-results" not found.'
+    run.pod(None, run_uid="run-1", owner_uid=run.run.uid, phase="Pending", ready=False, scheduling_problem=cause)
+    assert (
+        [event.reason for event in run.step().events] == [run.condition("ModelAvailable")["reason"]] == ["ResultGone"]
+    )
+    run.pod(None, phase="Running", ready=True, scheduling_problem=None)
+    run.step()
+    assert run.condition("ModelAvailable")["reason"] == "Served"
 
 
 def test_a_claim_that_the_spec_names_stays_the_users(scene):

@@ -3,8 +3,9 @@
 import pytest
 
 from api_objects import CREATED
+from gala_operator.kube.pod_events import find_warning
 from gala_operator.observed import ResultsProgress
-from sidecar_states import KILLED, STATES, WORKER, observe
+from sidecar_states import BACK_OFF, KILLED, SIDECAR, STATES, WORKER, observe
 
 DENIED = {"state": {"terminated": {"exitCode": 2, "message": "can't open file: [Errno 13] Permission denied\n"}}}
 IDLE = ResultsProgress(pod_uid="uid-pong-0", state="idle")
@@ -32,6 +33,29 @@ def test_the_status_and_one_event_name_it_and_the_learners_train_on(scene, per_p
     assert run.status["complaints"][0]["ranks"] == list(range(per_pod))
     assert run.step(after=600).delete == run.step().events == ()
     assert ("complaints" in run.status) != state.get("ready", False)
+
+
+@pytest.mark.parametrize(
+    ("ended", "cause", "words"),
+    [
+        ({"exitCode": 137}, "FailedPostStartHook", "its postStart hook has failed"),
+        ({"exitCode": 0, "reason": "Completed"}, "FailedPostStartHook", "its postStart hook has failed"),
+        ({"exitCode": 137}, "Unhealthy", "correct its postStart hook, or else check its probes"),
+        ({"exitCode": 1}, "FailedPostStartHook", "); correct the cause in its log"),
+        (KILLED["terminated"], "FailedPostStartHook", "); raise its resources.limits.memory"),
+    ],
+)
+def test_a_hook_is_named_if_the_kubelet_has_stopped_its_sidecar(scene, ended, cause, words):
+    reasons = {"Started": "Normal", cause: "Warning", "Killing": "Normal", "BackOff": "Warning"}
+    events = [
+        {"metadata": {"resourceVersion": str(version)}, "reason": reason, "type": type_}
+        for version, (reason, type_) in enumerate(reasons.items())
+    ]
+    run, hooked = scene(worker=WORKER).create(), SIDECAR | {"lifecycle": {"postStart": {"exec": {"command": ["no"]}}}}
+    state = {"state": BACK_OFF, "lastState": {"terminated": ended}, "restartCount": 2}
+    run.pod(0, **observe(state, phase="Pending", spec=hooked), warning=find_warning(events))
+    run.step()
+    assert words in run.status["complaints"][0]["message"]
 
 
 @pytest.mark.parametrize(

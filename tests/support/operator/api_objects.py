@@ -154,6 +154,9 @@ class FakeCluster:
         annotations = raw["metadata"]["annotations"] | metadata["annotations"]
         return self.put(raw | {"metadata": raw["metadata"] | metadata | {"annotations": annotations}})
 
+    async def remove_outdated_metadata(self, manifest: Mapping[str, Any]) -> None:
+        """`apply` replaces the whole object here."""
+
     async def apply(self, manifest: Mapping[str, Any]) -> Raw:
         self._called("apply", manifest["kind"], manifest["metadata"]["name"])
         return self.put(manifest)

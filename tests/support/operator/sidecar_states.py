@@ -16,7 +16,7 @@ STATES = {
 }
 
 
-def observe(sidecar, *, phase="Running", **worker):
+def observe(sidecar, *, phase="Running", spec=SIDECAR, **worker):
     """Return the fields of an `ObservedPod` with that status of its sidecar. By default a running worker is ready."""
     state = {"waiting": {"reason": "PodInitializing"}} if phase == "Pending" else {"running": {}}
     worker = {"name": "learner", "ready": phase == "Running", "state": state} | worker
@@ -27,6 +27,6 @@ def observe(sidecar, *, phase="Running", **worker):
         containerStatuses=[worker],
         initContainerStatuses=[{"name": "world", **sidecar}],
     )
-    pod = parse_pod(raw | {"spec": {"initContainers": [SIDECAR]}})
+    pod = parse_pod(raw | {"spec": {"initContainers": [spec]}})
     keys = ("phase", "ready", "troubled_sidecars", "awaited_container", "waiting_reason", "termination_message")
     return {key: getattr(pod, key) for key in keys}

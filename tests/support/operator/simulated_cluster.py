@@ -177,6 +177,7 @@ class SimulatedCluster:
                 name=metadata["name"],
                 owner_uid=metadata["ownerReferences"][0]["uid"],
                 annotations=metadata["annotations"],
+                run_uid=metadata["labels"][names.LABEL_RUN_UID],
             )
         for deletion in actions.delete:
             pod = self.pods.get(deletion.name)

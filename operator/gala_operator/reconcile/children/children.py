@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -11,8 +12,10 @@ from gala.formats import conventions
 from gala.plan import RunPlan, plan
 from gala.spec import GalaRun
 from gala.spec.checks.former_defaults import with_former_defaults
+from gala.support.safe_json import items, text
 from gala_operator import manifests
 from gala_operator.actions import Manifest
+from gala_operator.kinds import CLAIM
 from gala_operator.observed import Observed, ObservedChild, RunObject
 from gala_operator.reconcile.base import context
 
@@ -101,14 +104,35 @@ def find_plan_child(run: RunObject, observed: Observed) -> ObservedChild | None:
     )
 
 
+def select_claims(run: RunObject, observed: Observed) -> list[ObservedChild]:
+    """Return the claims that the operator has made for a run of this name, except those that the spec names."""
+    volumes = items(run.document, "spec", "worker", "podTemplate", "spec", "volumes")
+    users = {text(volume, "persistentVolumeClaim", "claimName") for volume in volumes}
+    users.add(text(run.document, "spec", "checkpoint", "volume", "claimName"))
+    return [
+        child
+        for child in observed.children
+        if child.kind == CLAIM and child.run_uid and not child.deleting and child.name not in users
+        if re.fullmatch(rf"{re.escape(run.name)}-(\d+|results)", child.name)
+    ]
+
+
+def select_released_claims(run: RunObject, observed: Observed) -> dict[str, ObservedChild]:
+    """Return those of `select_claims` that have no owner, by name. They outlive the run."""
+    return {claim.name: claim for claim in select_claims(run, observed) if claim.is_orphan}
+
+
 def diff_children(wanted: Iterable[Manifest], run: RunObject, observed: Observed) -> ChildrenDiff:
     """Compare children by the hash of the applied manifest, because servers and other controllers add fields."""
     existing = {(child.kind, child.name): child for child in observed.children}
+    released = select_released_claims(run, observed)
     apply: list[Manifest] = []
     obstacles: list[str] = []
     claims: dict[str, str] = {}
     for manifest in wanted:
         kind, name = manifest["kind"], manifest["metadata"]["name"]
+        if kind == CLAIM and name in released:
+            continue  # it is used as it is
         child = existing.get((kind, name))
         conflict = None if child is None else _describe_conflict(child, run)
         if conflict is not None and kind == "PersistentVolumeClaim":

@@ -22,6 +22,7 @@ from gala_operator.actions import Actions, DeletePod, RunEvent, WorkerRequest, p
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile import storage
 from gala_operator.reconcile.base import conditions, context, lost_nodes
+from gala_operator.reconcile.children import children
 from gala_operator.reconcile.ended import remaking, results_serving
 from gala_operator.reconcile.ended.results_serving import ServingState
 from gala_operator.reconcile.learners.learners import is_ready
@@ -81,7 +82,7 @@ def decide_cleanup(run: RunObject, observed: Observed, now: datetime, settings: 
         copy_result=None if served is None else served.copy,
         delete_run=delete_run,
         status=(after | RunStatus(completion_time=end, lost_pods=losses.to_status())).to_json(),
-        events=(_expiry_event(run),) if delete_run else _derive_serving_events(run, served),
+        events=(_expiry_event(run, observed),) if delete_run else _derive_serving_events(run, served),
         requeue_at=min((at for at in requeue if at > now), default=None),
         poll=served is not None and served.remake_claim is not None,
     )
@@ -109,13 +110,15 @@ def _plan_releases(
     return tuple(pod.ip for pod in exiting if pod.ip is not None and pod.name in alone), requests
 
 
-def _expiry_event(run: RunObject) -> RunEvent:
+def _expiry_event(run: RunObject, observed: Observed) -> RunEvent:
     """Return the Event for a deletion by TTL. It outlives the run, so it is the only record of where the model is."""
     message = "The run was deleted because runPolicy.ttlSecondsAfterFinished expired"
     if folder := storage.locate_run(run):
         return RunEvent(type="Normal", reason="Expired", message=f"{message}; its files remain in {folder}.")
     if claim := text(run.document, "spec", "checkpoint", "volume", "claimName"):
         return RunEvent(type="Normal", reason="Expired", message=f"{message}; its files are on the claim {claim}.")
+    if released := ", ".join(sorted(children.select_released_claims(run, observed))[:8]):
+        return RunEvent(type="Normal", reason="Expired", message=f"{message}; only released claims remain: {released}.")
     return RunEvent(type="Normal", reason="Expired", message=f"{message}; its model and checkpoints are deleted too.")
 
 

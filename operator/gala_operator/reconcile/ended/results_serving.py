@@ -54,6 +54,8 @@ from gala_operator.settings import OperatorSettings
 GONE: Final = RESULT_GONE
 """Reason of the Event that says that the result cannot be fetched."""
 SERVED_AGAIN: Final = "ResultServedAgain"
+ALREADY_ENDED: Final = "AlreadyEnded"
+"""Reason of Accepted for a run that was restored after its end."""
 MAX_PROBLEM: Final = 512
 """Characters. The same status message also says how the run ended."""
 HOST_SERVES: Final = timedelta(seconds=30)
@@ -296,6 +298,8 @@ class _ServingAssessor:
             host = self._pods.get(self._run.recorded.results.host or "")
             is_mounted = host is not None and not host.has_exited  # the claim may be ReadWriteOnce
             served = ServingState(history=self._tally) if is_mounted else self._create()
+        elif self.claim and (cause := _explain_missing_model(pod, self.claim)):
+            return ServingState(history=self._tally, reason=RESULT_GONE, problem=f"The result is gone: {cause}.")
         elif pod.has_exited:
             served = _assess_terminated_pod(pod, self._tally, self._now, self._settings)
         elif (why := self._losses.problems.get(pod.name)) is not None:
@@ -306,7 +310,7 @@ class _ServingAssessor:
             return ServingState(history=self._tally, reason=SERVED, detail=detail, requeue_at=requeue_at)
         else:
             served = _assess_unready_pod(pod, self._tally, self._now)
-        where = f" The model is on the claim {self.claim}." if self.claim else ""
+        where = f" The model was saved on the claim {self.claim}." if self.claim else ""
         detail = f"{(served.problem or f'{self.results_name} is not ready yet').removesuffix('.')}.{where}"
         is_final = served.history.is_final(MAX_FAILURES - 1)
         return replace(served, reason=ON_VOLUME_ONLY if is_final else RESTORING, detail=detail)
@@ -364,16 +368,25 @@ class _ServingAssessor:
 
 def compose_message(run: RunObject, served: ServingState | None) -> str:
     """Return `status.message`: the run's outcome, followed by any problem with its result."""
-    if served is None or not served.problem:
+    accepted = run.recorded.condition("Accepted")
+    note = accepted.message if accepted.reason == ALREADY_ENDED else ""
+    remark = f"{note} {served.problem[:MAX_PROBLEM] if served else ''}".strip()
+    if not remark:
         return read_end_message(run)
-    problem = served.problem[:MAX_PROBLEM]
-    return f"{read_end_message(run)[: MAX_MESSAGE - len(problem) - 1]} {problem}".strip()
+    return f"{read_end_message(run)[: MAX_MESSAGE - len(remark) - 1]} {remark}".strip()
 
 
 def read_end_message(run: RunObject) -> str:
     """Return the message of the terminal condition."""
     succeeded = run.recorded.condition("Succeeded")
     return (succeeded if succeeded.is_true else run.recorded.condition("Failed")).message or run.recorded.message
+
+
+def _explain_missing_model(pod: ObservedPod, claim: str) -> str:
+    """Return why the claim of a results pod does not have the model; empty if it may."""
+    if f'persistentvolumeclaim "{claim}" not found' in (pod.scheduling_problem or ""):
+        return f"its claim {claim} does not exist"
+    return ""
 
 
 def _describe_obstacle(why: pod_diagnosis.PodProblem) -> str:

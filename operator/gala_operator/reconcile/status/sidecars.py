@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -22,6 +23,8 @@ _REMEDIES: Final = {
     "": "check its probes",
 }
 """By the first of these phrases that its last exit has."""
+_STOPPED: Final = re.compile(rf"(?!{OOM_KILLED})\w+, exit code (0|137|143)\b")
+"""Matches the last exit of a sidecar that the kubelet may have stopped."""
 
 
 def collect_sidecar_complaints(ctx: ReconcileContext) -> list[Complaint]:
@@ -53,6 +56,12 @@ def _describe(pod: ObservedPod, sidecar: Sidecar, namespace: str) -> str:
     remedy = next(remedy for phrase, remedy in _REMEDIES.items() if phrase in sidecar.last_exit)
     if sidecar.waiting and "CrashLoopBackOff" not in sidecar.waiting:
         remedy = "check its image, and the objects that it refers to"
+    if sidecar.has_hook and (_STOPPED.match(sidecar.last_exit) or "PostStartHookError" in sidecar.waiting):
+        is_awaited = pod.awaited_container is not None and pod.awaited_container.name == sidecar.name
+        if "PostStartHookError" in sidecar.waiting or (is_awaited and "FailedPostStartHook" in (pod.warning or "")):
+            remedy = "its postStart hook has failed (FailedPostStartHook): correct or remove it"
+        else:  # Events are read only while a pod starts, and not at once
+            remedy = f"if the pod has the Event FailedPostStartHook, correct its postStart hook, or else {remedy}"
     previous = " --previous" if sidecar.last_exit and sidecar.is_running else ""
     advice = f"; {remedy}; see kubectl logs {pod.name} -c {sidecar.name} -n {namespace}{previous}"
     return f"{pod.name}: the sidecar {sidecar.name} {state}"[: MAX_MESSAGE_LENGTH - len(advice)] + advice

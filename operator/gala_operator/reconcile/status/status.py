@@ -193,6 +193,13 @@ def _set_gpus_in_use(
         table.set("GPUsInUse", True, "InUse", "No learner reports an unused GPU.")
 
 
+def set_outcome(table: Conditions, outcome: RunOutcome) -> None:
+    """Set the conditions of a run that has ended."""
+    table.set("Progressing", False, outcome.reason, outcome.message)
+    table.set("Succeeded", outcome.succeeded, outcome.reason, outcome.message)
+    table.set("Failed", not outcome.succeeded, outcome.reason, outcome.message)
+
+
 def _set_progressing(
     table: Conditions,
     state: str,
@@ -205,9 +212,7 @@ def _set_progressing(
     """Set Progressing, and at the end Succeeded and Failed."""
     ready = sum(learner.ready for learner in learners)
     if outcome is not None:
-        table.set("Progressing", False, outcome.reason, outcome.message)
-        table.set("Succeeded", outcome.succeeded, outcome.reason, outcome.message)
-        table.set("Failed", not outcome.succeeded, outcome.reason, outcome.message)
+        set_outcome(table, outcome)
     elif finish is not None:
         table.set("Progressing", True, FINISHING, finish.message)
     elif waiting is not None:
