@@ -622,7 +622,7 @@ spec:
                   vtraceCClip: 1.0
                 properties:
                   learningRate:
-                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.001, PPO 0.00025,
+                    description: 'Step size of the optimiser. Default: 0.0007; GALA-PPO 0.00025, GALA-SAC 0.003, PPO 0.00025,
                       IMPALA 0.0006, GALA-PPO and PPO without images 0.0003.'
                     type: number
                     minimum: 0
@@ -4492,6 +4492,10 @@ spec:
                     type: number
                   sampledMeanReturn:
                     description: Mean return (raw score) of the policy that samples its actions.
+                    type: number
+                  checkedMeanReturn:
+                    description: meanReturn with the episodes that its actions made fail, which evaluation.minReturn checks
+                      too.
                     type: number
                   successRate:
                     description: Share of the greedy policy's episodes that ended with is_success.
