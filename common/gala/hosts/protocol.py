@@ -4,6 +4,8 @@
     POST /host                               a `Report`, answered with `Orders`; 410 if the session is over
     GET, PUT /learners/<rank>/<incarnation>  the learner's folder (`transfer`); 410 if that process is not ordered
 
+The GET of a folder may have a JSON list of the replay buffer's parts that the host has, which are then not sent.
+
 The answer is 401 without the token, and 426 to another version. Both sides repeat their whole state, so any request
 may be lost. No clocks are compared.
 """
