@@ -15,7 +15,7 @@ import logging
 import platform
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -44,16 +44,17 @@ from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
-from gala_worker.checkpointing import best_model, model_file
+from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
 from gala_worker.checkpointing.model_file import Model
-from gala_worker.checkpointing.related_models import RelatedModels
+from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.failure_cause import do_actions_cause_failures
 from gala_worker.evaluation.isolation import has_independent_instances
+from gala_worker.evaluation.model_choice import average_models, choose_models
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import throttle
@@ -74,18 +75,20 @@ PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
 MIN_RISE_ERRORS: Final = 2.0
-CARD_FORMAT: Final = 7
+CARD_FORMAT: Final = 8
 """A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
 `code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, format 5
-`noticeKinds`, format 6 `simulatorFailures` and an evaluation's interrupted episodes, and format 7 the keys of
-`RelatedModels`."""
+`noticeKinds`, format 6 `simulatorFailures` and an evaluation's interrupted episodes, format 7 the keys of
+`RelatedModels`, and format 8 `model_card.SOURCES`."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
 
 
-def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[str, Any]:
+def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Sequence[Notice] = ()) -> dict[str, Any]:
     """Write the run's final/ folder and return the model card. A failed evaluation leaves a card without a score.
+
+    `known` are the caller's notices for the card.
 
     Raises:
         UsageError: `run_dir` is not a run's folder.
@@ -94,15 +97,20 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None) -> dict[s
     plan = open_plan(run_dir)
     threads = torch.get_num_threads()
     torch.set_num_threads(1)  # a fork does not inherit OpenMP's threads, and would wait for them
+    sources = model_card.hash_learner_models(run_dir, plan.stateful_ranks)
     schema = _find_schema(run_dir, plan)
-    models, related = _select_models(run_dir, plan, schema, progress)
+    found_models, related = _select_models(run_dir, plan, schema, progress)
+    models = {rank: found_models[rank] for rank in related.kept}
     progress({"event": "averaging", "ranks": sorted(models)})
-    tensors = _average(models, related.kept)
-    card = make_card(plan, models, schema.hash, {}) | related.to_json()
+    tensors = average_models(models, related.kept)
+    card = make_card(plan, models, schema.hash, {}) | related.to_json() | {model_card.SOURCES: sources}
+    # The run has reached its total even if a late learner's model is the best.
+    reached = min(max(_steps(model) or 0 for model in found_models.values()), plan.total_steps)
+    card["globalSteps"] = max(card["globalSteps"], reached)
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
     files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
-    of_training = [*related.list_notices(), *_check_frozen_weights(models, tensors)]
+    of_training = [*related.list_notices(), *known, *_check_frozen_weights(models, tensors)]
     of_training += [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
@@ -290,12 +298,14 @@ def load_models(run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
     Raises:
         RunError: no model is usable.
     """
-    return _select_models(run_dir, plan, schema, progress)[0]
+    models, related = _select_models(run_dir, plan, schema, progress)
+    return {rank: models[rank] for rank in related.kept}
 
 
 def _select_models(
     run_dir: Path, plan: RunPlan, schema: Schema, progress: Progress
 ) -> tuple[dict[int, Model], RelatedModels]:
+    """Return each learner's last model, and the choice among them."""
     models: dict[int, Model] = {}
     for rank in plan.stateful_ranks:
         path = _model_path(run_dir, rank)
@@ -308,36 +318,38 @@ def _select_models(
             progress({"event": "refused", "rank": rank, "reason": str(error)})
     if not models:
         raise RunError(f"no learner of {run_dir} has left a usable model")
-    # A learner that reached the total steps is never stale, however far others overshot.
-    steps = {rank: _trained_steps(model) for rank, model in sorted(models.items())}
-    furthest = min(max(steps.values()), plan.total_steps)
+    # A learner that did not finish, or not since the run was extended, may have trained apart and be the best.
+    stopped = {rank: _load_later_checkpoint(run_dir, rank, schema, models.get(rank)) for rank in plan.stateful_ranks}
+    later = {rank: model for rank, model in stopped.items() if model and model.record.get("uid") == plan.run_uid}
+    finished = models.keys() - later.keys()
+    if finished:
+        models |= later
     wall_seconds = max(_wall_seconds(model) or 0.0 for model in models.values())
-    max_lag = min(MAX_LAG_FRACTION, history.max_lag_fraction(plan, wall_seconds))
-    current = {rank for rank, trained in steps.items() if trained >= furthest * (1 - max_lag)}
-    related = RelatedModels({rank: model.record for rank, model in models.items()}, current)
-    # Averaging is no danger to some trainers, such as convex ones, and leaving a learner out loses its data.
-    if plan.spec.trainer is not None and related.apart:
-        related.kept = _choose_by_score(plan, models, [current, related.kept, {*current, *related.apart}])
+    share = 1 - min(MAX_LAG_FRACTION, history.max_lag_fraction(plan, wall_seconds))
+    # A learner that reached the total steps is never stale, however far others overshot.
+    related = choose_models(
+        plan.spec, models, finished or models, lambda most: min(most, plan.total_steps) * share, evaluation_seed(plan)
+    )
+    steps = {rank: count_trained_steps(model.record) for rank, model in models.items()}
+    furthest = min(max(steps.values()), plan.total_steps)
     for rank in sorted(models.keys() - related.kept):
-        reason = "it trained apart" if rank in current else f"it ended at {steps[rank]:,} of {furthest:,} steps"
+        reason = "it trained apart" if rank in related.apart else f"it ended at {steps[rank]:,} of {furthest:,} steps"
         progress({"event": "refused", "rank": rank, "reason": reason})
-    return {rank: models[rank] for rank in related.kept}, related
+    return models, related
 
 
-def _average(models: Mapping[int, Model], ranks: Iterable[int]) -> dict[str, Tensor]:
-    kept = [models[rank] for rank in sorted(ranks)]
-    return model_file.average([it.tensors for it in kept], [model_file.averaging_weight(it.record) for it in kept])
-
-
-def _choose_by_score(plan: RunPlan, models: Mapping[int, Model], choices: Sequence[Iterable[int]]) -> list[int]:
-    """Return the ranks whose average scores highest. The first choice wins a tie, or if an evaluation fails."""
-    scores, seed = {}, evaluation_seed(plan)
-    with suppress(EvaluationFailed), closing(EvaluationProcess(plan.spec, threads=1, fork=can_fork())) as process:
-        for ranks in dict.fromkeys(map(frozenset, choices)):
-            scores[ranks] = process.evaluate(_average(models, ranks), mode="greedy", seed=seed).mean_return
-        best = max(scores, key=scores.__getitem__)
-        return sorted(best)
-    return sorted(choices[0])
+def _load_later_checkpoint(run_dir: Path, rank: int, schema: Schema, final: Model | None) -> Model | None:
+    """Return the model in a rank's newest checkpoint, if that has a history and is ahead of its `final` model."""
+    directory = run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY
+    steps = count_trained_steps(final.record) if final else 0
+    if all(path.stem <= names.checkpoint_directory(steps) for path in checkpoint.list_checkpoints(directory)):
+        return None
+    if (found := checkpoint.load_latest(directory, schema.hash)) is None or found.global_steps <= steps:
+        return None
+    record = dict(safe_json.mapping(found.counters, model_file.CHECKPOINT_RECORD))
+    order = [*map(str, safe_json.array(found.counters, model_file.CHECKPOINT_ORDER))]
+    is_usable = "history" in record and sorted(order) == sorted(schema.names)
+    return model_file.extract_model(found, schema, order, record) if is_usable else None
 
 
 def make_card(
@@ -412,11 +424,6 @@ def _validate_record(model: Model, path: Path) -> Model:
 
 def _steps(model: Model) -> int | None:
     return safe_json.count(model.record.get("globalSteps", 0))
-
-
-def _trained_steps(model: Model) -> int:
-    """Return the global steps that are reflected in the model's parameters."""
-    return (_steps(model) or 0) - (safe_json.count(model.record, "missedSteps") or 0)
 
 
 def _wall_seconds(model: Model) -> float | None:

@@ -6,9 +6,10 @@ The parameters are the final model, the average of the newest checkpoints, or th
 
 from __future__ import annotations
 
+import logging
 import os
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from gala import code, names
 from gala.errors import CheckpointError, RunError, UsageError, translate_read_errors
@@ -21,6 +22,10 @@ from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
 from gala_worker.evaluation.evaluators import Evaluator
 from gala_worker.evaluation.evaluators import Player as Player
+from gala_worker.evaluation.model_choice import average_models, choose_models
+from gala_worker.gossip import history
+
+log = logging.getLogger(__name__)
 
 MAX_CHECKPOINTS_BEHIND: Final = 2
 """A checkpoint that trails the newest one by more checkpoint intervals than this is stale: its learner has failed or
@@ -87,8 +92,8 @@ class ModelSource(NamedTuple):
 def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource:
     """Load the final model into `evaluator` or, if checkpoints are newer, the average of the newest checkpoints.
 
-    Checkpoints are newer while a run is unfinished or has been extended. With push-sum their average is weighted, like
-    the final model.
+    Checkpoints are newer while a run is unfinished or has been extended. They are chosen and averaged as for the final
+    model, with a warning in the log if learners have trained apart.
 
     Raises:
         RunError: the run has neither a final model nor a usable checkpoint.
@@ -99,12 +104,12 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
     with translate_read_errors(final):
         finished = final.exists()
     model = model_file.load_model(final, evaluator.schema) if finished else None
-    directories = [run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY for rank in plan.ranks]
-    newest = []
-    for directory in directories:
-        if (found := checkpoint.load_latest(directory, evaluator.schema.hash, evaluator.read_tensors)) is not None:
-            newest.append(found)
-    steps = max((found.global_steps for found in newest), default=0)
+    directories = {rank: run_dir / names.learner_directory(rank) / names.CHECKPOINTS_DIRECTORY for rank in plan.ranks}
+    schema, newest = evaluator.schema, {}
+    for rank, directory in directories.items():
+        if (found := checkpoint.load_latest(directory, schema.hash, evaluator.read_tensors)) is not None:
+            newest[rank] = found
+    steps = max((found.global_steps for found in newest.values()), default=0)
     of_model = steps if model is None else safe_json.count(model.record.get("globalSteps")) or steps
     # A straggler that was stopped after the run had completed may have a later checkpoint; the final model wins.
     if model is not None and of_model >= min(steps, plan.total_steps):
@@ -112,7 +117,7 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
         return ModelSource("final model", of_model)
     due = plan.spec.checkpoint
     if not newest:
-        if path := next((path for each in directories for path in checkpoint.list_checkpoints(each)), None):
+        if path := next((path for each in directories.values() for path in checkpoint.list_checkpoints(each)), None):
             try:
                 checkpoint.load(path, evaluator.schema.hash, evaluator.read_tensors)
             except CheckpointError as error:
@@ -122,14 +127,34 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
             f"{run_dir} has nothing to evaluate yet: no final model and no checkpoint; the learners write one every "
             f"{due.every_steps:,} steps{or_seconds}, and when they are stopped"
         )
-    oldest = steps - MAX_CHECKPOINTS_BEHIND * due.every_steps
-    kept = [found for found in newest if found.global_steps >= oldest]
-    models = [{checkpoint.VECTOR: found.tensors[checkpoint.VECTOR]} for found in kept]
-    mean = model_file.average(models, [model_file.averaging_weight(found.counters) for found in kept])
-    evaluator.load_vector(mean[checkpoint.VECTOR])
+    models = {
+        rank: model_file.extract_model(found, schema, schema.names, _read_record(found, plan))
+        for rank, found in newest.items()
+    }
+    max_lag = MAX_CHECKPOINTS_BEHIND * due.every_steps
+    related = choose_models(plan.spec, models, models.keys(), lambda most: most - max_lag, evaluation_seed(plan))
+    for notice in related.list_notices("this model"):
+        log.warning("warning: %s", notice.message)
+    evaluator.load(average_models(models, related.kept))
+    steps = max(newest[rank].global_steps for rank in related.kept)
     return ModelSource(
-        f"average of {len(kept)} of {len(plan.stateful_ranks)} learners' checkpoints at {steps:,} steps", steps
+        f"average of {len(related.kept)} of {len(plan.stateful_ranks)} learners' checkpoints at {steps:,} steps", steps
     )
+
+
+def _read_record(found: checkpoint.LearnerCheckpoint, plan: RunPlan) -> dict[str, Any]:
+    """Return the record of a checkpoint's model. Up to 0.6.0, the steps that its learner knew of are its history."""
+    if record := safe_json.mapping(found.counters, model_file.CHECKPOINT_RECORD):
+        return dict(record)
+    steps, updates = (safe_json.count(found.counters, key) or 0 for key in ("steps", "updates"))
+    near = history.NEAR_ROUNDS * plan.spec.learners * plan.spec.gossip.every_updates * steps // max(1, updates)
+    returns = [each for each in map(safe_json.number, safe_json.array(found.counters, "returns")) if each is not None]
+    return found.counters | {
+        "globalSteps": found.global_steps,
+        "history": found.counters.get("progress"),
+        "toleratedSteps": max(near, int(history.MAX_LAG_FRACTION * found.global_steps)),
+        "meanReturn": sum(returns) / len(returns) if returns else None,
+    }
 
 
 def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource:

@@ -1,11 +1,12 @@
-"""A model file's header, and its check against the card.json beside it. Neither needs torch."""
+"""A model file's header, and the checks of a card.json against its model files. None needs torch."""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,6 +16,10 @@ from gala.support import safe_json
 
 SHA256: Final = "sha256"
 """The key of a card for the SHA-256 of its model file. Cards before format 4 lack it."""
+SOURCES: Final = "learnerModels"
+"""The key of a card for the SHA-256 of each learner's model file that it was made from, by rank. From format 8."""
+ENV_RUN_HAS_ENDED: Final = "GALA_RUN_HAS_ENDED"
+"""For the results pod: `1` if the run has ended with the model on its volume, so that it need not ask the learners."""
 FROZEN_WEIGHTS: Final = "frozenWeights"
 """The key of a model's metadata for the tensors that it leaves out."""
 MAX_HEADER_BYTES: Final = 100_000_000
@@ -47,6 +52,32 @@ def hash_model(model: Path) -> str:
     """Return a file's SHA-256 in hexadecimal. Raises: OSError."""
     with model.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def hash_learner_models(run_dir: Path, ranks: Iterable[int]) -> dict[str, str]:
+    """Return the value of `SOURCES` for the final models that these ranks have in `run_dir`."""
+    found = {}
+    for rank in ranks:
+        with suppress(OSError):
+            found[str(rank)] = hash_model(_locate_final(run_dir, rank) / names.MODEL_FILE)
+    return found
+
+
+def is_made_from(card: Mapping[str, Any], run_dir: Path, ranks: Iterable[int]) -> bool:
+    """Return whether the card was made from every final model that these ranks have in `run_dir`."""
+    if SOURCES in card:
+        return hash_learner_models(run_dir, ranks).items() <= safe_json.mapping(card, SOURCES).items()
+    # An earlier release's card has the steps and the exact training time of its models.
+    folders = (_locate_final(run_dir, rank) for rank in ranks if rank in safe_json.array(card, "averaged"))
+    records = [safe_json.json_file(folder / names.MODEL_RECORD_FILE) for folder in folders]
+    return all(
+        max((safe_json.number(record, key) or 0 for record in records), default=None) == card.get(key)
+        for key in ("globalSteps", "wallSeconds")
+    )
+
+
+def _locate_final(run_dir: Path, rank: int) -> Path:
+    return run_dir / names.learner_directory(rank) / names.FINAL_DIRECTORY
 
 
 def describe_mismatch(card: Mapping[str, Any], sha256: str) -> str:

@@ -54,10 +54,14 @@ def mapping(value: Any, *path: str) -> Mapping[str, Any]:
     return found if isinstance(found, Mapping) else {}
 
 
+def array(value: Any, *path: str) -> list[Any]:
+    """Return the list at `path`, or an empty one."""
+    return found if isinstance(found := at(value, *path), list) else []
+
+
 def items(value: Any, *path: str) -> list[Mapping[str, Any]]:
     """Return the mappings in the list at `path`, skipping other entries."""
-    found = at(value, *path)
-    return [item for item in found if isinstance(item, Mapping)] if isinstance(found, list) else []
+    return [item for item in array(value, *path) if isinstance(item, Mapping)]
 
 
 def number(value: Any, *path: str) -> float | None:

@@ -14,7 +14,7 @@ from posixpath import join
 from typing import Any, Final
 
 from gala import names
-from gala.formats import pod_status
+from gala.formats import model_card, pod_status
 from gala.placement import pods, resources
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
@@ -106,7 +106,8 @@ def build_results_pod(
     """
     worker, is_stored = _resolve_worker(run.spec, owner, 0, settings), run.spec.storage is not None
     volume = run.spec.checkpoint.volume if claim is None else CheckpointVolume.model_validate({"claimName": claim})
-    if not with_sidecars or copy_from is not None or (claim is not None and not lost_ranks):  # it evaluates nothing
+    serves_claim = claim is not None and not lost_ranks
+    if not with_sidecars or copy_from is not None or serves_claim:  # it evaluates nothing
         worker = _without_sidecars(worker)
     if with_gpu and not worker.resource_claims:  # claims decide the number themselves
         worker = worker.model_copy(update={"gpus": 1})
@@ -126,6 +127,7 @@ def build_results_pod(
         environment={
             names.ENV_INCARNATION: str(int(created.timestamp() * 1000)),
             **({names.ENV_LOST_RANKS: ",".join(map(str, lost_ranks))} if lost_ranks else {}),
+            **({model_card.ENV_RUN_HAS_ENDED: "1"} if serves_claim else {}),
         },
         # Kubernetes shows the loss of a node only on its ready pods, so the pod that makes the model is ready at once.
         readiness_path="/healthz" if claim is None and copy_from is None else "/readyz",

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
+
+import torch
 
 from gala.formats import conventions
 from gala.plan import RunPlan, plan
@@ -14,6 +20,8 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import make_simulators
 from gala_worker.evaluation.episodes import make_evaluation_policy
 from gala_worker.model.flat import FlatState
+from gala_worker.training.checkpoint_manager import CheckpointManager
+from gala_worker.transport.stats import GossipStats
 
 
 def make_plan(environment: str = "CartPole-v1", **spec: Any) -> RunPlan:
@@ -31,6 +39,24 @@ def flat_state(made: RunPlan) -> FlatState:
     policy = make_evaluation_policy(made.spec, simulators)
     simulators.close()
     return FlatState(policy, policy.gossiped_buffers())
+
+
+def write_learner(
+    folder: Path, run: Any, rank: int, offset: float, history: dict[int, int], score: float, is_finished: bool = False
+) -> None:
+    """Write the checkpoint of a gossip learner with this history and training return, and its model if it finished."""
+    run.flat.vector.copy_(run.start + offset)
+    counters = Counters(
+        steps=history[rank], updates=100, progress=history, history=history, tolerated=100, returns=deque([score])
+    )
+    algorithm = SimpleNamespace(checkpoint_tensors=dict, stats=GossipStats)
+    manager = CheckpointManager(
+        run.plan, rank, folder, flat=run.flat, algorithm=algorithm, metrics=Mock(), telemetry=Mock()
+    )
+    with closing(manager):
+        manager.save(counters, torch.Generator())
+    if is_finished:
+        model_file.export_model(folder, run.flat, run.plan, rank, counters)
 
 
 class Run:

@@ -92,11 +92,13 @@ class Run:
         }
         return plan(parse(document), uid=uid, address=lambda rank: self.learners[rank].address)
 
-    def export(self, directory: Path, rank: int, offset: float, made: RunPlan | None = None) -> None:
+    def export(
+        self, directory: Path, rank: int, offset: float, made: RunPlan | None = None, seconds: float = 60.0
+    ) -> None:
         self.flat.vector.copy_(self.start + offset)
         made = made or self.plan
         steps = made.spec.total_steps
-        counters = Counters(steps=steps, wall_seconds=60.0, progress={0: steps})
+        counters = Counters(steps=steps, wall_seconds=seconds, progress={0: steps})
         model_file.export_model(directory, self.flat, made, rank, counters)
 
     def keep_best(self, rank: int, score: float) -> None:

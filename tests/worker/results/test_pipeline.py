@@ -6,6 +6,7 @@ import asyncio
 import io
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -21,15 +22,17 @@ from typing import Any
 import pytest
 import torch
 
-from finished_learners import Run, finished_run
+from finished_learners import QUICK, Run, finished_run
 from gala.errors import UsageError
 from gala.formats import conventions
 from gala.report.read import read_run
 from gala.run_folder.rundir import RunDirectory
 from gala_worker import evaluate
+from gala_worker.observability.downloads import checksum
 from gala_worker.results import pipeline
 from gala_worker.results.archive import Archive
 from gala_worker.results.server import ResultsServer, ResultsStatus
+from gala_worker.system.config import ResultsConfig
 from gala_worker.system.network.access import Access
 from gala_worker.system.network.loop_thread import LoopThread
 
@@ -189,7 +192,7 @@ def test_a_file_that_is_named_like_a_learner_is_left_alone(run: Run) -> None:
     assert notes.exists()
 
 
-def test_a_result_that_is_there_is_served_without_asking_the_learners(run: Run) -> None:
+def test_a_result_that_is_there_is_served_if_the_learners_are_gone(run: Run) -> None:
     for learner in run.learners:
         learner.hold()
     assert run.gather()
@@ -198,6 +201,69 @@ def test_a_result_that_is_there_is_served_without_asking_the_learners(run: Run) 
         learner.stop()
     assert run.gather()
     assert (run.directory / "final" / "card.json").read_bytes() == before
+
+
+def to_earlier_release(run: Run) -> None:
+    file = run.directory / "final/card.json"
+    card = json.loads(file.read_text())
+    del card["learnerModels"]
+    file.write_text(json.dumps(card | {"format": 7}))
+
+
+@pytest.mark.parametrize("is_old", [False, True], ids=["this release", "earlier release"])
+def test_a_result_is_reused_only_for_the_parameters_that_it_was_made_from(run: Run, is_old: bool) -> None:
+    """A run that adopts a kept claim has the uid and the steps of the run whose model is there."""
+    run.keep_best(0, 1000.0)
+    for learner in run.learners:
+        learner.hold()
+    assert run.gather()
+    if is_old:
+        to_earlier_release(run)
+    before = (run.directory / "final/card.json").read_bytes()
+    assert run.gather()
+    assert (run.directory / "final/card.json").read_bytes() == before
+
+    shutil.rmtree(run.learners[0].directory / "best")
+    for learner in run.learners:
+        run.export(learner.directory, learner.rank, 2.0, seconds=59.5)
+        learner.hold()
+    assert run.gather()
+    assert torch.allclose(run.final_vector(), run.start + 2.0)
+    hashes = {str(each.rank): checksum(each.directory / "final/model.safetensors") for each in run.learners}
+    assert read_run(run.directory).card["learnerModels"] == hashes
+    assert not list(run.directory.rglob("best"))
+
+
+def test_a_silent_learners_model_from_the_last_result_is_not_averaged_with_new_ones(run: Run) -> None:
+    for learner in run.learners:
+        learner.hold()
+    assert run.gather()
+    run.learners[1].stop()
+    for learner in run.learners[::2]:
+        run.export(learner.directory, learner.rank, 2.0)
+        learner.hold()
+    assert run.gather()
+    assert torch.allclose(run.final_vector(), run.start + 2.0)
+
+
+def test_an_ended_runs_model_of_an_earlier_release_is_served_as_it_is(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for learner in run.learners:
+        learner.hold()
+    assert run.gather()
+    to_earlier_release(run)
+    monkeypatch.setattr(pipeline, "download_all", None)
+    variables = {"GALA_PLAN_FILE": str(run.plan_file), "GALA_OUTPUT_DIR": str(run.directory), "GALA_RUN_HAS_ENDED": "1"}
+    assert pipeline.serve_result(ResultsConfig.from_environment(variables), "127.0.0.1:0", QUICK)
+    assert read_run(run.directory).card["format"] == 7
+
+
+def test_a_learner_that_still_trains_is_named_in_the_card(run: Run) -> None:
+    for learner in run.learners[:2]:
+        learner.hold()
+    assert run.gather()
+    assert any(each.startswith("learner 2 had not finished") for each in read_run(run.directory).card["notices"])
 
 
 def test_a_result_of_fewer_steps_than_the_run_has_been_given_since_is_made_anew(run: Run) -> None:

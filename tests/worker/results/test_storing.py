@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import threading
 import urllib.error
 import urllib.request
@@ -11,6 +12,7 @@ from dataclasses import replace
 
 import pytest
 
+from ended_run import write_learner
 from finished_learners import QUICK, finished_run
 from gala import storage
 from gala.errors import SupersededError
@@ -96,12 +98,46 @@ def test_the_result_is_ready_only_after_an_outage_and_the_learners_last_uploads(
     assert json.loads(run.store.read("run.json"))["state"] == "finished"
     assert run.store.list().keys() >= {"best/model.safetensors", "report.html", "plan.json", "code/ab12.tar.gz"}
 
-    # A pod that replaces this one neither needs the learners nor makes another model.
-    monkeypatch.setattr(pipeline, "download_all", None)
+    # A pod that replaces this one makes no other model.
+    monkeypatch.setattr(pipeline, "finalize", None)
     again = ResultsStatus(run.plan)
     assert pipeline.make_result(tmp_path / "replacement", run.plan, again, QUICK)
     assert again.status() == ready
     assert run.store.read("learner-2/metrics.jsonl") == (run.learners[2].directory / "metrics.jsonl").read_bytes()
+
+
+def test_a_stored_result_is_replaced_if_the_learners_have_trained_on(run, tmp_path, monkeypatch):
+    """A restored run keeps its uid, and `finishAtSteps` may end it again at the same total."""
+    monkeypatch.setattr(storing, "write_report", print)
+    (tmp_path / "first").mkdir()
+    for learner in run.learners:
+        learner.hold()
+    assert pipeline.make_result(tmp_path / "first", run.plan, ResultsStatus(run.plan), QUICK)
+    first = json.loads(run.store.read("final/card.json"))
+    for learner in run.learners[:2]:
+        run.export(learner.directory, learner.rank, 2.0, run.make_plan("uid-1", steps=1100))
+        learner.hold()
+    run.learners[2].stop()  # its old model is stored
+    results = ResultsStatus(run.plan)
+    assert pipeline.make_result(run.directory, run.plan, results, QUICK)
+    card = json.loads(run.store.read("final/card.json"))
+    assert (card["globalSteps"], card["averaged"], card) == (1100, [0, 1], results.status()["card"])
+    assert first["sha256"] != card["sha256"] == checksum(storage.download_model(run.store.uri, tmp_path / "model"))
+
+
+def test_the_stored_checkpoint_of_a_late_learner_that_trained_apart_can_be_the_final_model(run, monkeypatch):
+    monkeypatch.setattr(storing, "write_report", print)
+    for learner in run.learners[::2]:
+        write_learner(learner.directory, run, learner.rank, 0.0, {0: 500, 2: 500}, -420.0, is_finished=True)
+        learner.hold()
+    late = run.learners[1].directory
+    shutil.rmtree(late / "final")
+    write_learner(late, run, 1, 1.0, {1: 900}, -251.0)
+    with acquire_lease(run.store, run.plan, "learner-1", 1) as lease:
+        store_folder(lease, late, prefix="learner-1")
+    results = ResultsStatus(run.plan)
+    assert pipeline.make_result(run.directory, run.plan, results, QUICK)
+    assert (results.status()["card"]["averaged"], results.status()["card"]["trainedApart"]) == ([1], [0, 2])
 
 
 def test_a_lost_rank_is_not_awaited_its_old_model_is_left_out_and_it_stores_nothing_more(run):

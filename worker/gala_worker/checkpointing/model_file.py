@@ -35,6 +35,7 @@ from gala.plan import RunPlan
 from gala.spec import Policy, RunSpec
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
+from gala_worker.checkpointing.checkpoint import VECTOR, LearnerCheckpoint
 from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
@@ -56,6 +57,10 @@ ORIGINAL_FORMAT: Final = "gala-model/1"
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
+CHECKPOINT_RECORD: Final = "model"
+"""The key of a checkpoint's counters for the result of `make_record`. Checkpoints up to 0.6.0 lack it."""
+CHECKPOINT_ORDER: Final = "tensorNames"
+"""Likewise for the names of the tensors in its vector."""
 _KEPT: Final = "keptFrozen"
 _PICKLE_SUFFIXES: Final = (".pt", ".pth", ".bin", ".ckpt", ".pkl", ".zip")
 
@@ -88,6 +93,31 @@ class Model:
             raise CheckpointError(f"{path} {error}") from error
 
 
+def make_record(plan: RunPlan, rank: int, counters: Counters, weight: float) -> dict[str, Any]:
+    """Return the record of a learner's present parameters. See `export_model` for `weight`."""
+    return {
+        "run": plan.run_name,
+        "uid": plan.run_uid,
+        "rank": rank,
+        "globalSteps": counters.global_steps,
+        "missedSteps": counters.missed,
+        "steps": counters.steps,
+        "updates": counters.updates,
+        "episodes": counters.episodes,
+        "wallSeconds": counters.wall_seconds,
+        "weight": weight,
+        **record_history(counters),
+    }
+
+
+def extract_model(found: LearnerCheckpoint, schema: Schema, order: Sequence[str], record: dict[str, Any]) -> Model:
+    """Return the parameters of a checkpoint of this schema. `order` has the names of the tensors in its vector."""
+    shapes = dict(zip(schema.names, map(torch.Size, schema.shapes), strict=True))
+    parts = torch.split(found.tensors[VECTOR], [shapes[name].numel() for name in order])
+    tensors = {name: part.view(shapes[name]) for name, part in zip(order, parts, strict=True)}
+    return Model(tensors=tensors, schema_hash=found.schema_hash, spec={}, record=record)
+
+
 def export_model(
     learner_dir: Path,
     flat: FlatState,
@@ -109,20 +139,7 @@ def export_model(
     Raises:
         OSError: the write failed.
     """
-    record = {
-        "run": plan.run_name,
-        "uid": plan.run_uid,
-        "rank": rank,
-        "globalSteps": counters.global_steps,
-        "missedSteps": counters.missed,
-        "steps": counters.steps,
-        "updates": counters.updates,
-        "episodes": counters.episodes,
-        "wallSeconds": counters.wall_seconds,
-        "weight": weight,
-        **record_history(counters),
-        **({_KEPT: kept.to_json()} if kept and kept != frozen else {}),
-    }
+    record = make_record(plan, rank, counters, weight) | ({_KEPT: kept.to_json()} if kept and kept != frozen else {})
     directory, schema = learner_dir / names.FINAL_DIRECTORY, flat.schema
     return save_with_record(
         directory, flat.tensors(), schema.hash, plan.spec, record, description=schema.description, frozen=frozen

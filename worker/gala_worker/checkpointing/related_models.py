@@ -1,4 +1,4 @@
-"""The choice of the learners' final models that may be averaged, from the histories in their records.
+"""The choice of the learners' models that may be averaged, from the histories in their records.
 
 Two models have *trained apart* if each lacks more of the other's steps than gossip would have mixed. Their average can
 be as bad as random play. A *group* is connected by pairs that have not, since only neighbours are close in a long ring.
@@ -35,6 +35,11 @@ def record_history(counters: Counters) -> dict[str, Any]:
     }
 
 
+def count_trained_steps(record: Mapping[str, Any]) -> int:
+    """Return the global steps that are reflected in a model's parameters."""
+    return (count(record, "globalSteps") or 0) - (count(record, "missedSteps") or 0)
+
+
 class RelatedModels:
     """The best group of a run's models: that with the highest training return, or else with the most steps."""
 
@@ -49,9 +54,13 @@ class RelatedModels:
         groups.sort(key=lambda it: (self._mean_return(it) if has_returns else 0, self._count_steps(it)), reverse=True)
         self.kept = sorted(groups[0] if len(groups) > 1 else candidates)
         """The ranks to average. The caller may add those of other groups."""
-        others = self._histories.keys() - self.kept if groups else ()
-        self.apart = sorted(rank for rank in others if all(self._are_apart(rank, each) for each in groups[0]))
+        self.apart = self.find_apart(groups[0]) if groups else []
         """The ranks that have trained apart from those."""
+
+    def find_apart(self, ranks: Collection[int]) -> list[int]:
+        """Return the ranks that have trained apart from all of `ranks` that have a history; none if none has."""
+        known = self._histories.keys() & ranks
+        return sorted(rank for rank in self._histories if known and all(self._are_apart(rank, it) for it in known))
 
     def to_json(self) -> dict[str, Any]:
         """Return the keys of the model card. The steps are known only if every averaged model has a history."""
@@ -61,13 +70,13 @@ class RelatedModels:
             found |= {"madeSteps": made, DISCARDED_STEPS: max(0, made - self._count_steps(self.kept))}
         return found
 
-    def list_notices(self) -> list[Notice]:
+    def list_notices(self, model: str = "the final model") -> list[Notice]:
         """Return the notice that some learners have trained apart, if any have."""
         if not self.apart:
             return []
         card = self.to_json()
         cost = f", and lacks {card[DISCARDED_STEPS]:,} of the {card['madeSteps']:,} steps" if len(card) > 1 else ""
-        best, outcome = set(self.kept) - set(self.apart), f"so the final model is of the latter alone{cost}"
+        best, outcome = set(self.kept) - set(self.apart), f"so {model} is of the latter alone{cost}"
         if len(best) < len(self.kept):
             outcome = "but both are averaged, since the trainer's evaluation does not find the latter alone better"
         message = (

@@ -13,6 +13,7 @@ import logging
 import math
 import os
 import random
+import shutil
 import tempfile
 import time
 from collections.abc import Callable
@@ -24,10 +25,10 @@ import aiohttp
 
 from gala import names
 from gala.errors import RunError
-from gala.formats import frozen_files, live_files
+from gala.formats import frozen_files, live_files, model_card
 from gala.plan import LearnerPlan, RunPlan
 from gala.support import http_client
-from gala.support.safe_json import count, json_file
+from gala.support.safe_json import count, json_file, mapping
 from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
 from gala_worker.observability.downloads import SERVED, checksum
@@ -44,6 +45,7 @@ MAX_TRANSFERS: Final = 8
 """The maximum number of learners to download from concurrently."""
 MODEL: Final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
 BEST: Final = best_model.MODEL
+UNFINISHED: Final = "it has not finished"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -85,6 +87,7 @@ async def download_all(
             await asyncio.gather(*(downloader.download_learner(learner) for learner in plan.learners))
             missing = {rank: reason for rank, reason in downloader.left_out.items() if rank in plan.stateful_ranks}
             if len(missing) < len(plan.stateful_ranks):
+                downloader.discard_outdated()
                 await downloader.download_best()
                 return downloader.left_out
             rank, reason = min(missing.items())
@@ -124,7 +127,7 @@ class _Downloader:
     timeouts: DownloadTimeouts
     progress: Callable[[str], None]
     plan: RunPlan
-    num_fetched: int = 0
+    fetched: set[int] = field(default_factory=set)
     transfers: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(MAX_TRANSFERS))
     frozen_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """All learners serve the same frozen weights, of which one download is enough."""
@@ -143,14 +146,23 @@ class _Downloader:
                 reason = str(error) or type(error).__name__
             else:
                 self.left_out.pop(rank, None)
-                self.num_fetched += 1
-                self.progress(f"fetched {self.num_fetched} of {len(self.plan.learners)} learners")
+                self.fetched.add(rank)
+                self.progress(f"fetched {len(self.fetched)} of {len(self.plan.learners)} learners")
                 return
             if time.monotonic() >= deadline or self._is_dispensable(rank):
                 self._skip_rank(rank, reason)
                 return
             await asyncio.sleep(retry * random.uniform(0.5, 1.0))  # jitter
             retry = min(2 * retry, self.timeouts.longest_retry_seconds)
+
+    def discard_outdated(self) -> None:
+        """Leave out the models that remain from an existing card, if the learners that answer have others by now."""
+        earlier, ranks = mapping(json_file(self._card), model_card.SOURCES), set(self.plan.stateful_ranks)
+        if not earlier or model_card.hash_learner_models(self.run_dir, ranks & self.fetched).items() <= earlier.items():
+            return
+        for rank, _ in model_card.hash_learner_models(self.run_dir, ranks - self.fetched).items() & earlier.items():
+            (self._directory(int(rank)) / MODEL).unlink()
+            self.left_out[int(rank)] = "it has sent no model since the last result"
 
     async def download_best(self) -> None:
         """Download the best intermediate model, if any. Fetching every learner's would waste disk space.
@@ -177,6 +189,7 @@ class _Downloader:
         record = json_file(self._directory(rank) / names.FINAL_DIRECTORY / names.MODEL_RECORD_FILE)
         is_current = (count(record, "globalSteps") or 0) >= self.plan.total_steps
         is_stored = self.plan.spec.storage is not None and is_current and (self._directory(rank) / MODEL).is_file()
+        is_stored &= not self._card.exists()  # the stored model may be as old as the card, so only the learner knows
         return is_stored or (rank in self.timeouts.lost_ranks and rank not in self.left_out)
 
     def _skip_rank(self, rank: int, reason: str) -> None:
@@ -197,6 +210,9 @@ class _Downloader:
         for name in filter(frozen_files.is_frozen, announced):
             async with self.frozen_lock:
                 await self._file(f"{base}/{name}", self.run_dir / name, announced[name])
+        best = self._directory(learner.rank) / BEST
+        if best.exists() and not (BEST in announced and await asyncio.to_thread(_matches, best, announced[BEST])):
+            shutil.rmtree(best.parent)  # of an earlier result
         for name in SERVED:
             if name in announced and name != BEST:
                 await self._file(f"{base}/{name}", self._directory(learner.rank) / name, announced[name])
@@ -207,6 +223,10 @@ class _Downloader:
                 await self._file(f"{base}/{name}", self._directory(learner.rank) / name, announced[name])
         except (aiohttp.ClientError, OSError, ValueError, _DownloadError) as error:  # the run does not need them
             log.warning("cannot download the TensorBoard events of rank %d: %s", learner.rank, error)
+
+    @property
+    def _card(self) -> Path:
+        return self.run_dir / names.FINAL_DIRECTORY / names.CARD_FILE
 
     def _directory(self, rank: int) -> Path:
         return self.run_dir / names.learner_directory(rank)
@@ -252,7 +272,7 @@ async def _get(
     try:
         await http_client.get(session, url, write, max_bytes=max_bytes)
     except http_client.StatusError as error:
-        raise _DownloadError("it has not finished" if error.status == 409 else str(error)) from error
+        raise _DownloadError(UNFINISHED if error.status == 409 else str(error)) from error
     except http_client.TooLargeError as error:
         raise _DownloadError(too_large) from error
 

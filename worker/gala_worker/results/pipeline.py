@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import json
 import logging
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -15,6 +16,8 @@ from typing import Any, Final
 from gala import names
 from gala.errors import GalaError, RunError
 from gala.formats import conventions, model_card, worker_status
+from gala.formats.notices import Kind, Notice
+from gala.formats.ring_split import name_learners
 from gala.plan import RunPlan
 from gala.processes import trackers
 from gala.report.read import read_lines
@@ -26,7 +29,7 @@ from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.finalize import finalize
 from gala_worker.observability.downloads import checksum
 from gala_worker.results.archive import Archive
-from gala_worker.results.download import DownloadTimeouts, copy_result, download_all
+from gala_worker.results.download import UNFINISHED, DownloadTimeouts, copy_result, download_all
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.results.storing import ResultsStorage
 from gala_worker.storage.run_files import make_document
@@ -77,6 +80,7 @@ def serve_result(
         results,
         timeouts,
         is_complete=copy_from is not None,
+        has_ended=config.has_ended,
         incarnation=config.incarnation,
         access=config.access,
     )
@@ -89,11 +93,13 @@ def make_result(
     timeouts: DownloadTimeouts,
     *,
     is_complete: bool = False,
+    has_ended: bool = False,
     incarnation: int | None = None,
     access: Access = OPEN,
 ) -> bool:
     """Make the final model unless `run_dir` or the storage has it, store it, and publish it on `results`.
 
+    Until the run `has_ended`, a model that is there counts only if it was made from the learners' present ones.
     Returns and raises as `serve_result`.
     """
     with contextlib.ExitStack() as stack:
@@ -102,11 +108,13 @@ def make_result(
             stored = stack.enter_context(contextlib.closing(ResultsStorage(plan, run_dir, results, incarnation)))
             stored.fetch_result()
         card = finished_card(run_dir, plan, is_complete=is_complete)
-        if card is None and (card := _make_model(run_dir, plan, results, timeouts, stored, access)) is None:
+        if card is None or not (is_complete or has_ended):
+            card = _make_model(run_dir, plan, results, timeouts, stored, access, card)
+        if card is None:
             _report_to_trackers(run_dir, plan)
             return False
         if stored is not None:
-            stored.store(timeouts.lost_ranks)
+            stored.store(card, timeouts.lost_ranks)
     if not is_complete:  # before the result is ready, after which the operator may delete this pod
         _report_to_trackers(run_dir, plan)
     model = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
@@ -132,16 +140,37 @@ def _make_model(
     timeouts: DownloadTimeouts,
     stored: ResultsStorage | None,
     access: Access,
+    earlier: dict[str, Any] | None,
 ) -> dict[str, Any] | None:
-    """Download, average and evaluate the learners' models. Return the card; None after a failure in `results`."""
-    discard_earlier_run(run_dir, plan)
-    write_run(run_dir, plan)
-    left_out = _collect(run_dir, plan, results, timeouts, stored, access)
+    """Download, average and evaluate the learners' models. Return the card; None after a failure in `results`.
+
+    The `earlier` card is returned if it was made from them, or if no model is left to show otherwise.
+    """
+    if earlier is None:
+        discard_earlier_run(run_dir, plan)
+        write_run(run_dir, plan)
+    try:
+        left_out = _collect(run_dir, plan, results, timeouts, stored, access)
+    except RunError:
+        if earlier is None:
+            raise
+        return earlier
+    if earlier is not None:
+        if model_card.is_made_from(earlier, run_dir, plan.stateful_ranks):
+            return earlier
+        log.info("the learners have trained since the existing final model was made; making it again")
+        write_run(run_dir, plan)
+    if stored is None:  # it is made again from the learners' best models
+        shutil.rmtree(run_dir / names.BEST_DIRECTORY, ignore_errors=True)
+    else:
+        stored.fetch_checkpoints(left_out)
     write_conventions(run_dir, plan)
     results.mark_evaluating(_describe_skipped(left_out))
     count_within_pod(plan.spec)
     try:
-        card = finalize(run_dir, progress=lambda line: log.info("%s", json.dumps(line)))
+        card = finalize(
+            run_dir, progress=lambda line: log.info("%s", json.dumps(line)), known=_report_unfinished(plan, left_out)
+        )
     except GalaError as error:  # a retry with the same files would fail again
         log.error("%s", error)
         write_record(run_dir, plan, "failed")
@@ -280,6 +309,14 @@ def _start_time(run_dir: Path) -> float:
             if (written := number(first, "time")) is not None:
                 times.append(written)
     return min(times)
+
+
+def _report_unfinished(plan: RunPlan, left_out: dict[int, str]) -> list[Notice]:
+    """Return a notice if learners with parameters of their own were still training."""
+    if not (late := [rank for rank in plan.stateful_ranks if left_out.get(rank) == UNFINISHED]):
+        return []
+    message = f"{name_learners(late)} had not finished when the final model was made, so it lacks their last steps"
+    return [Notice(Kind.GENERAL, message)]
 
 
 def _describe_skipped(reasons: dict[int, str]) -> str:

@@ -10,12 +10,13 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from gala import names, storage
+from gala.algorithms import ALGORITHMS
 from gala.errors import SupersededError, describe_exception
 from gala.formats import model_card, worker_status
 from gala.plan import RunPlan
@@ -57,8 +58,8 @@ class ResultsStorage:
         self._results = results
         self._store = open_run_store(plan)
         self._lease: storage.Lease | None = None
-        self._is_stored = False
-        """Whether an earlier pod has stored the result."""
+        self._stored_card: Mapping[str, Any] | None = None
+        """That of the result that an earlier pod has stored."""
         results.storage = worker_status.StorageStatus(healthy=True)
 
     @property
@@ -79,13 +80,21 @@ class ResultsStorage:
         self._retry(self._fetch_learners)
         return True
 
+    def fetch_checkpoints(self, ranks: Collection[int]) -> None:
+        """Download the newest checkpoint of these gossip learners, which may have trained apart, if possible."""
+        folders = (f"{names.learner_directory(rank)}/{names.CHECKPOINTS_DIRECTORY}/" for rank in ranks)
+        wanted = tuple(each for each in folders if not (self._run_dir / each).exists())  # else a live learner's
+        if wanted and ALGORITHMS[self._plan.spec.algorithm].gossips:
+            download = partial(storage.download_run, self._store.uri, self._run_dir, checkpoints="newest")
+            self._try(lambda: download(include=lambda path: path.startswith(wanted)))
+
     def is_available(self) -> bool:
         """Whether the storage answers now."""
         return self._try(lambda: self._store.size(names.PLAN_FILE))
 
-    def store(self, lost_ranks: Collection[int]) -> None:
+    def store(self, card: Mapping[str, Any], lost_ranks: Collection[int]) -> None:
         """Store the result, and wait until the learners have stored their last files. This outlasts any outage."""
-        if self._is_stored:
+        if card == self._stored_card:
             return
         self._results.mark_storing(f"storing the result in {self._store.uri}")
         self._retry(lambda: run_files.store_code(self._store, self._run_dir))
@@ -150,7 +159,7 @@ class ResultsStorage:
             if damage := model_card.describe_damage(model, card) if model.is_file() else "is missing":
                 log.warning("%s %s; making it again", self.model_uri, damage)
                 (self._run_dir / CARD).unlink(missing_ok=True)
-            self._is_stored = not damage
+            self._stored_card = None if damage else card
 
     def _fetch_learners(self) -> None:
         """Download in advance what the learners serve too, so that one that has gone is not left out."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from gala import names
 from gala.errors import UsageError
+from gala.formats import model_card
 from gala.support.cores import available_cores
 from gala_worker.system.network.access import OPEN, Access
 
@@ -79,6 +80,8 @@ class ResultsConfig:
     lost_ranks: frozenset[int] = frozenset()
     """Ranks whose nodes are lost. They are asked once, and not waited for."""
     access: Access = OPEN
+    has_ended: bool = False
+    """Whether the run has ended with the model in `output_dir`."""
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> ResultsConfig:
@@ -92,6 +95,7 @@ class ResultsConfig:
             output_dir=Path(_required(environment, names.ENV_OUTPUT_DIR)),
             incarnation=_whole_number(environment, names.ENV_INCARNATION, 0, default=_milliseconds),
             lost_ranks=frozenset(map(int, filter(str.isdecimal, environment.get(names.ENV_LOST_RANKS, "").split(",")))),
+            has_ended=environment.get(model_card.ENV_RUN_HAS_ENDED) == "1",
             access=Access.from_environment(environment),
         )
 

@@ -26,7 +26,7 @@ from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
 from gala_worker.algorithms.base import Algorithm
-from gala_worker.checkpointing import best_model, checkpoint
+from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
@@ -217,6 +217,10 @@ class CheckpointManager:
         weight = self._algorithm.stats().weight
         tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
         content = capture(self._flat, tensors, counters, generator, weight=weight)
+        content.counters[model_file.CHECKPOINT_RECORD] = model_file.make_record(
+            self._plan, self._rank, counters, weight
+        )
+        content.counters[model_file.CHECKPOINT_ORDER] = self._flat.schema.names
         frozen = self._frozen.store(content.tensors[checkpoint.VECTOR]) if self._frozen else None
         try:
             path = checkpoint.save(self._checkpoints, content, self._plan.spec.checkpoint.keep, frozen)
