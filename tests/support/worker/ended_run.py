@@ -6,7 +6,6 @@ from collections import deque
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -49,7 +48,7 @@ def write_learner(
     counters = Counters(
         steps=history[rank], updates=100, progress=history, history=history, tolerated=100, returns=deque([score])
     )
-    algorithm = SimpleNamespace(checkpoint_tensors=dict, stats=GossipStats)
+    algorithm = Mock(checkpoint_tensors=dict, stats=GossipStats)
     manager = CheckpointManager(
         run.plan, rank, folder, flat=run.flat, algorithm=algorithm, metrics=Mock(), telemetry=Mock()
     )
