@@ -46,6 +46,7 @@ from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
+from gala_worker.checkpointing.model_choice import average_models, choose_models
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
@@ -54,7 +55,6 @@ from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.failure_cause import do_actions_cause_failures
 from gala_worker.evaluation.isolation import has_independent_instances
-from gala_worker.evaluation.model_choice import average_models, choose_models
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import throttle
