@@ -28,7 +28,7 @@ from torch import Tensor
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, CheckpointError, GalaError, RunError
-from gala.formats import model_card, simulator_restarts, worker_status
+from gala.formats import host_records, model_card, simulator_restarts, worker_status
 from gala.formats.notices import (
     KINDS,
     MAX_KEPT_NOTICES,
@@ -79,7 +79,7 @@ CARD_FORMAT: Final = 8
 """A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
 `code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, format 5
 `noticeKinds`, format 6 `simulatorFailures` and an evaluation's interrupted episodes, format 7 the keys of
-`RelatedModels`, and format 8 `model_card.SOURCES`."""
+`RelatedModels`, and format 8 `model_card.SOURCES` and `host_records.CARD_KEY`."""
 UNFINISHED: Final = "the evaluation did not finish"
 
 Progress = Callable[[dict[str, Any]], None]
@@ -111,6 +111,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         card[worker_status.NETWORK] = network
     files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
     of_training = [*related.list_notices(), *known, *_check_frozen_weights(models, tensors)]
+    of_training += _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
     of_training += [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files)]
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
@@ -158,6 +159,23 @@ def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Ten
                 )
                 return [Notice(Kind.FROZEN_TENSORS_DIFFER, message)]
     return []
+
+
+def _add_hosts(card: dict[str, Any], files: Mapping[int, Path]) -> list[Notice]:
+    """Add the last hosts in the learners' metrics files to `card`, and return the notice if their packages differ."""
+    last = {
+        rank: it for rank in files for it in read_records(files[rank], "event") if it.get("event") == host_records.KEY
+    }
+    hosts: dict[int | None, list[int]] = {}
+    for rank, host in last.items():
+        hosts.setdefault(safe_json.count(host, "firstRank"), []).append(rank)
+    for ranks in hosts.values():
+        returns = (safe_json.number(read_last_train_record(files[rank]), worker_status.MEAN_RETURN) for rank in ranks)
+        known = [each for each in returns if each is not None]
+        entry = {key: last[ranks[-1]].get(key) for key in ("name", host_records.PACKAGES)} | {"ranks": ranks}
+        entry[worker_status.MEAN_RETURN] = sum(known) / len(known) if known else None
+        card.setdefault(host_records.CARD_KEY, []).append(entry)
+    return host_records.compare_packages(last)
 
 
 def _add_restarts(card: dict[str, Any], files: Sequence[Path]) -> list[Notice]:

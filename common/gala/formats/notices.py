@@ -61,6 +61,7 @@ class Kind(enum.StrEnum):
     GRADIENT_STEPS_DROPPED = "GradientStepsDropped"
     STEPS_NOT_FINITE = "StepsNotFinite"
     REWARD_OUTLIER = "RewardOutlier"
+    HOST_PACKAGES_DIFFER = "HostPackagesDiffer"
     # Simulators and learners
     WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"
     SIMULATOR_CRASHED = "SimulatorCrashed"

@@ -11,7 +11,7 @@ from gala import names
 from gala.display import remarks
 from gala.display.console import Display
 from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
-from gala.formats import notices
+from gala.formats import host_records, notices
 from gala.formats.run_events import Kind, record_event
 from gala.local import status
 from gala.local.rollbacks import RollbackWatch
@@ -19,7 +19,7 @@ from gala.local.supervisor import Supervisor
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import SnapshotFile
 from gala.spec import GalaRun
-from gala.support.safe_json import count, json_object
+from gala.support.safe_json import count, json_object, mapping
 
 
 class Monitor:
@@ -71,6 +71,8 @@ class Monitor:
         self.global_steps = snapshot.global_steps
         for polled in statuses.values():
             self.show_remarks_of(polled.status)
+        hosts = {rank: mapping(polled.status, host_records.KEY) for rank, polled in statuses.items()}
+        self.show_remarks_of(notices.write_notices(host_records.compare_packages(hosts)))
         before, self._warnings = self._warnings, {*snapshot.warnings, *status.collect_warnings(statuses)}
         for warning in self._warnings - before:
             self._display.log(warning)

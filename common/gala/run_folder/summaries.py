@@ -13,14 +13,15 @@ from gala import names, scores
 from gala.algorithms import ALGORITHMS
 from gala.display.table import format_duration
 from gala.errors import describe_installation
-from gala.formats import worker_status
+from gala.formats import host_records, worker_status
+from gala.formats.ring_split import name_learners
 from gala.formats.simulator_restarts import REMEDY, RestartTally, find_checked_return
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, add_name_suffix
 from gala.storage import run_uri
 from gala.support.arguments import is_python
 from gala.support.cores import available_cores
-from gala.support.safe_json import count, items, json_file, mapping, number, text
+from gala.support.safe_json import array, count, items, json_file, mapping, number, text
 
 MIN_SKIPS_FOR_WARNING = 20
 """The skipped exchanges needed to report a learner that never mixed. With fewer, it may have started near the end."""
@@ -61,6 +62,7 @@ def format_summary(
         f"{directory.path.name} has reached {steps:,} steps in {format_duration(wall_seconds)}.",
         *format_results(directory, report),
         *([f"  {'stored':<15} {run_uri(run.spec.storage.uri, run.metadata.name)}"] if run.spec.storage else []),
+        *_format_hosts(directory),
         *_format_skipped(directory, run.spec.learners),
         *_format_unmixed(directory, run),
         *(_format_next_steps(directory, run, source) if next_steps else []),
@@ -168,6 +170,16 @@ def _format_best(directory: RunDirectory) -> list[str]:
     evaluation = mapping(best, "evaluation")
     at = f"at {count(best, 'globalSteps') or 0:,} steps"
     return [f"  {'best model':<15} {format_evaluation(evaluation)}, {at}: {format_path(model)}"]
+
+
+def _format_hosts(directory: RunDirectory) -> list[str]:
+    """Return a line with each host's training return, if there are several."""
+    lines = []
+    for host in items(json_file(directory.card_file), host_records.CARD_KEY):
+        mean, learners = number(host, worker_status.MEAN_RETURN), name_learners(array(host, "ranks"))
+        result = "no training episode has ended" if mean is None else f"training return {mean:.4g}"
+        lines.append(f"  {'host':<15} {text(host, 'name')} ({learners}): {result}")
+    return lines if len(lines) > 1 else []
 
 
 def _format_skipped(directory: RunDirectory, learners: int) -> list[str]:

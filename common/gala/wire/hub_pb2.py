@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from gala.wire import gossip_pb2 as gala_dot_wire_dot_gossip__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13gala/wire/hub.proto\x12\x0cgala.wire.v1\x1a\x16gala/wire/gossip.proto\"\x97\x03\n\x08HubFrame\x12.\n\x0c\x63ontribution\x18\x01 \x01(\x0b\x32\x16.gala.wire.v1.HubChunkH\x00\x12,\n\nparameters\x18\x02 \x01(\x0b\x32\x16.gala.wire.v1.HubChunkH\x00\x12\'\n\x05hello\x18\x03 \x01(\x0b\x32\x16.gala.wire.v1.HubHelloH\x00\x12+\n\x07welcome\x18\x04 \x01(\x0b\x32\x18.gala.wire.v1.HubWelcomeH\x00\x12(\n\x07refusal\x18\x05 \x01(\x0b\x32\x15.gala.wire.v1.RefusalH\x00\x12\"\n\x04want\x18\x06 \x01(\x0b\x32\x12.gala.wire.v1.WantH\x00\x12$\n\x05taken\x18\x07 \x01(\x0b\x32\x13.gala.wire.v1.TakenH\x00\x12/\n\theartbeat\x18\x08 \x01(\x0b\x32\x1a.gala.wire.v1.HubHeartbeatH\x00\x12*\n\x08\x66\x61rewell\x18\t \x01(\x0b\x32\x16.gala.wire.v1.FarewellH\x00\x42\x06\n\x04kind\"\xc0\x01\n\x08HubHello\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x13\n\x0bschema_hash\x18\x05 \x01(\t\x12\x14\n\x0cnum_elements\x18\x06 \x01(\x04\x12*\n\tprecision\x18\x07 \x01(\x0e\x32\x17.gala.wire.v1.Precision\x12\x1a\n\x12\x63ontribution_bytes\x18\x08 \x01(\x04\"a\n\nHubWelcome\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x10\n\x08received\x18\x04 \x01(\x04\x12\x0c\n\x04held\x18\x05 \x03(\x04\"\xba\x01\n\tHubHeader\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\r\n\x05steps\x18\x03 \x01(\x04\x12\x37\n\x08progress\x18\x04 \x03(\x0b\x32%.gala.wire.v1.HubHeader.ProgressEntry\x12\x10\n\x08\x66inished\x18\x05 \x01(\x08\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"r\n\x08HubChunk\x12\x0e\n\x06serial\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\r\x12\r\n\x05\x63ount\x18\x03 \x01(\r\x12\'\n\x06header\x18\x04 \x01(\x0b\x32\x17.gala.wire.v1.HubHeader\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"\x16\n\x04Want\x12\x0e\n\x06serial\x18\x01 \x01(\x04\">\n\x05Taken\x12\x0e\n\x06serial\x18\x01 \x01(\x04\x12%\n\x07refused\x18\x02 \x01(\x0e\x32\x14.gala.wire.v1.Reason\"{\n\x0cHubHeartbeat\x12:\n\x08progress\x18\x01 \x03(\x0b\x32(.gala.wire.v1.HubHeartbeat.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x43\n\x03Hub\x12<\n\x06\x41ttend\x12\x16.gala.wire.v1.HubFrame\x1a\x16.gala.wire.v1.HubFrame(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13gala/wire/hub.proto\x12\x0cgala.wire.v1\x1a\x16gala/wire/gossip.proto\"\x97\x03\n\x08HubFrame\x12.\n\x0c\x63ontribution\x18\x01 \x01(\x0b\x32\x16.gala.wire.v1.HubChunkH\x00\x12,\n\nparameters\x18\x02 \x01(\x0b\x32\x16.gala.wire.v1.HubChunkH\x00\x12\'\n\x05hello\x18\x03 \x01(\x0b\x32\x16.gala.wire.v1.HubHelloH\x00\x12+\n\x07welcome\x18\x04 \x01(\x0b\x32\x18.gala.wire.v1.HubWelcomeH\x00\x12(\n\x07refusal\x18\x05 \x01(\x0b\x32\x15.gala.wire.v1.RefusalH\x00\x12\"\n\x04want\x18\x06 \x01(\x0b\x32\x12.gala.wire.v1.WantH\x00\x12$\n\x05taken\x18\x07 \x01(\x0b\x32\x13.gala.wire.v1.TakenH\x00\x12/\n\theartbeat\x18\x08 \x01(\x0b\x32\x1a.gala.wire.v1.HubHeartbeatH\x00\x12*\n\x08\x66\x61rewell\x18\t \x01(\x0b\x32\x16.gala.wire.v1.FarewellH\x00\x42\x06\n\x04kind\"\xc0\x01\n\x08HubHello\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x0c\n\x04rank\x18\x02 \x01(\r\x12\x13\n\x0bincarnation\x18\x03 \x01(\x04\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x13\n\x0bschema_hash\x18\x05 \x01(\t\x12\x14\n\x0cnum_elements\x18\x06 \x01(\x04\x12*\n\tprecision\x18\x07 \x01(\x0e\x32\x17.gala.wire.v1.Precision\x12\x1a\n\x12\x63ontribution_bytes\x18\x08 \x01(\x04\"a\n\nHubWelcome\x12\x0f\n\x07run_uid\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x10\n\x08received\x18\x04 \x01(\x04\x12\x0c\n\x04held\x18\x05 \x03(\x04\"\xca\x01\n\tHubHeader\x12\x11\n\tnum_bytes\x18\x01 \x01(\x04\x12\x0f\n\x07version\x18\x02 \x01(\x04\x12\r\n\x05steps\x18\x03 \x01(\x04\x12\x37\n\x08progress\x18\x04 \x03(\x0b\x32%.gala.wire.v1.HubHeader.ProgressEntry\x12\x10\n\x08\x66inished\x18\x05 \x01(\x08\x12\x0e\n\x06\x66rozen\x18\x06 \x03(\x01\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"r\n\x08HubChunk\x12\x0e\n\x06serial\x18\x01 \x01(\x04\x12\r\n\x05index\x18\x02 \x01(\r\x12\r\n\x05\x63ount\x18\x03 \x01(\r\x12\'\n\x06header\x18\x04 \x01(\x0b\x32\x17.gala.wire.v1.HubHeader\x12\x0f\n\x07payload\x18\x0f \x01(\x0c\"\x16\n\x04Want\x12\x0e\n\x06serial\x18\x01 \x01(\x04\">\n\x05Taken\x12\x0e\n\x06serial\x18\x01 \x01(\x04\x12%\n\x07refused\x18\x02 \x01(\x0e\x32\x14.gala.wire.v1.Reason\"{\n\x0cHubHeartbeat\x12:\n\x08progress\x18\x01 \x03(\x0b\x32(.gala.wire.v1.HubHeartbeat.ProgressEntry\x1a/\n\rProgressEntry\x12\x0b\n\x03key\x18\x01 \x01(\r\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x43\n\x03Hub\x12<\n\x06\x41ttend\x12\x16.gala.wire.v1.HubFrame\x1a\x16.gala.wire.v1.HubFrame(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,19 +43,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_HUBWELCOME']._serialized_start=666
   _globals['_HUBWELCOME']._serialized_end=763
   _globals['_HUBHEADER']._serialized_start=766
-  _globals['_HUBHEADER']._serialized_end=952
-  _globals['_HUBHEADER_PROGRESSENTRY']._serialized_start=905
-  _globals['_HUBHEADER_PROGRESSENTRY']._serialized_end=952
-  _globals['_HUBCHUNK']._serialized_start=954
-  _globals['_HUBCHUNK']._serialized_end=1068
-  _globals['_WANT']._serialized_start=1070
-  _globals['_WANT']._serialized_end=1092
-  _globals['_TAKEN']._serialized_start=1094
-  _globals['_TAKEN']._serialized_end=1156
-  _globals['_HUBHEARTBEAT']._serialized_start=1158
-  _globals['_HUBHEARTBEAT']._serialized_end=1281
-  _globals['_HUBHEARTBEAT_PROGRESSENTRY']._serialized_start=905
-  _globals['_HUBHEARTBEAT_PROGRESSENTRY']._serialized_end=952
-  _globals['_HUB']._serialized_start=1283
-  _globals['_HUB']._serialized_end=1350
+  _globals['_HUBHEADER']._serialized_end=968
+  _globals['_HUBHEADER_PROGRESSENTRY']._serialized_start=921
+  _globals['_HUBHEADER_PROGRESSENTRY']._serialized_end=968
+  _globals['_HUBCHUNK']._serialized_start=970
+  _globals['_HUBCHUNK']._serialized_end=1084
+  _globals['_WANT']._serialized_start=1086
+  _globals['_WANT']._serialized_end=1108
+  _globals['_TAKEN']._serialized_start=1110
+  _globals['_TAKEN']._serialized_end=1172
+  _globals['_HUBHEARTBEAT']._serialized_start=1174
+  _globals['_HUBHEARTBEAT']._serialized_end=1297
+  _globals['_HUBHEARTBEAT_PROGRESSENTRY']._serialized_start=921
+  _globals['_HUBHEARTBEAT_PROGRESSENTRY']._serialized_end=968
+  _globals['_HUB']._serialized_start=1299
+  _globals['_HUB']._serialized_end=1366
 # @@protoc_insertion_point(module_scope)

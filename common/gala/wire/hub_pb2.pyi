@@ -64,7 +64,7 @@ class HubWelcome(_message.Message):
     def __init__(self, run_uid: _Optional[str] = ..., incarnation: _Optional[int] = ..., epoch: _Optional[int] = ..., received: _Optional[int] = ..., held: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class HubHeader(_message.Message):
-    __slots__ = ("num_bytes", "version", "steps", "progress", "finished")
+    __slots__ = ("num_bytes", "version", "steps", "progress", "finished", "frozen")
     class ProgressEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -77,12 +77,14 @@ class HubHeader(_message.Message):
     STEPS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_FIELD_NUMBER: _ClassVar[int]
+    FROZEN_FIELD_NUMBER: _ClassVar[int]
     num_bytes: int
     version: int
     steps: int
     progress: _containers.ScalarMap[int, int]
     finished: bool
-    def __init__(self, num_bytes: _Optional[int] = ..., version: _Optional[int] = ..., steps: _Optional[int] = ..., progress: _Optional[_Mapping[int, int]] = ..., finished: bool = ...) -> None: ...
+    frozen: _containers.RepeatedScalarFieldContainer[float]
+    def __init__(self, num_bytes: _Optional[int] = ..., version: _Optional[int] = ..., steps: _Optional[int] = ..., progress: _Optional[_Mapping[int, int]] = ..., finished: bool = ..., frozen: _Optional[_Iterable[float]] = ...) -> None: ...
 
 class HubChunk(_message.Message):
     __slots__ = ("serial", "index", "count", "header", "payload")

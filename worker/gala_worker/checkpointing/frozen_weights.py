@@ -11,7 +11,7 @@ import itertools
 import json
 import tempfile
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -72,7 +72,7 @@ class Reference(NamedTuple):
         """Return these tensors of `source`; None if it is unreadable, lacks one or has other values."""
         with suppress(OSError, SpecError, safetensors.SafetensorError, KeyError, TypeError, ValueError, RuntimeError):
             tensors = source()
-            if _hash(chosen := {name: tensors[name] for name in self.spans}) == self.sha256:
+            if hash_tensors(chosen := {name: tensors[name] for name in self.spans}) == self.sha256:
                 return chosen
         return None
 
@@ -105,7 +105,7 @@ class FrozenWeights:
         self._spans = {name: (end - size, end) for name, size, end in places if name in chosen and size > 1}
         self._shapes = dict(zip(schema.names, schema.shapes, strict=True))
         is_large = sum(end - start for start, end in self._spans.values()) >= MIN_ELEMENTS
-        self._reference = Reference(_hash(self._extract(flat.gather())), self._spans) if is_large else None
+        self._reference = Reference(hash_tensors(self._extract(flat.gather())), self._spans) if is_large else None
         self._lock, self._is_verified = threading.Lock(), False
 
     def store(self, vector: Tensor) -> Reference | None:
@@ -124,12 +124,31 @@ class FrozenWeights:
         return {name: vector[start:end].view(self._shapes[name]) for name, (start, end) in self._spans.items()}
 
 
-def _hash(tensors: Mapping[str, Tensor]) -> str:
+def hash_tensors(tensors: Mapping[str, Tensor]) -> str:
+    """Return the SHA-256 of their names, shapes and float32 values."""
     digest = hashlib.sha256()
     for name, tensor in tensors.items():
         digest.update(f"{name} {list(tensor.shape)}\n".encode())
         digest.update(tensor.detach().to("cpu", torch.float32).contiguous().numpy().data)
     return digest.hexdigest()
+
+
+def make_waves() -> Tensor:
+    """Return the directions of `compute_fingerprint`: float64 [2, 2^20]."""
+    angles = torch.arange(1 << 20, dtype=torch.float64)
+    return torch.stack((angles.cos(), angles.sin()))
+
+
+def compute_fingerprint(tensors: Iterable[Tensor], waves: Tensor) -> Tensor:
+    """Return float64 [3]: the norm of the tensors and two fixed projections. Unlike a checksum, it bears rounding."""
+    sums = torch.zeros(3, dtype=torch.float64)
+    for tensor in tensors:
+        numbers = (torch.view_as_real(tensor) if tensor.is_complex() else tensor).detach().flatten()
+        for chunk in torch.split(numbers, waves.shape[1]):
+            values = chunk.to("cpu", torch.float64).nan_to_num(0.5, 2.0, -2.0)
+            sums += torch.stack((values @ values, *(waves[:, : len(values)] @ values)))
+    sums[0] = sums[0].sqrt()
+    return sums
 
 
 def _read(file: Path) -> dict[str, Tensor]:

@@ -467,6 +467,7 @@ class Learner:
         except CheckpointError as error:
             log.warning("ignoring a peer's state: %s", error)
             return
+        flat.load_frozen(state.tensors[checkpoint.VECTOR])  # those that the neighbour's parameters were trained with
         self._algorithm.resume(state.tensors)
         if self._callbacks.resume(state.tensors):
             self._start_callbacks()  # the simulators must follow the new state

@@ -89,8 +89,7 @@ def copy_frozen_tensors(setup: Setup, storage: LearnerStorage | None = None) -> 
         with suppress(StorageError):
             state = storage.fetch_checkpoint(flat.schema.hash, above_steps=-1)
     if state is not None:
-        stored = flat.tensors(state.tensors[checkpoint.VECTOR])
-        flat.load(flat.tensors() | {name: each for name, each in stored.items() if name in flat.schema.frozen})
+        flat.load_frozen(state.tensors[checkpoint.VECTOR])
     return state is not None
 
 

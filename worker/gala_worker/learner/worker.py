@@ -44,7 +44,7 @@ from gala_worker.system.lifecycle.stop_flag import StopFlag
 from gala_worker.system.lifecycle.succession import FolderClaim, exit_on_replacement
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.notices import Channel, notify
-from gala_worker.system.user_code import debugging
+from gala_worker.system.user_code import debugging, packages
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
@@ -70,6 +70,7 @@ class Worker:
             SimulatorError: in a cluster, the check of the environment fails.
             GalaError: the plan is invalid.
         """
+        packages.mark_own_modules()
         self._config = config
         self._plan_file = PlanFile(config.plan_file, config.rank, output_dir=config.output_dir, before_poll=on_tick)
         self._tls = MutualTls(config.tls_dir, config.tls_name) if config.tls_dir else None

@@ -98,6 +98,7 @@ class FlatState:
         gradient: `[P]`, the result of `differentiate`, in the order of `trainable`.
         trainable_names: the names of the parameters in `trainable`.
         num_frozen: the number of parameters' elements that are outside `trainable`.
+        frozen_loads: the number of calls of `load_frozen`.
     """
 
     def __init__(
@@ -138,6 +139,7 @@ class FlatState:
         shapes = tuple(tuple(tensor.shape) for tensor in self._stored.values())
         self.schema = Schema(tuple(self._stored), shapes, description, frozen=frozen - sent)
         self.num_frozen = sum(each.numel() for each in self._frozen_parameters.values())
+        self.frozen_loads = 0
         self.trainable_names = tuple(parameters)
         num_trainable = sum(p.numel() for p in parameters.values())
         device = next(iter(chosen.values())).device
@@ -220,6 +222,17 @@ class FlatState:
             if belongs and tensor.numel() > 0 and not start <= tensor.data_ptr() < end:
                 return name
         return None
+
+    def list_frozen(self) -> dict[str, Tensor]:
+        """Return the module's stored tensors that no message holds, by name."""
+        return {name: tensor for name, tensor in self._stored.items() if name in self.schema.frozen}
+
+    def load_frozen(self, stored: Tensor) -> None:
+        """Copy only those tensors from a stored vector into the module."""
+        parts = dict(zip(self.schema.names, torch.split(stored, self.schema.sizes), strict=True))
+        for name, tensor in self.list_frozen().items():
+            tensor.detach().copy_(parts[name].view(tensor.shape))
+        self.frozen_loads += 1
 
     def gather(self) -> Tensor:
         """Return the stored vector. Without frozen tensors it is `vector` itself; otherwise a copy on the CPU."""

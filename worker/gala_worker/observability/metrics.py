@@ -27,7 +27,7 @@ import numpy as np
 import torch
 
 from gala import names
-from gala.formats import simulator_restarts, worker_status
+from gala.formats import host_records, simulator_restarts, worker_status
 from gala.formats.complaints import CONTINUES
 from gala.formats.notices import EVENT_KIND, Kind, Notice, read_event
 from gala.support import safe_json
@@ -66,6 +66,8 @@ DISCARDED_FORMAT: Final = 9
 """The `format` of a record that has `discardedSteps`."""
 REPLAY_FORMAT: Final = 10
 """The `format` of a record of GALA-SAC, which has `gradientSteps`, `bufferSteps` and, once it learns, `temperature`."""
+HOST_FORMAT: Final = 11
+"""The `format` of a `host` event."""
 
 
 class MetricsWriter:
@@ -170,6 +172,8 @@ class MetricsWriter:
             stamped["format"] = NOTICE_KIND_FORMAT
         elif "gradientSteps" in record:
             stamped["format"] = REPLAY_FORMAT
+        elif record.get("event") == host_records.KEY:
+            stamped["format"] = HOST_FORMAT
         elif worker_status.DISCARDED_STEPS in record:
             stamped["format"] = DISCARDED_FORMAT
         elif record.get("event") in (RESTART_EVENT, servers.EVENT) or not FAILURE_KEYS.isdisjoint(record):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+import os
+import socket
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -10,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from gala import names
-from gala.formats import worker_status
+from gala.formats import host_records, worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.formats.notices import Kind, Notice, select_notices
 from gala.formats.simulator_restarts import RestartTally, describe_rise
@@ -25,7 +27,7 @@ from gala_worker.observability.telemetry import Telemetry
 from gala_worker.system.config import WorkerConfig
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.notices import notify
-from gala_worker.system.user_code import debugging
+from gala_worker.system.user_code import debugging, packages
 
 MAX_SERVERS: Final = 1024
 TALLY_GROWTH: Final = 1.1
@@ -62,6 +64,8 @@ class Monitor:
         self.telemetry.tally = RestartTally.read(read_last_train_record(config.learner_dir / names.METRICS_FILE))
         self._tallies: list[RestartTally] = []
         self._servers: set[str] = set()
+        self._host: dict[str, Any] = {}
+        """See `host_records.KEY`; empty unless the run is on several machines."""
         # Waiting for peers because of the staleness bound is not a hang.
         hung_seconds = HUNG_SECONDS + plan.spec.gossip.peer_timeout_seconds
         self.heartbeat = LearnerHeartbeat(math.inf if debugging.is_active() else hung_seconds)
@@ -93,7 +97,12 @@ class Monitor:
         self.telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self.telemetry.notices)))))
 
     def check_simulators(self) -> None:
-        """Record their new servers, and give the notices on shared ones and on a rising share of cut episodes."""
+        """Record their servers and packages, and give the notices on shared servers and on a rise of cut episodes."""
+        if ranks := os.environ.get(names.ENV_HOST_RANKS):
+            host = {"name": socket.gethostname(), "firstRank": int(ranks.partition(",")[0])}
+            if (latest := host | {host_records.PACKAGES: packages.list_versions()}) != self._host:
+                self._host = latest
+                self.metrics.event(host_records.KEY, **latest)
         for server, is_shared in connections.list_servers().items():
             if server not in self._servers and len(self._servers) < MAX_SERVERS:
                 self._servers.add(server)
@@ -110,6 +119,8 @@ class Monitor:
         if status[worker_status.STATE] == "training" and self._is_waiting():
             status[worker_status.STATE] = "waiting"
         status[worker_status.STALLED_SECONDS] = self.stalls.stalled_seconds()
+        if self._host:
+            status[host_records.KEY] = self._host
         if self._storage_status:
             status[worker_status.STORAGE] = self._storage_status()
         return status

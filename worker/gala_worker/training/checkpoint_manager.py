@@ -90,6 +90,7 @@ class CheckpointManager:
         """None until the first `set_plan`, before which the parameters are restored."""
         self._encoders: FrozenWeights | None = None
         """Likewise. A model leaves out only these, so that a copy of one without encoders loads anywhere."""
+        self._frozen_loads = -1
         self._is_evaluation_due = False
         self._saved_at = time.monotonic()
         metrics.expect("checkpoint")
@@ -173,8 +174,7 @@ class CheckpointManager:
 
     def set_plan(self, plan: RunPlan, counters: Counters) -> None:
         """Schedule the next checkpoint and evaluation according to `plan`."""
-        self._frozen = self._frozen or FrozenWeights(self._flat, self._learner_dir.parent)
-        self._encoders = self._encoders or FrozenWeights(self._flat, self._learner_dir.parent, encoders.PREFIX)
+        self._note_frozen_weights()
         before, self._plan = self._plan.spec, plan
         servers = plan.spec.evaluation.servers
         if servers != before.evaluation.servers or (servers and plan.spec.learners != before.learners):
@@ -183,8 +183,16 @@ class CheckpointManager:
         self._next_checkpoint = _next_multiple(plan.spec.checkpoint.every_steps, counters.global_steps)
         self._next_evaluation = _next_multiple(plan.spec.evaluation.every_steps, counters.global_steps)
 
+    def _note_frozen_weights(self) -> None:
+        """Take their checksums at the start, and again if another rank's have replaced them."""
+        if self._frozen_loads != self._flat.frozen_loads:
+            self._frozen_loads = self._flat.frozen_loads
+            self._frozen = FrozenWeights(self._flat, self._learner_dir.parent)
+            self._encoders = FrozenWeights(self._flat, self._learner_dir.parent, encoders.PREFIX)
+
     def on_update(self, counters: Counters, generator: torch.Generator) -> None:
         """Start an evaluation and write a checkpoint if they are due. Call it after every update."""
+        self._note_frozen_weights()
         spec, steps = self._plan.spec, counters.global_steps
         if steps >= self._next_evaluation:
             self._is_evaluation_due |= self._is_own_turn(self._next_evaluation)

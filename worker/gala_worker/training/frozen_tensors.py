@@ -18,7 +18,7 @@ from torch import Tensor
 from gala.errors import SimulatorError
 from gala.formats.notices import Kind
 from gala.support import atomic
-from gala_worker.checkpointing.frozen_weights import ROUNDING
+from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
@@ -30,7 +30,6 @@ from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
 FINGERPRINTS_FILE: Final = ".fingerprints"
 """In the folder of the first rank that acts: those of its second build. A cache for the learners on the same disk."""
 WAIT_SECONDS: Final = 60.0
-_CHUNK: Final = 1 << 20
 
 
 def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first: bool, folder: Path | None) -> None:
@@ -108,19 +107,10 @@ def _list_differing(fresh: FreshPolicy, ours: dict[str, Tensor], is_first: bool,
 
 def compute_fingerprints(policy: ActorCritic) -> dict[str, Tensor]:
     """Return for each frozen tensor and each encoder's output float64 [3]: its norm and two fixed projections."""
-    angles = torch.arange(_CHUNK, dtype=torch.float64)
-    fingerprints, waves = {}, torch.stack((angles.cos(), angles.sin()))
     frozen = {name: tensor for name, tensor in read_tensors(policy).items() if name in policy.frozen_tensors}
-    for name, tensor in (frozen | ({} if policy.encoders is None else policy.encoders.list_trial_features())).items():
-        if tensor.layout is torch.strided:
-            numbers = (torch.view_as_real(tensor) if tensor.is_complex() else tensor).detach().flatten()
-            sums = torch.zeros(3, dtype=torch.float64)
-            for chunk in torch.split(numbers, _CHUNK):
-                values = chunk.to("cpu", torch.float64).nan_to_num(0.5, 2.0, -2.0)
-                sums += torch.stack((values @ values, *(waves[:, : len(values)] @ values)))
-            sums[0] = sums[0].sqrt()
-            fingerprints[name] = sums
-    return fingerprints
+    frozen |= {} if policy.encoders is None else policy.encoders.list_trial_features()
+    waves = make_waves()
+    return {name: compute_fingerprint([each], waves) for name, each in frozen.items() if each.layout is torch.strided}
 
 
 def _differ(name: str, one: Tensor, other: Tensor) -> bool:

@@ -33,6 +33,7 @@ from gala_worker.baselines.allreduce.process_group import Collective, ProcessGro
 from gala_worker.baselines.allreduce.rendezvous import MAX_PACE_MS, RendezvousHello
 from gala_worker.baselines.allreduce.shared_statistics import SharedStatistics
 from gala_worker.baselines.allreduce.state_sync import ReduceBuffer, StateSync, compute_checksum
+from gala_worker.checkpointing.frozen_weights import hash_tensors
 from gala_worker.checkpointing.state import Counters
 from gala_worker.gossip.diagnostics import open_diagnostics
 from gala_worker.rollout import Collector, Rollout
@@ -72,6 +73,8 @@ class SynchronousA2C(Algorithm):
         self._group: ProcessGroup | None = None
         self._sync: StateSync | None = None
         self._round: _Round | None = None
+        self._frozen = ""
+        """The checksum of the frozen tensors, taken once for each rendezvous."""
         self._waiting = False
         self._agreed_total = setup.plan.spec.total_steps
         """The total steps in the last plan under which all ranks synchronised."""
@@ -223,6 +226,7 @@ class SynchronousA2C(Algorithm):
     def _join_group(self, counters: Counters) -> ProcessGroup | None:
         assert self._builder is not None
         setup = self.setup
+        self._frozen = self._frozen or hash_tensors(setup.flat.list_frozen())
         group = self._builder.result(
             RendezvousHello(
                 run_uid=self.plan.run_uid,
@@ -234,11 +238,12 @@ class SynchronousA2C(Algorithm):
                 global_steps=counters.global_steps,
                 device=identify_device(setup.device),
                 pace_ms=min(self._rollout_ms, default=0),  # the minimum, so that one pause does not count as slowness
+                frozen=self._frozen,
             ),
             WAIT_SECONDS,
         )
         if group is not None:
-            self._group = group
+            self._group, self._frozen = group, ""
             self._sync = StateSync(group, setup, self.optimizer_state, counters)
         return group
 

@@ -64,6 +64,8 @@ class RendezvousHello:
     """`cpu`, or the UUID of its GPU."""
     pace_ms: Annotated[int, Field(ge=0, le=MAX_PACE_MS)] = 0
     """The duration of one rollout and its gradient in milliseconds; 0 before the first."""
+    frozen: Text = ""
+    """The checksum of its frozen tensors; empty up to 0.6.0."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -21,7 +21,10 @@ _CHECKSUM_RANGE: Final = 1 << 24
 
 
 class StateSync:
-    """A broadcast of the most advanced rank's parameters, optimiser state and counters to all ranks."""
+    """A broadcast of the most advanced rank's parameters, optimiser state and counters to all ranks.
+
+    Its frozen tensors follow if another rank has different ones, as after a change of the constructor's weights.
+    """
 
     def __init__(
         self, group: ProcessGroup, setup: Setup, optimizer_state: Mapping[str, Tensor], counters: Counters
@@ -30,8 +33,12 @@ class StateSync:
             group.welcome.members, key=lambda member: (member.global_steps, member.updates, -member.rank)
         )
         self.source = most_advanced.rank
-        self._rank = setup.me.rank
+        self._rank, self._flat = setup.me.rank, setup.flat
         self._targets = [setup.flat.vector, *optimizer_state.values()]
+        checksums = {member.frozen for member in group.welcome.members}
+        self._sends_frozen = len(checksums) > 1 and "" not in checksums  # an earlier release would not expect them
+        if self._sends_frozen:
+            self._targets.append(setup.flat.gather())
         numbers = torch.zeros(1 + names.MAX_LEARNERS, dtype=torch.int64)
         numbers[0] = counters.updates
         for rank, steps in counters.progress.items():
@@ -47,6 +54,8 @@ class StateSync:
             return
         for target, tensor in zip(self._targets, self._tensors[:-1], strict=True):
             target.copy_(tensor)
+        if self._sends_frozen:
+            self._flat.load_frozen(self._targets[-1])
         numbers = self._tensors[-1].tolist()
         counters.updates = numbers[0]
         counters.progress = {rank: steps for rank, steps in enumerate(numbers[1:]) if steps}

@@ -351,7 +351,7 @@ class ClientConnection:
                 self._free_buffers.append(self.ready.vector)
                 self.replaced += 1
             self.ready = Parameters(
-                buffer, header.version, header.progress, header.finished, session.server_incarnation
+                buffer, header.version, header.progress, header.finished, session.server_incarnation, header.frozen
             )
             self.progress = dict(header.progress)
             self.parameters.messages += 1

@@ -123,7 +123,9 @@ class ServerSession(InboundSession[HubFrame]):
         self.wants_parameters = False
         self._snapshot, self._last_serial = snapshot, snapshot.serial
         payload = as_bytes(snapshot.buffer)
-        header = HubHeader(len(payload), snapshot.version, progress=dict(snapshot.progress), finished=snapshot.finished)
+        header = HubHeader(
+            len(payload), snapshot.version, 0, dict(snapshot.progress), snapshot.finished, snapshot.frozen
+        )
         self._chunks = split(payload, header, partial(HubChunk, snapshot.serial, kind=Kind.PARAMETERS))
         chunk = next(self._chunks)
         actor.parameters.bytes += len(chunk.payload)

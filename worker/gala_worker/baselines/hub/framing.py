@@ -64,6 +64,7 @@ def _encode_chunk(chunk: HubChunk) -> bytes:
         head.header.steps = header.steps
         head.header.progress.update(header.progress)
         head.header.finished = header.finished
+        head.header.frozen.extend(header.frozen)
     return framing.join_chunk(chunk.kind << 3 | _LENGTH_DELIMITED, head.SerializeToString(), chunk.payload)
 
 
@@ -76,7 +77,9 @@ def _decode_chunk(kind: Kind, data: memoryview) -> HubChunk:
         if max(fields.version, fields.steps) >= COUNT_LIMIT:
             raise MessageError("message version or step count is out of range")
         progress = framing.progress_from_proto(fields.progress)
-        header = HubHeader(fields.num_bytes, fields.version, fields.steps, progress, fields.finished)
+        header = HubHeader(
+            fields.num_bytes, fields.version, fields.steps, progress, fields.finished, tuple(fields.frozen)
+        )
     return HubChunk(head.serial, head.index, head.count, payload, header, kind=kind)
 
 

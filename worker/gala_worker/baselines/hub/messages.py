@@ -60,6 +60,8 @@ class HubHeader:
     """Parameters only: the steps trained on, by rank."""
     finished: bool = False
     """Parameters only: whether they are the run's final ones."""
+    frozen: tuple[float, ...] = ()
+    """Parameters only: the fingerprint of the hub's frozen ones. Empty without any, and up to 0.6.0."""
 
 
 @dataclass(frozen=True, slots=True)

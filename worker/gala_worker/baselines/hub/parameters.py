@@ -24,6 +24,8 @@ class Parameters:
     """Whether the run has reached its total steps."""
     server_incarnation: int
     """The incarnation of the hub process that published them."""
+    frozen: tuple[float, ...] = ()
+    """See `HubHeader`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -35,6 +37,7 @@ class PublishedSnapshot:
     version: int = 0
     progress: Progress = field(default_factory=dict)
     finished: bool = False
+    frozen: tuple[float, ...] = ()
     refcount: int = 0
 
 

@@ -115,7 +115,15 @@ class HubServer:
                 registry.lock.wait_for(lambda: len(registry.queue), timeout)
             return registry.take()
 
-    def publish(self, vector: Tensor, *, version: int, progress: Mapping[int, int], finished: bool = False) -> None:
+    def publish(
+        self,
+        vector: Tensor,
+        *,
+        version: int,
+        progress: Mapping[int, int],
+        finished: bool = False,
+        frozen: tuple[float, ...] = (),
+    ) -> None:
         """Publish the parameters to the actors that request them, with one copy and without blocking.
 
         Args:
@@ -123,12 +131,14 @@ class HubServer:
             version: the update count. It may decrease only across restarts.
             progress: the steps trained on, by rank.
             finished: whether these are the final parameters, which are sent to all actors without a request.
+            frozen: see `HubHeader`.
         """
         registry = self._registry
         with registry.lock:
             snapshot = registry.publisher.begin()
         snapshot.buffer.copy_(vector)
         snapshot.version, snapshot.progress, snapshot.finished = version, dict(progress), finished
+        snapshot.frozen = frozen
         with registry.lock:
             registry.publisher.publish(snapshot)
         self._finished = finished

@@ -14,14 +14,20 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from torch import nn
+
+from gala.errors import UsageError
+from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, Setup
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.baselines.hub import BytesLike, Contribution, HubClient, HubServer, Identity
+from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
+from gala_worker.system.notices import notify
 from gala_worker.transport.messages import Refusal
 from gala_worker.transport.stats import GossipStats
 
@@ -35,6 +41,12 @@ def make_identity(setup: Setup) -> Identity:
     """Return the identity that a rank presents to the hub."""
     schema = setup.flat.schema
     return Identity(setup.me.rank, setup.incarnation, schema.hash, schema.num_elements)
+
+
+def _fingerprint_frozen(setup: Setup) -> tuple[float, ...]:
+    """Return the fingerprint of the frozen parameters, if any. Buffers may change as a rank acts."""
+    frozen = [each for each in setup.flat.list_frozen().values() if isinstance(each, nn.Parameter)]
+    return tuple(compute_fingerprint(frozen, make_waves()).tolist()) if frozen else ()
 
 
 class ParameterServer(Algorithm):
@@ -66,6 +78,7 @@ class ParameterServer(Algorithm):
         self._counters: Counters | None = None
         """The worker's counters, set by `begin`."""
         self._is_saved = False
+        self._frozen: tuple[float, ...] = ()
 
     @property
     def is_waiting(self) -> bool:
@@ -76,7 +89,7 @@ class ParameterServer(Algorithm):
         self._hub.start()
 
     def begin(self, collector: Collector | None, counters: Counters) -> None:
-        self._counters = counters
+        self._counters, self._frozen = counters, _fingerprint_frozen(self.setup)
         self.publish(counters)
 
     def on_saved(self) -> None:
@@ -119,7 +132,11 @@ class ParameterServer(Algorithm):
         if finished == last:
             time_shares.switch(time_shares.GOSSIP)
             self._hub.publish(
-                self.setup.flat.vector, version=counters.updates, progress=counters.progress, finished=finished
+                self.setup.flat.vector,
+                version=counters.updates,
+                progress=counters.progress,
+                finished=finished,
+                frozen=self._frozen,
             )
             time_shares.switch(time_shares.OTHER)
 
@@ -219,11 +236,25 @@ class ParameterServerWorker(Algorithm):
         if parameters is None:
             return False
         if self._version is None:
+            self._check_frozen(parameters.frozen)
             counters.adopt_steps(parameters.progress.get(self.setup.me.rank, 0))
         self.setup.flat.vector.copy_(parameters.vector)
         self._version = parameters.version
         counters.progress = dict(parameters.progress)
         return True
+
+    def _check_frozen(self, theirs: tuple[float, ...]) -> None:
+        """Raise UsageError unless this rank's frozen parameters are the server's, which it does not send."""
+        ours = _fingerprint_frozen(self.setup)
+        if all(abs(own - other) <= ROUNDING * ours[0] for own, other in zip(ours, theirs, strict=False)):
+            return
+        message = (
+            f"spec.policy: learner {self.setup.me.rank} has other frozen weights than the run trains with; restore the "
+            "weights that its network or encoders loaded when the run began, such as by pinning their revision"
+        )
+        if not self.plan.spec.callbacks:  # they may change those weights on purpose
+            raise UsageError(message)
+        notify(message, Kind.FROZEN_TENSORS_DIFFER)
 
     def push(self, payload: Sequence[BytesLike], num_steps: int) -> None:
         """Send a contribution. Without flow-control credit it is kept, and `step` retries it before anything else."""

@@ -33,6 +33,7 @@ from gala_worker.environments.pool.worker import Answer, Command, Description, L
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system import notices
 from gala_worker.system.processes.keeper import Keeper
+from gala_worker.system.user_code import packages
 
 log = logging.getLogger(__name__)
 
@@ -316,6 +317,7 @@ class SimulatorProcess:
         elif command == "reset":
             self.first, self._starting_seconds, self._failure = answer.result, None, None
             connections.add_servers(answer.result.servers)
+            packages.add_modules(answer.result.modules)
         try:
             if command == "step" or (command == "reset" and self.is_lost):
                 self.on_step()

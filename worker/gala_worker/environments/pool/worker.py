@@ -41,7 +41,7 @@ from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel
 from gala_worker.system.processes.keeper import STACK_SIGNAL
-from gala_worker.system.user_code import fork_safety, user_program
+from gala_worker.system.user_code import fork_safety, packages, user_program
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +83,8 @@ class ResetResult(NamedTuple):
     """Whether the process is known to compute on a GPU, with torch or JAX."""
     servers: Mapping[str, bool]
     """`connections.list_servers`."""
+    modules: set[str]
+    """`packages.list_modules`, in a run on several machines."""
 
 
 class StepDetails(NamedTuple):
@@ -257,7 +259,8 @@ class _Server:
             case "reset":
                 observations = simulators.reset(*arguments)
                 self._unrelated |= connections.list_closed()
-                return ResetResult(observations, _uses_gpu(), connections.list_servers())
+                modules = packages.list_modules() if names.ENV_HOST_RANKS in os.environ else set()
+                return ResetResult(observations, _uses_gpu(), connections.list_servers(), modules)
             case "apply":
                 return arguments[0](simulators, *arguments[1:])
             case "call":
