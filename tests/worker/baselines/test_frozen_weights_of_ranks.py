@@ -54,9 +54,10 @@ def test_an_actor_with_other_weights_is_refused(stack, loop_thread, algorithm, f
     for rank in two:
         stack.callback(rank.close)
         rank.algorithm.open()
-        rank.begin()
+    server.begin()
     refusal = pytest.raises(UsageError, match="learner 1 has other frozen weights")
     with refusal if is_refused else contextlib.nullcontext():
+        actor.begin()
         actor.until(lambda: actor.counters.steps, server)
 
 
