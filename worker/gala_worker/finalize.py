@@ -46,7 +46,6 @@ from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
-from gala_worker.checkpointing.model_choice import average_models, choose_models
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
@@ -60,6 +59,7 @@ from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, ca
 from gala_worker.evaluation.progress import throttle
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
+from gala_worker.model_choice import average_models, choose_models
 from gala_worker.observability import servers
 from gala_worker.observability.metrics import read_notices, read_records
 from gala_worker.observability.telemetry import describe_network

@@ -19,11 +19,11 @@ from gala.run_folder.rundir import read_last_train_record
 from gala.support import safe_json
 from gala_worker import plan_file
 from gala_worker.checkpointing import best_model, checkpoint, model_file
-from gala_worker.checkpointing.model_choice import average_models, choose_models
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
 from gala_worker.evaluation.evaluators import Evaluator
 from gala_worker.evaluation.evaluators import Player as Player
 from gala_worker.gossip import history
+from gala_worker.model_choice import average_models, choose_models
 
 log = logging.getLogger(__name__)
 
