@@ -260,6 +260,10 @@ spec:
                 || has(self.hyperparameters.targetKl)'
               message: must not be adaptive without hyperparameters.targetKl; set targetKl, such as 0.01
               fieldPath: .hyperparameters.learningRateSchedule
+            - rule: '!has(self.experience) || size(self.experience) == 0 || self.algorithm == ''GALA-SAC'''
+              message: 'must be unset except for algorithm GALA-SAC; remove it: the other algorithms learn only from the steps
+                of their present policy'
+              fieldPath: .experience
             - rule: self.algorithm != 'GALA-SAC' || !(self.policy.recurrent)
               message: must be false for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
                 gymnasium.wrappers:FrameStackObservation
@@ -1036,6 +1040,30 @@ spec:
                     type: string
                     maxLength: 4096
                     minLength: 1
+              experience:
+                description: Recorded steps that fill half of GALA-SAC's minibatches. They do not count towards totalSteps.
+                  A change applies from each learner's next start.
+                type: array
+                items:
+                  description: An earlier run or a data set, with the observations and actions of this run.
+                  type: object
+                  x-kubernetes-validations:
+                  - rule: '[has(self.run), has(self.minari)].exists_one(given, given)'
+                    message: must have exactly one of run and minari; keep one of them
+                  properties:
+                    run:
+                      description: 'A GALA-SAC run, whose learners'' replay buffers are read: its folder on the learners''
+                        file system, or the URI of a stored run, such as s3://bucket/runs/first.'
+                      type: string
+                      maxLength: 4096
+                      minLength: 1
+                    minari:
+                      description: 'A Minari data set on the learners'' file system: its folder, or its id, such as racetrack/controller-v0.
+                        It is never downloaded. It needs the extra minari.'
+                      type: string
+                      maxLength: 4096
+                      minLength: 1
+                maxItems: 16
               precision:
                 description: Number format of the network's arithmetic; auto = the fastest that the hardware supports well.
                   On a GPU, float32 means TF32 (10 mantissa bits) in convolutions and matrix products, where the GPU has it.

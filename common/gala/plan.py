@@ -48,6 +48,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "policy.stateDependentExploration": FEATURES_FORMAT,
     "evaluation.maxTimeShare": FEATURES_FORMAT,
     "evaluation.patience": FEATURES_FORMAT,
+    "experience": FEATURES_FORMAT,
     "callbacks": FEATURES_FORMAT,
     "tracking": FEATURES_FORMAT,
     "hyperparameters.entropyCoefficientSchedule": FEATURES_FORMAT,

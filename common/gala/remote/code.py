@@ -147,6 +147,7 @@ def check_document(document: Mapping[str, Any]) -> None:
     run = spec.parse(document).spec
     problems = list_cluster_problems(run.code, has_storage=True)
     uris = {"spec.storage.uri": run.storage and run.storage.uri, "spec.policy.pretrained": run.policy.pretrained}
+    uris |= {f"spec.experience[{index}].run": each.run for index, each in enumerate(run.experience or ())}
     for path, uri in uris.items():
         try:
             if uri and storage.is_uri(uri):

@@ -39,6 +39,7 @@ from gala.spec.code import Code
 from gala.spec.defaults import choose_defaults, derive_rollout_length
 from gala.spec.environment import Environment
 from gala.spec.evaluation import Evaluation
+from gala.spec.experience import Experience
 from gala.spec.gossip import Gossip, Topology
 from gala.spec.hooks import Callbacks, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
@@ -233,6 +234,11 @@ class RunSpec(Section):
     gossip: Gossip = Field(default=Gossip(), description="Settings of the parameter exchange between learners.")
     hyperparameters: Hyperparameters = Field(default=Hyperparameters(), description="Training hyperparameters.")
     policy: Policy = Field(default=Policy(), description="The policy network.", json_schema_extra=IMMUTABLE)
+    experience: Experience = Field(
+        default=None,
+        description="Recorded steps that fill half of GALA-SAC's minibatches. They do not count towards totalSteps. A"
+        " change applies from each learner's next start.",
+    )
     precision: Literal["auto", "float32", "bfloat16"] = Field(
         default="auto",
         description="Number format of the network's arithmetic; auto = the fastest that the hardware supports well. On"
@@ -421,6 +427,13 @@ class RunSpec(Section):
             " || self.hyperparameters.learningRateSchedule != 'adaptive' || has(self.hyperparameters.targetKl)",
             message="must not be adaptive without hyperparameters.targetKl",
             remedy="set targetKl, such as 0.01",
+        ),
+        Rule(
+            path="experience",
+            holds=lambda spec: spec.experience is None or spec.algorithm == GALA_SAC,
+            cel=f"!has(self.experience) || size(self.experience) == 0 || self.algorithm == '{GALA_SAC}'",
+            message=f"must be unset except for algorithm {GALA_SAC}",
+            remedy="remove it: the other algorithms learn only from the steps of their present policy",
         ),
         _exclude_with_sac(
             "policy.recurrent",

@@ -25,6 +25,7 @@ from gala.spec.checks.unused import Findings
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.gala import Gala
+from gala_worker.algorithms.replay.recorded import load_recorded
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Simulators, is_atari, make_simulators
@@ -121,7 +122,7 @@ class Agent:
         """
         self._me, self._device, self._cores = me, device, threads
         environment = plan.spec.environment
-        memory = MemoryCheck(plan, me.rank, device)
+        memory = self._memory = MemoryCheck(plan, me.rank, device)
         allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
             plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch
@@ -263,6 +264,15 @@ class Agent:
         if algorithm.mode.stepping == "independent" and self._device.type == "cuda":
             torch.backends.cudnn.benchmark = False  # the sizes of its minibatches vary, and each would be tuned
         clips, normalisation = configure_rewards(self._spec, counters.return_statistics)
+        if isinstance(algorithm, Gala) and algorithm.replay and self._spec.experience:
+            algorithm.replay.recorded = load_recorded(
+                self._acting,
+                self._simulators,
+                clips=clips,
+                has_trained=counters.global_steps > 0,
+                reserve=partial(self._memory.add_recorded, self._simulators.action_space),
+                on_work=algorithm.setup.on_work,
+            )
         replays = algorithm.mode.update == "replay"  # a stored step must not depend on the present critic or scale
         collector = Collector(
             self._simulators,

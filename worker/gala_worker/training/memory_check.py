@@ -68,6 +68,15 @@ class MemoryCheck:
         if is_pod and volume is None and (limit := spec.worker.resources.limits.get("ephemeral-storage")):
             memory.check_disk(buffers, int(parse_quantity(limit)), "spec.worker.resources.limits.ephemeral-storage")
 
+    def add_recorded(self, actions: gymnasium.Space[Any], steps: int) -> None:
+        """Check the steps of `spec.experience`, of which every learner holds all."""
+        plan, rank = self._plan, self._rank
+        here = sum(self._is_local or each in pods.local_ranks(plan.spec, rank) for each in plan.ranks)
+        size = 2 * self._sizes.observation_bytes + 4 * gymnasium.spaces.flatdim(actions) + memory.STORED_STEP_BYTES
+        subject = f"{here:,} x {steps:,} recorded steps of {size:,} bytes"
+        self._buffers.append(memory.Need(here * steps * size, "spec.experience", subject, "list fewer or smaller ones"))
+        self._check()
+
     def add_network(self, network: torch.nn.Module) -> None:
         """Check the built network, and log a warning if the learner may not fit."""
         trainable = sum(each.numel() for each in network.parameters() if each.requires_grad)

@@ -124,7 +124,8 @@ def find_local_references(run: GalaRun) -> list[Problem]:
 
 def _check_credentials(spec: RunSpec) -> list[Problem]:
     """A run that uses no object storage or no tracker may have such variables, as runs did before there was any."""
-    uses_storage = spec.storage is not None or "://" in (spec.policy.pretrained or "")
+    sources = [spec.policy.pretrained, *(each.run for each in spec.experience or ())]
+    uses_storage = spec.storage is not None or any("://" in (each or "") for each in sources)
     found = find_credential_problems(spec.worker.env) if uses_storage else []
     for index, variable in enumerate(spec.worker.env if spec.tracking else ()):
         if variable.name in TRACKER_CREDENTIALS and variable.value:

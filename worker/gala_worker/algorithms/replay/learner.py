@@ -23,7 +23,7 @@ from gala.spec.learning import DEFAULT_GRADIENT_STEPS
 from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.replay import rows
-from gala_worker.algorithms.replay.buffer import ReplayBuffer
+from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.minibatch import Losses
 from gala_worker.algorithms.replay.sac import SAC
 from gala_worker.algorithms.replay.sampler import Sampler
@@ -87,6 +87,8 @@ class ReplayLearner:
         self.buffer = ReplayBuffer(self._hyper.buffer_capacity, expected, self._num_rows)
         self.gradient_steps = self.dropped_steps = 0
         """The gradient steps that this process has made, and those that it was too slow for."""
+        self.recorded: Steps | None = None
+        """The steps of `spec.experience`. Set them before `begin`."""
         self._owed = 0.0
         self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
         self._losses: Losses | None = None
@@ -97,6 +99,12 @@ class ReplayLearner:
         setup = self._setup
         self._collector, self._counters, self._counted = collector, counters, counters.global_steps
         self.sampler = Sampler(self._policy, self.buffer, self._hyper, setup.me.seed + (counters.steps << 32))
+        self.sampler.recorded = self.recorded
+        if self.recorded is not None and collector.training_rewards is not None:
+            notify(
+                "spec.experience: a callback's training_rewards is not applied to recorded steps, which keep the "
+                "environment's rewards; if the two differ much, remove one of the settings"
+            )
         spaces = rows.describe_spaces(self._policy, self._acting.observation_space)
         self._store = ReplayStore(setup.learner_dir / names.REPLAY_DIRECTORY, self.buffer, spaces, counters.steps)
         problems = self._store.load(setup.on_work)

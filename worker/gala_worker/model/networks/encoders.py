@@ -166,6 +166,8 @@ class Encoders(nn.Module):
         self._members: list[FrozenEncoder] = []
         self.notes: list[str] = []
         """For the network's summary."""
+        self.settings = {each.key or "": {"id": each.id, "kwargs": each.kwargs} for each in policy.encoders or ()}
+        """By the key of the observation. With the weights, they determine the features."""
         # The critic's come last, so that shared weights are stored under a name that the actor alone has too.
         for index, spec in sorted(enumerate(policy.encoders or ()), key=lambda each: is_privileged(each[1], policy)):
             encoder = FrozenEncoder(spec, f"{FIELD}[{index}]", *self._find_entries(spec.key, f"{FIELD}[{index}].key"))

@@ -1,0 +1,127 @@
+"""A Minari data set (https://minari.farama.org) as stored steps, converted as the run's simulators convert theirs."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Iterator, Mapping
+from functools import reduce
+from pathlib import Path
+from typing import Any
+
+import gymnasium
+import numpy as np
+
+from gala.errors import UsageError, describe_exception, describe_installation
+from gala.spec import Environment
+from gala_worker.algorithms.replay.buffer import Steps
+from gala_worker.algorithms.replay.rows import OtherSpacesError
+from gala_worker.environments.creation.conformance import ObservationChecker
+from gala_worker.environments.spaces.actions import list_parts
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.observations import abbreviate_space, is_text, walk_space
+from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
+from gala_worker.model.policy import SoftActorCritic
+from gala_worker.model.scaling import compute_action_scaling, describe_bounds
+from gala_worker.system.notices import notify
+
+
+class MinariSteps:
+    """A data set on this machine. `size` is its number of steps."""
+
+    def __init__(self, location: str, subject: str, adapter: SpaceAdapter, policy: SoftActorCritic) -> None:
+        """Open a folder or an id. `subject` begins notices, and `adapter` is the simulators'.
+
+        Raises: UsageError if it cannot be read; OtherSpacesError.
+        """
+        self._subject, self._adapter, self._policy = subject, adapter.copy(), policy
+        try:
+            import minari
+            from minari.dataset.minari_storage import is_image_space
+
+            folder = Path(location, "data")
+            self._data = minari.MinariDataset(folder) if folder.is_dir() else minari.load_dataset(location)
+        except ImportError as error:
+            raise UsageError(f"needs Minari ({error}); {describe_installation('minari')}") from error
+        except FileNotFoundError as error:
+            raise UsageError(
+                "is neither a data set's folder nor an id that `minari list local` shows on the learner's machine; "
+                "record it there, copy it, or run `minari download`"
+            ) from error
+        except Exception as error:  # Minari checks its files with assertions
+            raise UsageError(f"cannot be read: {describe_exception(error)}") from error
+        self.size: int = self._data.total_steps
+        if found := {"NormalizeObservation", "NormalizeReward"}.intersection(self._list_wrappers()):
+            raise OtherSpacesError(f"was recorded behind {min(found)}, so its numbers are not the environment's")
+        observed = ObservationChecker(location, self._data.observation_space, warns=False).space  # without text
+        _check_space("observation", observed, adapter.environment_observation_space)
+        _check_space("action", self._data.action_space, adapter.environment_action_space)
+        if self._data.storage.jpeg_encoding and any(is_image_space(part) for _, part in walk_space(observed)):
+            notify(f"{subject} has JPEG images, which differ from the simulators'; record with jpeg_encoding=False")
+
+    def _list_wrappers(self) -> list[str]:
+        return [each.name for each in self._data.env_spec.additional_wrappers] if self._data.env_spec else []
+
+    def compare(self, environment: Environment) -> Mapping[str, tuple[object, object]]:
+        """Return the recorded and the run's value of each setting of the environment, if the data set has them."""
+        if (recorded := self._data.env_spec) is None:
+            return {}
+        registered = gymnasium.registry.get(recorded.id)
+        defaults = registered.kwargs if registered else {}
+        kwargs = (
+            {key: value for key, value in each.items() if key not in ("render_mode", "max_episode_steps")}
+            for each in (recorded.kwargs, defaults | environment.kwargs)
+        )
+        wrappers = [each.id.replace(":", ".").rpartition(".")[2] for each in environment.wrappers or ()]
+        return {
+            "id": (recorded.id, environment.id.rpartition(":")[2]),
+            "kwargs": (next(kwargs), next(kwargs)),
+            "wrappers": (self._list_wrappers(), wrappers),
+        }
+
+    def __iter__(self) -> Iterator[Steps]:
+        """Yield each episode's steps. Raises: UsageError if one cannot be read, or does not fit the spaces."""
+        number = 0
+        try:
+            for episode in self._data.iterate_episodes():
+                yield self._convert(episode)
+                number += 1
+        except (OSError, ValueError, KeyError, AssertionError) as error:
+            raise UsageError(f"cannot be read in episode {number}: {error}") from error
+
+    def _convert(self, episode: Any) -> Steps:
+        size, terminated = len(episode.rewards), np.asarray(episode.terminations, np.bool_)
+        last = list_leaves(map_leaves(lambda part: np.asarray(part[size]), episode.observations))
+        # As with the simulators, the observation before stands in for a terminal one and an unusable last one.
+        has_last = not terminated[-1] and all(it.dtype.kind != "f" or np.isfinite(it).all() for it in last)
+        observations = map_leaves(lambda part: part[: size + has_last], episode.observations)
+        rows = self._adapter.convert_input(observations)[0]
+        if self._policy.encoders is not None:
+            rows = self._policy.encoders.encode(rows, self._policy.device)
+        after, rewards = rows[np.minimum(np.arange(size) + 1, len(rows) - 1)], np.asarray(episode.rewards, np.float32)
+        actions = self._scale_actions(episode.actions, size)
+        return Steps(rows[:size], actions, rewards, rewards, after, terminated, np.zeros(size, np.int32))
+
+    def _scale_actions(self, recorded: Any, size: int) -> Any:
+        """Return an episode's actions [T, D] with -1 and 1 for the bounds. Those that are not finite stay so."""
+        space: Any = self._adapter.action_space
+        parts = list_parts(self._adapter.environment_action_space)
+        columns = [np.reshape(reduce(operator.getitem, keys, recorded), (size, -1)) for keys, _ in parts]
+        actions = np.concatenate(columns, 1, dtype=np.float32).reshape(size, *space.shape)
+        middle, scale = compute_action_scaling(space.low, space.high, conventions=1)
+        scaled = np.where(np.isfinite(actions), (actions - middle) / np.where(scale > 0, scale, 1), np.nan)
+        if (np.abs(scaled) > 1.001).any():
+            notify(
+                f"{self._subject} has actions outside {describe_bounds(space.low, space.high)}, which count as these "
+                "bounds; unless the environment clips them too, clip them in the controller"
+            )
+        return np.clip(scaled, -1, 1).astype(np.float32)
+
+
+def _check_space(what: str, recorded: gymnasium.Space[Any], own: gymnasium.Space[Any]) -> None:
+    """Raise OtherSpacesError for the first entry that differs. Their order does not matter, as they are read by key."""
+    there, here = ({keys: it for keys, it in walk_space(space) if not is_text(it)} for space in (recorded, own))
+    for keys in here | there:
+        if (old := there.get(keys)) != (new := here.get(keys)):
+            name = what + "".join(f"[{key!r}]" for key in keys)
+            was, now = ("absent" if each is None else abbreviate_space(each) for each in (old, new))
+            raise OtherSpacesError(f"has other {what}s than this run: {name} was {was}, and is {now}")
