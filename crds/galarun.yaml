@@ -578,7 +578,7 @@ spec:
                   maxBytesPerSecond:
                     description: Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No
                       effect with maxStaleness. Unset = 500000 in a cluster, but never fewer than one exchange per update,
-                      or four with a rolling window.
+                      or four with a rolling window; with GALA-SAC 2000000, and one in 64 gradient steps.
                     type: integer
                     minimum: 1
                     maximum: 1000000000000

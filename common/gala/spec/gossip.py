@@ -97,7 +97,8 @@ class Gossip(Section):
         default=None,
         description="Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No effect"
         f" with maxStaleness. Unset = {DEFAULT_BYTES_PER_SECOND} in a cluster, but never fewer than one exchange per"
-        " update, or four with a rolling window.",
+        f" update, or four with a rolling window; with GALA-SAC {REPLAY_BYTES_PER_SECOND}, and one in 64 gradient"
+        " steps.",
     )
     peer_timeout_seconds: Annotated[Number, Field(ge=1, le=3600)] = Field(
         default=30.0,
