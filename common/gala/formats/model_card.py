@@ -20,6 +20,8 @@ SOURCES: Final = "learnerModels"
 """The key of a card for the SHA-256 of each learner's model file that it was made from, by rank. From format 8."""
 ENV_RUN_HAS_ENDED: Final = "GALA_RUN_HAS_ENDED"
 """For the results pod: `1` if the run has ended with the model on its volume, so that it need not ask the learners."""
+EXIT_NO_MODEL: Final = 66
+"""The exit code of such a pod if the volume does not have that model."""
 FROZEN_WEIGHTS: Final = "frozenWeights"
 """The key of a model's metadata for the tensors that it leaves out."""
 MAX_HEADER_BYTES: Final = 100_000_000

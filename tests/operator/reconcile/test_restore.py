@@ -6,6 +6,7 @@ import pytest
 
 from action_names import made
 from gala import names
+from gala.formats.model_card import ENV_RUN_HAS_ENDED, EXIT_NO_MODEL
 from gala_operator.observed import ResultsProgress
 
 VOLUME = {"volume": {"size": "1Gi"}}
@@ -190,6 +191,18 @@ def test_a_claim_that_was_not_restored_does_not_have_the_model_until_it_is(scene
     run.pod(None, phase="Running", ready=True, scheduling_problem=None)
     run.step()
     assert run.condition("ModelAvailable")["reason"] == "Served"
+
+
+def test_an_empty_claim_does_not_have_the_model_and_is_read_again_when_the_pod_is_deleted(scene):
+    run = restore(end(scene(checkpoint=VOLUME)))
+    [pod] = adopt(run).create
+    assert ENV_RUN_HAS_ENDED in [each["name"] for each in pod["spec"]["containers"][0]["env"]]
+    run.fail(None, run_uid="run-1", owner_uid=run.run.uid, exit_code=EXIT_NO_MODEL)
+    assert [event.reason for event in run.step().events] == ["ResultGone"]
+    later = run.step(after=3600)
+    assert (later.delete, later.events, run.condition("ModelAvailable")["reason"]) == ((), (), "ResultGone")
+    del run.pods["pong-results"]
+    assert made(run.step()) == ["pong-results"]
 
 
 def test_a_claim_that_the_spec_names_stays_the_users(scene):

@@ -24,7 +24,7 @@ import torch
 
 from finished_learners import QUICK, Run, finished_run
 from gala.errors import UsageError
-from gala.formats import conventions
+from gala.formats import conventions, model_card
 from gala.report.read import read_run
 from gala.run_folder.rundir import RunDirectory
 from gala_worker import evaluate
@@ -257,6 +257,15 @@ def test_an_ended_runs_model_of_an_earlier_release_is_served_as_it_is(
     variables = {"GALA_PLAN_FILE": str(run.plan_file), "GALA_OUTPUT_DIR": str(run.directory), "GALA_RUN_HAS_ENDED": "1"}
     assert pipeline.serve_result(ResultsConfig.from_environment(variables), "127.0.0.1:0", QUICK)
     assert read_run(run.directory).card["format"] == 7
+
+
+def test_an_ended_runs_empty_volume_is_reported_without_asking_any_learner(run: Run) -> None:
+    for learner in run.learners:  # those of the original, if the run is a restored copy
+        learner.hold()
+    config = ResultsConfig(plan_file=run.plan_file, output_dir=run.directory, has_ended=True)
+    with pytest.raises(pipeline.NoModelError, match="no intact final model") as caught:
+        pipeline.serve_result(config, "127.0.0.1:0", QUICK)
+    assert (caught.value.exit_code, list(run.directory.iterdir())) == (model_card.EXIT_NO_MODEL, [])
 
 
 def test_a_learner_that_still_trains_is_named_in_the_card(run: Run) -> None:

@@ -1,7 +1,7 @@
 """Entry point of the results pod: download the learners' models, average and evaluate them, and serve the result.
 
 Exit codes: 0 released, or terminated after the result was ready; 1 no result, but a retry may help; 2 usage error;
-128 + signal if terminated earlier. An error is the last line of stderr.
+66 the volume of an ended run lacks its model; 128 + signal if terminated earlier. An error is the last line of stderr.
 """
 
 from __future__ import annotations

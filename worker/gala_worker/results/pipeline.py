@@ -11,7 +11,7 @@ import shutil
 import threading
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from gala import names
 from gala.errors import GalaError, RunError
@@ -44,6 +44,12 @@ EARLIER: Final = "earlier"
 """The folder for learners of an earlier run: `learner-3` becomes `learner-3.1`, the next one `learner-3.2`."""
 
 
+class NoModelError(RunError):
+    """The volume of a run that has ended does not have its final model."""
+
+    exit_code: ClassVar[int] = model_card.EXIT_NO_MODEL
+
+
 def serve_result(
     config: ResultsConfig,
     listen: str,
@@ -62,6 +68,7 @@ def serve_result(
     Raises:
         UsageError: the plan is unreadable, the folder is not writable, or the storage refuses the run.
         RunError: no learner responds, or the disk is full or failing; a retry may help.
+        NoModelError: the run has ended, and the folder lacks its model.
         SupersededError: a newer results pod has connected to the storage.
     """
     plan = plan_file.read(config.plan_file)
@@ -74,13 +81,14 @@ def serve_result(
         asyncio.run(copy_result(copy_from, run_dir, timeouts=timeouts, access=config.access))
         if finished_card(run_dir, plan, is_complete=True) is None:
             raise RunError(f"the archive from {copy_from} holds no final model of this run")
+    elif config.has_ended and finished_card(run_dir, plan, is_complete=True) is None:
+        raise NoModelError(f"{run_dir / names.FINAL_DIRECTORY} has no intact final model of this run")
     return make_result(
         run_dir,
         plan,
         results,
         timeouts,
-        is_complete=copy_from is not None,
-        has_ended=config.has_ended,
+        is_complete=copy_from is not None or config.has_ended,
         incarnation=config.incarnation,
         access=config.access,
     )
@@ -93,13 +101,12 @@ def make_result(
     timeouts: DownloadTimeouts,
     *,
     is_complete: bool = False,
-    has_ended: bool = False,
     incarnation: int | None = None,
     access: Access = OPEN,
 ) -> bool:
     """Make the final model unless `run_dir` or the storage has it, store it, and publish it on `results`.
 
-    Until the run `has_ended`, a model that is there counts only if it was made from the learners' present ones.
+    Unless the run `is_complete`, a model that is there counts only if it was made from the learners' present ones.
     Returns and raises as `serve_result`.
     """
     with contextlib.ExitStack() as stack:
@@ -108,7 +115,7 @@ def make_result(
             stored = stack.enter_context(contextlib.closing(ResultsStorage(plan, run_dir, results, incarnation)))
             stored.fetch_result()
         card = finished_card(run_dir, plan, is_complete=is_complete)
-        if card is None or not (is_complete or has_ended):
+        if card is None or not is_complete:
             card = _make_model(run_dir, plan, results, timeouts, stored, access, card)
         if card is None:
             _report_to_trackers(run_dir, plan)

@@ -35,6 +35,7 @@ from gala.crd.status_schema import (
     RunStatus,
 )
 from gala.errors import SpecError
+from gala.formats.model_card import EXIT_NO_MODEL
 from gala.formats.result_archive import OMISSIONS
 from gala.placement import pods
 from gala.spec import GalaRun
@@ -386,6 +387,8 @@ def _explain_missing_model(pod: ObservedPod, claim: str) -> str:
     """Return why the claim of a results pod does not have the model; empty if it may."""
     if f'persistentvolumeclaim "{claim}" not found' in (pod.scheduling_problem or ""):
         return f"its claim {claim} does not exist"
+    if pod.exit_code == EXIT_NO_MODEL and not pod.deleting:
+        return f"the claim {claim} does not have it; if you restore that volume, delete the pod {pod.name}"
     return ""
 
 
