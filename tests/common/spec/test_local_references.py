@@ -68,7 +68,14 @@ def test_a_bad_requirement_is_reported_by_validation_alone() -> None:
     assert spec.find_local_references(spec.parse(document)) == []
 
 
-@pytest.mark.parametrize("use", [{"storage": {"uri": "s3://runs"}}, {"policy": {"pretrained": "s3://runs/pong"}}])
+@pytest.mark.parametrize(
+    "use",
+    [
+        {"storage": {"uri": "s3://runs"}},
+        {"policy": {"pretrained": "s3://runs/pong"}},
+        {"algorithm": "GALA-SAC", "experience": [{"run": "s3://runs/first"}]},
+    ],
+)
 def test_a_written_out_credential_is_refused_only_with_object_storage_and_never_quoted(use: dict[str, Any]) -> None:
     worker = {"env": [{"name": "AWS_SECRET_ACCESS_KEY", "value": "hidden"}]}
     assert find_paths(worker=worker) == []

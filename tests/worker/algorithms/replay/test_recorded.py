@@ -16,7 +16,14 @@ from gymnasium.envs.registration import EnvSpec
 from gala import names, storage
 from gala.errors import SpecError, UsageError
 from gala.formats.notices import Kind
+from gala.remote.code import check_document
+from gala.spec import Policy
+from gala_worker.algorithms.replay import rows
+from gala_worker.algorithms.replay.minari_steps import MinariSteps
 from gala_worker.algorithms.replay.store import list_parts
+from gala_worker.environments.spaces.adapters import SpaceAdapter
+from gala_worker.environments.spaces.observations import adapt_observations
+from gala_worker.model import make_policy
 from gala_worker.system.notices import Channel
 from gala_worker.training import agent, memory_check
 
@@ -227,6 +234,33 @@ def test_an_encoder_without_parameters_is_told_by_its_kwargs():
     assert start([{"run": "first"}], policy=encode(0.5))[0].size == 24
     with pytest.raises(UsageError, match=r"other encoders .*'factor': 0.5.*'factor': 2"):
         start([{"run": "first"}], policy=encode(2))
+
+
+def test_raw_rows_are_told_from_converted_ones_of_the_same_size():
+    observed = spaces.Dict([("speed", spaces.Box(0, 1, (1,))), ("view", spaces.Box(0, 255, (12, 12, 3), np.uint8))])
+    raw, packed = (adapt_observations("", observed, 2, raw=each)[0] for each in (True, False))
+    policy = make_policy(packed, Lock.action_space, Policy(), seed=0, algorithm="GALA-SAC")
+    assert (raw.shape, raw.dtype, list(raw.entries)) == (packed.shape, packed.dtype, list(packed.entries))
+    with pytest.raises(UsageError, match="rawObservations"):
+        rows.check_spaces(*(rows.describe_spaces(policy, each) for each in (raw, packed)))
+
+
+@pytest.mark.parametrize("is_lossy", [True, False])
+def test_lossy_images_get_a_notice(is_lossy, notices, monkeypatch):
+    monkeypatch.setattr(Lock, "observation_space", spaces.Box(0, 255, (32, 32), np.uint8))
+    env = gymnasium.wrappers.TransformObservation(Lock(), lambda _: np.zeros((32, 32), np.uint8), None)
+    source = record(env, SIGNS, jpeg_encoding=is_lossy)
+    adapter = SpaceAdapter(env.observation_space, env.action_space)
+    policy = make_policy(adapter.observation_space, env.action_space, Policy(), seed=0, algorithm="GALA-SAC")
+    (steps,) = MinariSteps(source[0]["minari"], "spec.experience[0]", adapter, policy)
+    assert steps.observations.shape == (2, 1, 32, 32)
+    assert ["jpeg_encoding=False" in each.message for each in notices()] == [True] * is_lossy
+
+
+def test_a_cluster_run_is_refused_for_a_malformed_uri():
+    spec = {"algorithm": "GALA-SAC", "environment": {"id": SCRIPT}, "experience": [{"run": "gs://bucket/./first"}]}
+    with pytest.raises(SpecError, match=r"spec.experience\[0\].run: a storage URI must be"):
+        check_document({"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "run"}, "spec": spec})
 
 
 def test_normalised_recordings_are_refused():

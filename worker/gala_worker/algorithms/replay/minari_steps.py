@@ -85,7 +85,7 @@ class MinariSteps:
             for episode in self._data.iterate_episodes():
                 yield self._convert(episode)
                 number += 1
-        except (OSError, ValueError, KeyError, AssertionError) as error:
+        except (OSError, ValueError, LookupError, AssertionError) as error:
             raise UsageError(f"cannot be read in episode {number}: {error}") from error
 
     def _convert(self, episode: Any) -> Steps:
