@@ -25,6 +25,7 @@ class Task(gymnasium.Env):
     Args:
         continuous: the action is a number, whose sign is the choice.
         crash_rate: the probability that a step raises, whatever its action. `crashes` counts those of all instances.
+        shows_debt: the first number is -1 while an earlier choice's reward is to come, which is otherwise hidden.
     """
 
     observation_space = spaces.Box(-1, 1, (2,))
@@ -35,8 +36,8 @@ class Task(gymnasium.Env):
     is_truncated = False
     crashes = 0
 
-    def __init__(self, continuous=False, crash_rate=0.0):
-        self.crash_rate, self.owed_seconds = crash_rate, 0.0
+    def __init__(self, continuous=False, crash_rate=0.0, shows_debt=False):
+        self.crash_rate, self.shows_debt, self.owed_seconds = crash_rate, shows_debt, 0.0
         if continuous:
             self.action_space = spaces.Box(-1, 1, (1,))
 
@@ -89,7 +90,7 @@ class LateReward(Task):
     answers, length = (Answer([1, 0], 1),), 32
 
     def observe(self):
-        return [self.age == 0, self.age / self.length]
+        return [self.age == 0 or -(self.shows_debt and self.waits), self.age / self.length]
 
     def play(self, choice):
         if self.age == 0:
@@ -191,7 +192,7 @@ class SlowReset(Task):
         self.length, self.is_owing = int(self.np_random.integers(8, 17)), False
 
     def observe(self):
-        return [(left := self.length - self.age) == 4, left / 16]
+        return [(left := self.length - self.age) == 4 or -(self.shows_debt and self.is_owing), left / 16]
 
     def play(self, choice):
         if self.length - self.age == 4:

@@ -51,6 +51,13 @@ ONE_BATCH = tune(stepsPerUpdate=256, minibatches=4, rolloutLength=None)
 INDEPENDENT = {"environment": {"independent": True}}
 # The ranks average their steps, which a ring with the window adds up.
 SYNCHRONOUS = {"algorithm": "PPO", **scale_steps(2), **tune(learningRate=0.015)}
+SAC = {
+    "algorithm": "GALA-SAC",
+    "environment": {"independent": True, "kwargs": {"continuous": True}},
+    "policy": {"critic": {"hiddenSizes": [32, 32]}},
+    **scale_steps(0.5),
+    **tune(rolloutLength=None, epochs=None, minibatches=None, gradientStepsPerStep=0.125, minibatchSteps=64),
+}
 
 COLUMNS = {
     "one": {"learners": 1},
@@ -66,6 +73,7 @@ COLUMNS = {
     "restarted": {"environment": {"processes": 2, "kwargs": {"crash_rate": 0.01}}},
     "resumed": scale_steps(4 / 3),  # the window fills twice
     "gala-a2c": {"algorithm": "GALA-A2C", **scale_steps(3), **tune(learningRate=0.01)},
+    "gala-sac": SAC,
 }
 NO_COLUMN = {
     "A2C": "It has the update of GALA-A2C and the all-reduce of PPO. worker/baselines compares it with one worker.",
@@ -97,15 +105,20 @@ ROWS = {
     "BrokenStep": IN_PROCESSES | {"supervision": {"failurePenalty": 4}},
 }
 
+# A target of one step passes a reward back only through observations that show its cause.
+SHOWN_DEBT = {"environment": {"kwargs": {"shows_debt": True}}, **tune(gaeLambda=None)}
 ADJUSTED = {
     # A reset takes one of A2C's steps, and a return ends with its rollout.
     ("LateReward", "gala-a2c"): tune(rolloutLength=33),
+    ("LateReward", "gala-sac"): SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=2),
     ("Pause", "gala-a2c"): tune(targetKl=None),
+    ("Pause", "gala-sac"): tune(targetKl=None),
     ("RichScene", "synchronous-one-batch"): scale_steps(2),
+    ("SlowReset", "gala-sac"): SHOWN_DEBT,
     ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
-IMPOSSIBLE = {("Masks", "continuous"): "A continuous action has no mask."}
+IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
 FEW_EPISODES = (
     "The window learns from first steps before their late reward while it fills, at the ring's rate. Advantages that"
