@@ -28,6 +28,9 @@ SCALE_GROWTH: Final = 1.02
 MAX_OUTLIERS: Final = 2
 OUTLIER_FACTOR: Final = 1000.0
 """Up to `MAX_OUTLIERS` rewards, such as a diverging simulation's, are clipped to this many times the next largest."""
+DIVERGED_FACTOR: Final = 1e6
+"""Beyond this many times, they count as that next largest. Unlike the first success in a task with small costs, they
+teach nothing, and at `OUTLIER_FACTOR` they would drown all others."""
 
 
 class Sampler:
@@ -101,7 +104,8 @@ class Sampler:
         sizes = [np.abs(each.rewards).astype(np.float64) for each in sources]
         ordered = np.concatenate([*sizes, np.zeros(MAX_OUTLIERS + 1)])
         ordered.partition(-MAX_OUTLIERS - 1)
-        self._largest, self._bound = float(ordered.max()), float(OUTLIER_FACTOR * ordered[-MAX_OUTLIERS - 1]) or np.inf
+        self._largest, usual = float(ordered.max()), float(ordered[-MAX_OUTLIERS - 1])
+        self._bound = (usual if self._largest > DIVERGED_FACTOR * usual else OUTLIER_FACTOR * usual) or np.inf
         self._own_scale = float(np.sqrt(np.mean([np.square(np.minimum(each, self._bound)).mean() for each in sizes])))
         if self._largest > self._bound:
             notify(
