@@ -75,6 +75,10 @@ class Ring:
         """Whether the run has reached its total steps."""
         return self.progress.counters.global_steps >= self._peer.plan.total_steps
 
+    def now(self) -> float:
+        """Return the time of the gossip's clock, in seconds."""
+        return self._peer.now()
+
     def add_steps(self, steps: int, update_steps: int | None = None, rate_factor: float = 1.0) -> None:
         """Count steps that the parameters learn from. The arguments are those of `History.add_update`."""
         self._steps += steps

@@ -407,6 +407,10 @@ class GossipPeer:
 
     # ---------------------------------------------------------------- progress and statistics
 
+    def now(self) -> float:
+        """Return the time of the transport's clock, in seconds."""
+        return self._transport.now()
+
     def progress(self) -> dict[int, int]:
         """Return the known step counts, by rank."""
         return self._state.progress()

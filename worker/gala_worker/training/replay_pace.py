@@ -56,6 +56,6 @@ class ReplayPace(Check):
             notify(
                 f"learner {self._rank} has made only {made:,} of its {made + dropped:,} gradient steps, because the "
                 f"others are far faster and do not wait, so the run learns less from each step; give it as much CPU as "
-                f"them, or lower {FIELD}",
+                f"them, make its simulators independent if they are the slow part, or lower {FIELD}",
                 Kind.GRADIENT_STEPS_DROPPED,
             )

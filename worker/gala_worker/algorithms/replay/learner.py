@@ -4,8 +4,8 @@
     every few gradient steps:           exchange parameters
 
 Every learner makes `gradientStepsPerStep` gradient steps for each step of the *whole run*, on its own buffer, so the
-ring's mean moves as one learner would with all the steps. Independent simulators step meanwhile. A learner takes no
-further steps from them until it has caught up.
+ring's mean moves as one learner would with all the steps. Independent simulators step meanwhile. A learner that is
+behind takes their steps only as fast as it learns from them.
 """
 
 from __future__ import annotations
@@ -47,7 +47,12 @@ RECORDED_PER_STEP: Final = 7
 """The recorded steps that count with each new one, until all have. New steps must correct the critics meanwhile."""
 MAX_OWED_ROUNDS: Final = 16
 """Gradient steps are dropped beyond those for this many steps of all the run's simulators. The other learners do not
-wait, so a slow one would otherwise never step again."""
+wait, so a slow one would otherwise owe ever more."""
+MAX_TURN_ROUNDS: Final = 1.25
+MAX_TURN_WAITS: Final = 4.0
+"""A learner that is behind returns to its simulators after the gradient steps for that many steps of all the run's
+simulators, once they have also taken this many times its last wait. If it paid all that it owes first, the learner with
+the fastest CPU would make nearly all the run's steps, and the others would overfit their small buffers."""
 _MISSING: Final = "the others were made after its last checkpoint, or their files are gone; see spec.checkpoint"
 EXCHANGE_STEPS: Final = 8
 DUE_EXCHANGE_STEPS: Final = 64
@@ -80,6 +85,7 @@ class ReplayLearner:
         spec = acting.spec or setup.plan.spec
         self._setup, self._acting, self._policy, self._hyper = setup, acting, acting.policy, spec.hyperparameters
         self._num_rows, self.learners = acting.num_rows or spec.environment.simulators, spec.learners
+        self._num_simulators = spec.environment.simulators
         self._ratio = self._hyper.gradient_steps_per_step or DEFAULT_GRADIENT_STEPS
         self._sac = SAC(acting.policy, setup.flat, self._hyper, acting.compute_type)
         self.optimizer = self._sac.optimizer
@@ -89,7 +95,7 @@ class ReplayLearner:
         """The gradient steps that this process has made, and those that it was too slow for."""
         self.recorded: Steps | None = None
         """The steps of `spec.experience`. Set them before `begin`."""
-        self._owed = 0.0
+        self._owed, self._has_mixed, self._turn_ended_at = 0.0, False, math.inf
         self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
         self._losses: Losses | None = None
         self._norms: list[float] = []
@@ -150,7 +156,9 @@ class ReplayLearner:
         while arrived < size and not (arrived and ring.is_complete):
             segment = collector.collect_segment(1, lambda *counts: None, independent=independent)
             steps = rows.drop_non_finite(rows.read_steps(segment.rollout), self._policy)
-            self.buffer.moves += segment.lengths
+            # Rows that step together are equally fast, although a loaded buffer has fewer steps of some of a game's.
+            together = self.buffer.moves.reshape(self._num_simulators if independent else 1, -1)
+            together[:] = together.max(1, keepdims=True) + segment.lengths.reshape(together.shape)
             self.buffer.add(steps)
             ring.add_steps(count := segment.rollout.num_steps, size)
             arrived, made, kept = arrived + int(segment.lengths.sum()), made + count, kept + steps.size
@@ -185,18 +193,29 @@ class ReplayLearner:
             return
         most = max(self._count_earned(FIRST_STEPS + MAX_OWED_ROUNDS * self.learners * self._num_rows), EXCHANGE_STEPS)
         if self._owed > most + EXCHANGE_STEPS:
-            self.dropped_steps += int(self._owed - most)
+            if self._has_mixed:  # else they are for the steps that the ring has made without this process
+                self.dropped_steps += int(self._owed - most)
             self._owed = most
-        while self._owed > 1 - 1e-6:
+        self._take_turn(ring)
+
+    def _take_turn(self, ring: Ring) -> None:
+        """Make the owed gradient steps, or as many as the simulators may wait for."""
+        began, before = ring.now(), self._count_earned(self._counted - self.learners * self._num_rows)
+        enough = self.gradient_steps + MAX_TURN_ROUNDS * (self._count_earned(self._counted) - before)
+        until, is_last = began + MAX_TURN_WAITS * max(0.0, began - self._turn_ended_at), False
+        while self._owed > 1 - 1e-6 and not is_last:
             time_shares.switch(time_shares.LEARNING)
             self._losses = self._sac.step(self.sampler.draw(), self._learning_rate, self._rate_factor)
             self._owed, self.gradient_steps = self._owed - 1, self.gradient_steps + 1
-            is_last, exchanges = self._owed <= 1 - 1e-6, self.gradient_steps % EXCHANGE_STEPS == 0
+            is_overdue = self.gradient_steps >= enough and ring.now() > until
+            is_last = self._owed <= 1 - 1e-6 or is_overdue or self._setup.stopping()
+            exchanges = self.gradient_steps % EXCHANGE_STEPS == 0
             if is_last or exchanges:
                 self._norms += self.optimizer.finish_steps()
             if exchanges:
                 self._exchange(ring, is_due=self.gradient_steps % DUE_EXCHANGE_STEPS == 0)
                 self._setup.on_work()
+        self._turn_ended_at = ring.now()
         time_shares.switch(time_shares.SIMULATORS)
 
     def _count_earned(self, steps: int) -> float:
@@ -206,7 +225,10 @@ class ReplayLearner:
         return self._ratio * (steps + min(recorded, RECORDED_PER_STEP * steps))
 
     def _exchange(self, ring: Ring, *, is_due: bool) -> None:
-        if (mixing := ring.exchange(is_due=is_due)) is not None and mixing.is_replacement:
+        if (mixing := ring.exchange(is_due=is_due)) is None:
+            return
+        self._has_mixed = True
+        if mixing.is_replacement:
             self._owed, self._counted = 0.0, self._counters.global_steps
             self.sampler.discard()
             self._await_steps()
