@@ -54,6 +54,7 @@ def follow(tmp_path, monkeypatch, request):
     monkeypatch.delenv("PYTHONSAFEPATH", raising=False)  # a script imports its neighbours
     for variable in ("IPYTHONDIR", "JUPYTER_RUNTIME_DIR", "JUPYTER_DATA_DIR"):
         monkeypatch.setenv(variable, str(tmp_path / "jupyter"))
+    monkeypatch.setenv("MINARI_DATASETS_PATH", str(tmp_path / "minari"))
     manager, client = start_new_kernel(cwd=folder, startup_timeout=120)
 
     def execute(*command):
