@@ -88,4 +88,9 @@ CASES: Final = {
         min_return=8,
         shares_memory=False,
     ),
+    "sac": Case(
+        fields={"algorithm": "GALA-SAC", "environment": {"id": "Pendulum-v1", "simulators": 4}},
+        steps=6_000,
+        min_return=-600,  # random actions score -1,200
+    ),
 }

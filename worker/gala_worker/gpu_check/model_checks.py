@@ -8,10 +8,14 @@ from typing import Final, NamedTuple
 import torch
 from torch import Tensor
 
+from gala.spec import Hyperparameters
+from gala_worker.algorithms.replay.minibatch import Minibatch
+from gala_worker.algorithms.replay.sac import SAC
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.flat import FlatState
+from gala_worker.model.policy import SoftActorCritic
 from gala_worker.players import Player
 
 PLAYED_STEPS: Final = 300
@@ -56,7 +60,12 @@ def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.
 
     The reference is the plain forward pass on the CPU in float32. It is compared with both passes that training uses:
     the cached one of acting and A2C, and PPO's over a minibatch. `observations` are [T, B, ...].
+    GALA-SAC's gradient step is compared with itself on the CPU.
     """
+    if isinstance(policy, SoftActorCritic):
+        rows = observations.flatten(0, 1)
+        expected = _step_sac(policy, rows, torch.device("cpu"), torch.float32)
+        return _find_largest_error(_step_sac(policy, rows, device, dtype), expected)
     reference, moved = copy.deepcopy(policy), copy.deepcopy(policy).to(device)
     reference_flat, flat = (FlatState(each, each.gossiped_buffers()) for each in (reference, moved))
     output = reference(observations.flatten(0, 1))
@@ -70,8 +79,23 @@ def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.
         cache.act(step, torch.zeros(batch, dtype=torch.bool, device=device))
     found = _differentiate(moved, flat, *cache.replay())
     found += _differentiate(moved, flat, *forward_batch(moved, observations, None, None, compute_type=dtype))
-    errors = [(one - other).norm() / other.norm() for one, other in zip(found, expected * 2, strict=True)]
+    return _find_largest_error(found, expected * 2)
+
+
+def _find_largest_error(found: list[Tensor], expected: list[Tensor]) -> float:
+    errors = [(one - other).norm() / other.norm() for one, other in zip(found, expected, strict=True)]
     return float(torch.stack(errors).max())  # unlike Python's, this maximum keeps a NaN
+
+
+def _step_sac(policy: SoftActorCritic, rows: Tensor, device: torch.device, dtype: torch.dtype) -> list[Tensor]:
+    """Return each layer's gradient for observations [2 N, ...], with actions and rewards from a fixed seed."""
+    policy, size = copy.deepcopy(policy).to(device), len(rows) // 2
+    flat, inputs = FlatState(policy, policy.gossiped_buffers()), policy.prepare_inputs(rows.to(device))
+    noise = torch.randn(3 * size, policy.actions.num_outputs, generator=torch.Generator().manual_seed(0)).to(device)
+    ones = torch.ones(size, device=device)
+    batch = Minibatch(inputs.actor, inputs.critic, noise[:size].tanh(), ones, ones / 2, noise[size:])
+    SAC(policy, flat, Hyperparameters(), dtype).step(batch, 0.0)
+    return [flat.gradient_of(weight).cpu().flatten().clone() for weight in policy.parameters() if weight.ndim > 1]
 
 
 def _differentiate(policy: ActorCritic, flat: FlatState, parameters: Tensor, values: Tensor) -> list[Tensor]:
