@@ -9,7 +9,7 @@ would see different inputs without them.
 The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
 `network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
 The optional `observations` and `actions` are null, or their layouts (`environments.spaces.layout`).
-gala-model/5 may have `frozenWeights`, the `Reference` to the tensors that it leaves out.
+From gala-model/5 on, it may have `frozenWeights`, the `Reference` to the tensors that it leaves out.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ import torch
 from torch import Tensor
 
 from gala import names
+from gala.algorithms import GALA_SAC
 from gala.errors import CheckpointError, UsageError
 from gala.formats import conventions, model_card
 from gala.plan import RunPlan
@@ -52,6 +53,8 @@ FOURTH_FORMAT: Final = "gala-model/4"
 """Likewise for hidden layers in the heads."""
 FIFTH_FORMAT: Final = "gala-model/5"
 """For frozen encoders, and for a file without its frozen weights."""
+SIXTH_FORMAT: Final = "gala-model/6"
+"""For GALA-SAC's policy."""
 ORIGINAL_FORMAT: Final = "gala-model/1"
 """Still read. Such a model has conventions 1 and no description."""
 MAX_SHOWN_BOUNDS: Final = 6
@@ -199,6 +202,7 @@ def _serialise(
 ) -> bytes:
     description, policy = description or ModelDescription(), Policy() if spec.trainer else spec.policy
     needs = {
+        SIXTH_FORMAT: spec.algorithm == GALA_SAC,
         FIFTH_FORMAT: frozen or policy.encoders,
         FOURTH_FORMAT: policy.head_sizes or policy.value_head_sizes,
         THIRD_FORMAT: description.actions,
@@ -304,8 +308,8 @@ def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
         return conventions.ORIGINAL
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT, FIFTH_FORMAT):
-        known = f"{ORIGINAL_FORMAT} to {FIFTH_FORMAT}"
+    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT, FIFTH_FORMAT, SIXTH_FORMAT):
+        known = f"{ORIGINAL_FORMAT} to {SIXTH_FORMAT}"
         raise CheckpointError(f"{path} is of format {name}, this GALA reads {known}; upgrade it")
     version = int(metadata["conventions"])
     if not conventions.ORIGINAL <= version <= conventions.LATEST:
@@ -363,7 +367,13 @@ def load_pretrained(
         try:
             model = load_model(Path(path), flat.schema, flat.tensors)
         except CheckpointError:
-            seed = safe_json.count(read_model(Path(path)).spec, "seed") or 0
+            trained = read_model(Path(path)).spec
+            seed, algorithm = safe_json.count(trained, "seed") or 0, safe_json.text(trained, "algorithm")
+            if spec is not None and algorithm != spec.algorithm and GALA_SAC in (algorithm, spec.algorithm):
+                raise CheckpointError(
+                    f"{path} was trained by {algorithm}, whose network is not that of {spec.algorithm}; use the same "
+                    "algorithm, or train without pretrained"
+                ) from None
             model = load_model(Path(path), flat.schema, lambda: build(seed))
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:
