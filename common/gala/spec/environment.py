@@ -51,9 +51,10 @@ class Environment(Section):
     )
     independent: Switch | None = Field(
         default=None,
-        description="GALA-PPO: the simulators step in worker processes, each as soon as it has its action, and the"
-        " learner learns meanwhile. false = all step together. It needs the rolling window. Unset = true for a new run"
-        " of several learners with kwargs.vectorization_mode async.",
+        description="GALA-PPO, GALA-SAC: the simulators step in worker processes, each as soon as it has its action,"
+        " and the learner learns meanwhile. false = all step together. PPO needs the rolling window for it. Unset ="
+        " true for a new run of several learners with kwargs.vectorization_mode async, and for GALA-SAC with"
+        " processes.",
     )
     processes: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] | None = Field(
         default=None,

@@ -353,9 +353,10 @@ spec:
                     minimum: 1
                     maximum: 65536
                   independent:
-                    description: 'GALA-PPO: the simulators step in worker processes, each as soon as it has its action, and
-                      the learner learns meanwhile. false = all step together. It needs the rolling window. Unset = true for
-                      a new run of several learners with kwargs.vectorization_mode async.'
+                    description: 'GALA-PPO, GALA-SAC: the simulators step in worker processes, each as soon as it has its
+                      action, and the learner learns meanwhile. false = all step together. PPO needs the rolling window for
+                      it. Unset = true for a new run of several learners with kwargs.vectorization_mode async, and for GALA-SAC
+                      with processes.'
                     type: boolean
                   processes:
                     description: Worker processes over which each learner's simulators are spread, at most one for each. Unset
