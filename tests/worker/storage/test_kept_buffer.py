@@ -10,7 +10,7 @@ import pytest
 import safetensors.numpy
 
 from gala import storage
-from gala.errors import UsageError
+from gala.errors import RunError, UsageError
 from gala.formats import conventions, replay_files
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.store import ReplayStore, list_parts
@@ -40,6 +40,8 @@ class Lone(WorkerHarness):
         hold = 600 if "storage" in self.spec else 0
         files = {"plan_file": self.folder / "plan.json", "output_dir": self.folder / "led"}
         worker, made = Worker(WorkerConfig(rank=0, threads=1, incarnation=1, hold_seconds=hold, **files)), []
+
+        self.worker = worker
 
         def sleep(seconds):
             on_step(len(made))
@@ -88,6 +90,16 @@ def test_a_damaged_or_missing_part_costs_only_its_steps(lone, fault):
     [notice] = lone.losses()
     assert f"with {len(before) - 32} steps" in notice
     assert ("files are gone" if fault == "missing" else part.name) in notice
+
+
+def test_steps_are_kept_although_the_parameters_are_not_finite(lone):
+    def spoil(made):
+        if made == 20:
+            lone.worker.learner._agent.flat.vector.fill_(np.nan)
+
+    with pytest.raises(RunError, match="the parameters are not finite"):
+        lone.train(20, spoil)
+    assert count_steps(read_parts(lone.learner())) >= 20
 
 
 def test_steps_that_cannot_be_written_follow_with_the_next_checkpoint(lone):

@@ -213,15 +213,15 @@ class CheckpointManager:
         Raises:
             CheckpointError: the process has run out of file descriptors.
         """
-        if not torch.isfinite(self._flat.vector).all():
-            message = "skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept"
-            self._report_error(complaints.CHECKPOINT_FAILED, message)
-            return True
         unsaved = None
         try:
             self._algorithm.before_checkpoint()
         except CheckpointError as error:  # the parameters may still fit on the disk
             unsaved = error
+        if not torch.isfinite(self._flat.vector).all():
+            message = "skipping the checkpoint: the parameters are not finite; earlier checkpoints are kept"
+            self._report_error(complaints.CHECKPOINT_FAILED, message)
+            return True
         weight = self._algorithm.stats().weight
         tensors = {**self._algorithm.checkpoint_tensors(), **self._further_tensors()}
         content = capture(self._flat, tensors, counters, generator, weight=weight)
