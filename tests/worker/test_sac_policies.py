@@ -105,6 +105,8 @@ def test_the_onnx_model_acts_as_the_policy_and_has_no_critics(run, tmp_path):
     for name, expected in {"arm/0": action["arm"][0], "arm/1": action["arm"][1], "grip": action["grip"]}.items():
         np.testing.assert_allclose(outputs[f"action/{name}"][0], expected, atol=1e-5, strict=True)
     np.testing.assert_allclose(5.5 + 0.5 * np.tanh(outputs["unsquashed_mean/arm/1"][0]), action["arm"][1], atol=1e-5)
+    sampled = np.array([model.predict(observation, deterministic=False)[0]["arm"][1] for _ in range(300)])
+    np.testing.assert_allclose(outputs["unsquashed_std/arm/1"], np.arctanh(2 * (sampled - 5.5)).std(), rtol=0.35)
     assert file.stat().st_size < model_of(run).stat().st_size / 3
 
 
