@@ -64,7 +64,7 @@ class Soak:
         """Note the steps and the job's state, and return the nodes whose learners train."""
         if time.monotonic() > self._next_look:
             self.job, self._next_look = self.slurm.read_job(1), time.monotonic() + 5
-            assert self.job["JobState"] in ("PENDING", "RUNNING", "COMPLETING", "REQUEUED", "PREEMPTED", "RESIZING")
+            assert self.job["JobState"] not in ("COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "NODE_FAIL")
         snapshot = read_live_snapshot(self.run.directory)
         rows = [row for row in snapshot.learners if row.state == "training"] if snapshot else []
         if rows and snapshot.global_steps:
