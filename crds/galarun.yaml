@@ -649,8 +649,8 @@ spec:
                     minimum: 1
                     maximum: 2147483647
                   rolloutLength:
-                    description: 'Steps of each simulator per update (the n of the n-step return). Default: 5; GALA-PPO 128,
-                      GALA-SAC 8, PPO 128, IMPALA 20.'
+                    description: 'Steps of each simulator per update; with A2C, the n of the n-step return. Default: 5; GALA-PPO
+                      128, GALA-SAC 8, PPO 128, IMPALA 20.'
                     type: integer
                     minimum: 1
                     maximum: 16384

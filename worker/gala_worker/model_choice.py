@@ -66,5 +66,6 @@ def _choose_by_score(
     with suppress(EvaluationFailed), closing(EvaluationProcess(spec, threads=1, fork=can_fork())) as process:
         for ranks in dict.fromkeys(map(frozenset, choices)):
             scores[ranks] = process.evaluate(average_models(models, ranks), mode="greedy", seed=seed).mean_return
-        return sorted(max(scores, key=scores.__getitem__))
+        best = max(scores, key=scores.__getitem__)
+        return sorted(best)
     return sorted(choices[0])

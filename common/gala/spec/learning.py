@@ -52,7 +52,7 @@ class Hyperparameters(Section):
         " also when the run is scaled. No effect if rolloutLength is set. Unset = the batch grows with the learners.",
     )
     rollout_length: Annotated[Integer, Field(ge=1, le=names.MAX_ROLLOUT_LENGTH)] = algorithm_dependent_field(
-        "rollout_length", 5, "Steps of each simulator per update (the n of the n-step return)."
+        "rollout_length", 5, "Steps of each simulator per update; with A2C, the n of the n-step return."
     )
     discount: Annotated[Number, Field(ge=0, le=1)] = Field(
         default=0.99, description="Discount factor (gamma) per step."

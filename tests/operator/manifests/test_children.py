@@ -111,6 +111,7 @@ def pods_of(run: GalaRun) -> dict[str, Manifest]:
 ROLES = {
     "GALA-A2C": ["actor-learner"] * 3,
     "GALA-PPO": ["actor-learner"] * 3,
+    "GALA-SAC": ["actor-learner"] * 3,
     "GALA": ["learner"] * 3,
     "A2C": ["actor-learner"] * 3,
     "PPO": ["actor-learner"] * 3,

@@ -49,7 +49,7 @@ class LearnerFolder:
                 self._known[name] = version
             elif not (layout.checkpoint_of(name) or frozen_files.is_frozen(name) or name in parts):
                 (self._path / name).unlink()
-        return parts.issuperset(filter(replay_files.is_part, received))
+        return all(name in parts for name in received if replay_files.is_part(name))
 
     async def upload(self) -> bool:
         """Send what has changed. Return False while parts of the replay buffer are left."""

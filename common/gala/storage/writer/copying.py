@@ -44,7 +44,7 @@ def _group_files(stored: RunFiles, keep: int) -> Iterator[list[str]]:
     """Yield each file, or tensors with their record. The most needed come first, since a stop has a deadline."""
     checkpoints = layout.group_checkpoints(stored.files).values()
     others = {path for path in stored.files if not (layout.checkpoint_of(path) or layout.is_diagnostic(path))}
-    others -= set(filter(replay_files.is_part, others))
+    others -= {path for path in others if replay_files.is_part(path)}
     records = {path: record for path in others if (record := layout.record_of(path)) in others}
     yield from (layout.files_of(found[0]) for found in checkpoints)
     for path in sorted(others - set(records.values()), key=lambda path: (not path.endswith(names.METRICS_FILE), path)):

@@ -65,7 +65,7 @@ def read_part(path: Path) -> Part:
 def _compute_checksum(steps: Steps) -> str:
     checksum = 0
     for array in steps:
-        checksum = zlib.crc32(f"{array.dtype}{array.shape}".encode(), zlib.crc32(np.ascontiguousarray(array), checksum))
+        checksum = zlib.crc32(f"{array.dtype}{array.shape}".encode(), zlib.crc32(array.tobytes(), checksum))
     return f"{checksum:08x}"
 
 
