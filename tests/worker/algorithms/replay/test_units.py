@@ -1,10 +1,12 @@
 """The units of observations, actions and rewards do not change what GALA-SAC learns, and nor do a few wild rewards."""
 
 import functools
+import shutil
 
 import numpy as np
 import pytest
 
+from gala import names
 from gala.errors import SimulatorError
 from gala.formats.notices import Kind
 from gala_worker.algorithms.replay.learner import FIRST_STEPS
@@ -81,3 +83,17 @@ def test_the_first_success_of_a_task_with_small_costs_keeps_most_of_its_weight()
         run.train()
         rewards = list_learners(run)[0].sampler.draw().rewards
     assert rewards.max() > -500 * rewards.min()
+
+
+def test_a_learner_that_has_lost_its_buffer_counts_the_lost_steps_in_the_reward_scale(tmp_path):
+    with make_run("Aim", 10_000, simulators=16, hyper={"gradientStepsPerStep": 0.1}, folder=tmp_path) as run:
+        run.train(320)
+        run.save()
+        before = run.learners[0].agent._acting.policy.critics.reward_scale.item()
+    shutil.rmtree(tmp_path / names.learner_directory(0) / names.REPLAY_DIRECTORY)
+    with make_run("Aim", 10_000, simulators=16, kwargs={"units": [1, 1, 0.001]}, folder=tmp_path) as run:
+        run.train(320 + 160)
+        for _ in range(1000):
+            list_learners(run)[0].sampler.draw()
+        scale = run.learners[0].agent._acting.policy.critics.reward_scale.item()
+    assert scale == pytest.approx(before * (320 / 480) ** 0.5, rel=0.01)

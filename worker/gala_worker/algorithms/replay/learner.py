@@ -132,6 +132,8 @@ class ReplayLearner:
     def _await_steps(self, trained_steps: int | None = None) -> None:
         """Pause the gradient steps until the buffer is fit for parameters that have learned from that many steps."""
         share = (self._counters.global_steps if trained_steps is None else trained_steps) // self.learners
+        if trained_steps is None:  # a pretrained policy may have had other rewards
+            self.sampler.allow_for(share)
         self._needed = max(self._needed, min(REFILL_STEPS, share // 2, self.buffer.capacity))
         if MIN_BUFFER_STEPS < self._needed > len(self.buffer):
             log.info("gradient steps begin when the replay buffer has %s steps", f"{self._needed:,}")

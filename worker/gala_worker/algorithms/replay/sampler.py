@@ -46,6 +46,7 @@ class Sampler:
         self._own_scale, self._bound, self._next_measurement = 0.0, np.inf, 0.0
         self._measured, self._largest = 0, 0.0
         """`ReplayBuffer.added` at the last block, and the largest magnitude of a reward at the last measurement."""
+        self._lacking, self._lacking_scale = 0, 0.0
 
     def draw(self) -> Minibatch:
         """Return the next minibatch. The buffer must have steps."""
@@ -57,6 +58,14 @@ class Sampler:
     def discard(self) -> None:
         """Forget the minibatches that were prepared for parameters that have since been replaced."""
         self._block = iter(())
+
+    def allow_for(self, steps: int) -> None:
+        """Note that the present reward scale is that of a buffer with this many steps, which this one may lack.
+
+        A trained policy's rewards alone have another scale, and a quick change to it would spoil the critics.
+        """
+        self._lacking_scale, self._next_measurement = float(self._policy.critics.reward_scale), 0.0
+        self._lacking = max(0, steps - len(self._buffer)) if self._lacking_scale else 0
 
     def _draw_block(self) -> Iterator[Minibatch]:
         policy, size, device, rng = self._policy, self._size, self._policy.device, self._rng
@@ -106,7 +115,10 @@ class Sampler:
         ordered.partition(-MAX_OUTLIERS - 1)
         self._largest, usual = float(ordered.max()), float(ordered[-MAX_OUTLIERS - 1])
         self._bound = (usual if self._largest > DIVERGED_FACTOR * usual else OUTLIER_FACTOR * usual) or np.inf
-        self._own_scale = float(np.sqrt(np.mean([np.square(np.minimum(each, self._bound)).mean() for each in sizes])))
+        squares = [np.square(np.minimum(each, self._bound)).mean() for each in sizes]
+        lacking = min(self._lacking, self._buffer.capacity - len(self._buffer))
+        squares[0] += lacking / (lacking + len(self._buffer)) * (self._lacking_scale**2 - squares[0])
+        self._own_scale = float(np.sqrt(np.mean(squares)))
         if self._largest > self._bound:
             notify(
                 f"a reward of magnitude {self._largest:.3g} is over {OUTLIER_FACTOR:,.0f} times all but {MAX_OUTLIERS} "
