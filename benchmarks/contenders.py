@@ -164,6 +164,16 @@ class Contender:
                 ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
         return ticks / os.sysconf("SC_CLK_TCK")
 
+    def read_thread_seconds(self) -> dict[Path, tuple[float, float]]:
+        """Return the time that each thread has run, and the time that it has waited for a core."""
+        seconds = {}
+        for pid in self._list_processes():
+            with contextlib.suppress(OSError):
+                for file in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+                    running, queued, _ = map(int, file.read_text().split())
+                    seconds[file] = running / 1e9, queued / 1e9
+        return seconds
+
     def _signal(self, number: signal.Signals) -> None:
         for pid in self._list_processes():
             with contextlib.suppress(ProcessLookupError):

@@ -26,7 +26,7 @@ SIMULATORS: Final = 8
 """Simulators per learner."""
 STEP_SECONDS: Final = 0.15
 
-Times = Literal["even", "uneven", "resets", "slow", "costly", "none"]
+Times = Literal["even", "uneven", "resets", "slow", "costly", "brief", "none"]
 
 
 class Timing(NamedTuple):
@@ -53,6 +53,7 @@ TIMINGS: Final[dict[Times, Timing]] = {
     "resets": Timing(reset_seconds=5.0),
     "slow": Timing(slow_factor=10.0),
     "costly": Timing(reset_seconds=1.0, sigma=0.7, slow_factor=2.0, sample_seconds=5e-4),
+    "brief": Timing(step_seconds=0.1, reset_seconds=0.1, sigma=0.7),
     "none": Timing(step_seconds=0.0),
 }
 

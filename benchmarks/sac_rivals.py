@@ -1,0 +1,88 @@
+"""Train an off-policy algorithm of Stable-Baselines3 or SBX on `crashing_simulators`, until it is interrupted.
+
+    python benchmarks/sac_rivals.py RIVAL RUN.yaml
+
+`sac_race` writes the GalaRun, which gives the seed and the simulators' arguments.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import json
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from crashing_simulators import CrashingSimulator, Restarting
+from sleeping_simulators import SIMULATORS
+
+
+class Rival(NamedTuple):
+    """An algorithm, and the arguments that differ from its defaults."""
+
+    package: str
+    algorithm: str
+    arguments: dict[str, Any]
+
+
+RIVALS: Final = {
+    "Stable-Baselines3 SAC": Rival("stable_baselines3", "SAC", {"gradient_steps": -1}),
+    "SBX TQC": Rival("sbx", "TQC", {"gradient_steps": -1}),
+    # A core cannot keep pace with CrossQ's wide default critics, or with DroQ's 20 gradient steps for each step.
+    "SBX CrossQ": Rival("sbx", "CrossQ", {"gradient_steps": -1, "policy_kwargs": {"net_arch": [256, 256]}}),
+    "SBX DroQ": Rival(
+        "sbx",
+        "SAC",
+        {
+            "gradient_steps": 2 * SIMULATORS,
+            "policy_delay": 2,
+            "qf_learning_rate": 1e-3,  # as SBX's README recommends
+            "policy_kwargs": {"dropout_rate": 0.01, "layer_norm": True},
+        },
+    ),
+}
+
+
+def fill_buffer(model: Any) -> None:
+    """Let a model that has made no step train on its empty rows, and keep it from printing."""
+    from stable_baselines3.common.logger import Logger
+
+    model.set_logger(Logger(None, []))
+    model.replay_buffer.pos = 1
+
+
+def compile_update(model: Any) -> None:
+    """Have JAX compile an SBX model's update before the clock starts, and leave the model untrained."""
+    states = model.policy, model
+    before = [dict(vars(each)) for each in states]  # JAX's arrays are immutable
+    fill_buffer(model)
+    for _ in range(3):  # for each phase of a delayed policy update
+        model.train(model.gradient_steps if model.gradient_steps > 0 else SIMULATORS, model.batch_size)
+    model.replay_buffer.reset()
+    for each, attributes in zip(states, before, strict=True):
+        vars(each).update(attributes)
+
+
+def main() -> None:
+    """Train until interrupted."""
+    import torch
+    from stable_baselines3.common.vec_env import SubprocVecEnv
+
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("rival", choices=list(RIVALS))
+    parser.add_argument("file", type=Path)
+    options = parser.parse_args()
+    rival, spec = RIVALS[options.rival], json.loads(options.file.read_text())["spec"]
+    torch.set_num_threads(1)
+    make = partial(Restarting, partial(CrashingSimulator, **spec["environment"]["kwargs"]))
+    simulators = SubprocVecEnv([make] * SIMULATORS, start_method="fork")  # before JAX starts its threads
+    algorithm = getattr(importlib.import_module(rival.package), rival.algorithm)
+    model = algorithm("MlpPolicy", simulators, seed=spec["seed"], device="cpu", **rival.arguments)
+    if rival.package == "sbx":
+        compile_update(model)
+    model.learn(spec["totalSteps"])
+
+
+if __name__ == "__main__":
+    main()
