@@ -11,6 +11,8 @@ import gymnasium as gym
 from sleeping_simulators import SleepingSimulator, TimedSimulator
 
 RESTART_SECONDS: Final = 5.0
+EPISODE_STEPS: Final = 200
+"""A score counts when its episode ends, so longer ones would hide a good policy for minutes."""
 
 
 class CrashingSimulator(SleepingSimulator):
@@ -18,7 +20,7 @@ class CrashingSimulator(SleepingSimulator):
 
     def __init__(self, task: str, folder: str, crash_chance: float) -> None:
         super().__init__(task, folder, 0, "brief")
-        self._crash_chance = crash_chance
+        self._crash_chance, self._episode_steps = crash_chance, EPISODE_STEPS
         if (self._folder / "start").exists():
             time.sleep(RESTART_SECONDS)  # stands for the server's start
 

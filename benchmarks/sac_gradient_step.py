@@ -56,7 +56,7 @@ def time_step(train: Callable[[], object]) -> float:
 
 
 def measure(size: dict[str, Any], rounds: int) -> dict[str, Any]:
-    """Return the sizes, each contender's milliseconds, and the lowest, median and highest ratio of a rival's to ours."""
+    """Return the sizes, the milliseconds, and the lowest, median and highest ratio of each rival's to ours."""
     with VirtualRun({"algorithm": OURS, "environment": {"id": TASK}, "learners": 1, "totalSteps": 10**5} | size) as run:
         run.train(BUFFER_STEPS)
         learner, hyper = run.learners[0].algorithm._learner, run.plan.spec.hyperparameters

@@ -44,19 +44,14 @@ RIVALS: Final = {
 }
 
 
-def fill_buffer(model: Any) -> None:
-    """Let a model that has made no step train on its empty rows, and keep it from printing."""
-    from stable_baselines3.common.logger import Logger
-
-    model.set_logger(Logger(None, []))
-    model.replay_buffer.pos = 1
-
-
 def compile_update(model: Any) -> None:
     """Have JAX compile an SBX model's update before the clock starts, and leave the model untrained."""
+    from stable_baselines3.common.logger import Logger
+
     states = model.policy, model
     before = [dict(vars(each)) for each in states]  # JAX's arrays are immutable
-    fill_buffer(model)
+    model.set_logger(Logger(None, []))
+    model.replay_buffer.pos = 1  # one row of zeros
     for _ in range(3):  # for each phase of a delayed policy update
         model.train(model.gradient_steps if model.gradient_steps > 0 else SIMULATORS, model.batch_size)
     model.replay_buffer.reset()

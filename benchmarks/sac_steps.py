@@ -5,7 +5,7 @@
 One evaluator plays the same five greedy episodes with every model, whenever its steps have grown by a quarter. A run
 ends at the goal, or at its contender's cap. With `--steps` it makes that many steps, whatever its score. Each run
 appends a line of JSON to the file, and runs that it has already are skipped. The table at the end is made from all its
-rows. Requires `pip install -e '.[benchmark,mujoco]' 'gymnasium[box2d]'`, and about a CPU hour.
+rows. Requires `pip install -e '.[benchmark,mujoco]' 'gymnasium[box2d]'`, and about two CPU hours.
 """
 
 from __future__ import annotations
@@ -103,7 +103,9 @@ def train_gala(algorithm: str, task: str, seed: int, cap: int) -> Training:
 
 def measure(contender: str, task: str, seed: int, cap: int, goal: float | None) -> dict[str, Any]:
     """Return the steps until the goal, which are None for a miss, and the curve of steps and scores."""
-    began, curve, reached = time.process_time(), [], None
+    began = time.process_time()
+    curve: list[tuple[int, float]] = []
+    reached: int | None = None
     is_ours = contender != STABLE_BASELINES3
     training = train_gala(contender, task, seed, cap) if is_ours else train_stable_baselines3(task, seed, cap)
     with ExitStack() as stack:
@@ -124,7 +126,8 @@ def format_table(rows: list[dict[str, Any]]) -> str:
     lines = [["thousands of steps", "goal", *CAPS, *(f"share of {name}'s" for name in list(CAPS)[1:])]]
     lines.append(["---"] * len(lines[0]))
     for task, goal in GOALS.items():
-        cells, medians = [], []
+        cells: list[str] = []
+        medians: list[tuple[float, bool]] = []
         for name, cap in CAPS.items():
             found = [row for row in rows if [row[key] for key in ("task", "contender", "cap")] == [task, name, cap]]
             steps = [row["steps"] for row in sorted(found, key=lambda row: row["seed"]) if row["goal"] == goal]
