@@ -134,3 +134,27 @@ def test_the_steps_of_a_games_agents_are_drawn_alike_also_after_a_resume(tmp_pat
         buffer = list_learners(run)[0].buffer
         assert set(buffer.steps.simulators) == {0, 1, 3, 4}
         assert not np.ptp(np.reshape([before, buffer.moves], (4, 3)), axis=1).any()
+
+
+@pytest.mark.parametrize("clips", [False, True])
+def test_stored_steps_follow_a_change_of_reward_clipping(tmp_path, clips):
+    with make_run("Tape", 1000, hyper={"rewardClipping": not clips}, folder=tmp_path) as run:
+        run.train(20)
+        run.save()
+    with make_run("Tape", 1000, hyper={"rewardClipping": clips}, folder=tmp_path) as run:
+        steps = list_learners(run)[0].buffer.steps
+    assert steps.size >= 20
+    raw = [Tape.log[each].reward for each in read_numbers(steps.observations)]
+    np.testing.assert_array_equal(steps.rewards, np.ones(steps.size) if clips else raw)
+
+
+def test_stored_steps_keep_a_callbacks_rewards(tmp_path):
+    with make_run("Tape", 1000, folder=tmp_path) as run:
+        (learner,) = list_learners(run)
+        learner._collector.training_rewards = lambda transitions, rewards: -rewards
+        run.train(20)
+        run.save()
+        learner.begin(learner._collector, learner._counters)  # loads the steps a second time
+        steps = learner.buffer.steps
+    assert steps.size >= 40
+    np.testing.assert_array_equal(steps.rewards, -steps.environment_rewards)

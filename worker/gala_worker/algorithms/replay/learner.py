@@ -32,6 +32,7 @@ from gala_worker.algorithms.ring import Ring
 from gala_worker.checkpointing.state import Counters
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.rollout import Collector
+from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system import time_shares
 from gala_worker.system.notices import notify
 
@@ -113,7 +114,7 @@ class ReplayLearner:
             )
         spaces = rows.describe_spaces(self._policy, self._acting.observation_space)
         self._store = ReplayStore(setup.learner_dir / names.REPLAY_DIRECTORY, self.buffer, spaces, counters.steps)
-        problems = self._store.load(setup.on_work)
+        problems = self._store.load(setup.on_work, self._convert_rewards)
         if counters.steps or len(self.buffer):
             log.info("the replay buffer has %s steps", f"{len(self.buffer):,}")
         if problems or self._store.made < min(counters.steps, self.buffer.capacity):
@@ -129,6 +130,12 @@ class ReplayLearner:
         if setup.plan.spec.policy.pretrained is not None:
             self._await_steps(setup.plan.spec.total_steps // 5)
 
+    def _convert_rewards(self, steps: Steps) -> Steps:
+        """Return stored steps with the rewards of the present settings, which a resume may have changed."""
+        rewards = steps.environment_rewards if self._collector.training_rewards is None else steps.rewards
+        clips = configure_rewards(self._acting.spec or self._setup.plan.spec, self._counters.return_statistics)[0]
+        return steps._replace(rewards=rewards.clip(-1.0, 1.0) if clips else rewards)
+
     def _await_steps(self, trained_steps: int | None = None) -> None:
         """Pause the gradient steps until the buffer is fit for parameters that have learned from that many steps."""
         share = (self._counters.global_steps if trained_steps is None else trained_steps) // self.learners
@@ -141,7 +148,7 @@ class ReplayLearner:
     def save(self) -> None:
         """Store the new steps, and take those of files that have arrived since. Raises: CheckpointError."""
         self._store.save()
-        for problem in self._store.load():
+        for problem in self._store.load(convert=self._convert_rewards):
             notify(f"learner {self._setup.me.rank} leaves steps out of its buffer: {problem}", Kind.EXPERIENCE_LOST)
 
     def update(self, ring: Ring, progress: float, *, independent: bool, measure_update: bool = False) -> ReplayUpdate:

@@ -84,8 +84,10 @@ class ReplayStore:
         self.rejected = 0
         """The steps since the last write that the owner has not added to the buffer."""
 
-    def load(self, on_part: Callable[[], None] = lambda: None) -> list[str]:
-        """Add the steps of the parts that are new to this process. The buffer must have no unsaved steps.
+    def load(
+        self, on_part: Callable[[], None] = lambda: None, convert: Callable[[Steps], Steps] = lambda steps: steps
+    ) -> list[str]:
+        """Add the converted steps of the parts that are new to this process. The buffer must have no unsaved steps.
 
         Returns: the problem of each part that is left out.
         """
@@ -100,7 +102,7 @@ class ReplayStore:
             except CheckpointError as error:
                 problems.append(str(error))
                 continue
-            buffer.add(part.steps)
+            buffer.add(convert(part.steps))
             buffer.moves += np.bincount(part.steps.simulators % len(buffer.moves), minlength=len(buffer.moves))
             self._sizes[path], self._saved, self.made = part.steps.size, buffer.added, self.made + part.made
             self._next_first = max(self._next_first, int(path.name.partition("-")[0]) + part.steps.size)
