@@ -2,7 +2,7 @@
 
     python examples/racetrack.py && python benchmarks/sac_recorded.py [--seeds 1 2 3]
 
-Each line has a run's steps so far and the returns of five greedy episodes. Requires `pip install -e '.[racetrack]'`,
+Each line has a run's steps so far and the returns of three greedy episodes. Requires `pip install -e '.[racetrack]'`,
 and several CPU minutes.
 """
 
@@ -24,8 +24,8 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
 from gala_worker.system.user_code.user_modules import import_object
 
-CHECKS: Final = (1000, 2000, 4000)
-TEST_SEEDS: Final = range(1000, 1005)
+CHECKS: Final = (400, 700, 1200, 2000)
+TEST_SEEDS: Final = range(1000, 1003)
 
 
 @torch.no_grad()

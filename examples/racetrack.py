@@ -4,7 +4,7 @@
     python examples/racetrack.py                  # records 2,000 steps as the data set racetrack/controller-v0
     gala run examples/racetrack.yaml --set 'spec.experience=[{minari: racetrack/controller-v0}]'
 
-A car steers at 10 m/s, and gains on a slower one. It earns up to 1 in each step for driving in the middle of a lane.
+A car steers at 10 m/s. It earns up to 1 in each step for driving in the middle of a lane.
 """
 
 from __future__ import annotations
@@ -15,22 +15,21 @@ import numpy as np
 from highway_env.envs.racetrack_env import ConnectedLaneRacetrackEnv
 
 FEATURES: Final = ["lat_off", "ang_off", "x", "y", "cos_h", "sin_h"]
-"""A car's distance and angle to its lane, its position and its heading. The other car's position is relative."""
+"""The car's distance and angle to its lane, its position and its heading."""
 
 
 class Racetrack(ConnectedLaneRacetrackEnv):
-    """`racetrack-v1` with episodes of 200 steps, and a row for each car in place of its costly occupancy grid."""
+    """`racetrack-v1` with one car, episodes of 200 steps, and `FEATURES` in place of its costly occupancy grid."""
 
     @classmethod
     def default_config(cls) -> dict[str, Any]:
-        rows = {"type": "Kinematics", "features": FEATURES, "vehicles_count": 2, "normalize": False, "see_behind": True}
-        return {**super().default_config(), "observation": rows, "duration": 40}
+        rows = {"type": "Kinematics", "features": FEATURES, "vehicles_count": 1, "normalize": False}
+        return {**super().default_config(), "observation": rows, "duration": 40, "other_vehicles": 0}
 
 
 def steer(track: Racetrack) -> float:
-    """Steer towards the middle of the lane that the other car is not in."""
-    car, other = track.road.vehicles
-    lane = track.road.network.get_lane((*car.lane_index[:2], 1 - other.lane_index[2]))
+    """Steer towards the middle of the lane."""
+    car, lane = track.vehicle, track.vehicle.lane
     along, distance = lane.local_coordinates(car.position)
     return float(-0.3 * np.clip(distance, -1, 1) - lane.local_angle(car.heading, along))
 

@@ -14,7 +14,7 @@ spec:
   # python examples/racetrack.py records a hand-written controller. To start from it:
   # experience: [{minari: racetrack/controller-v0}]
   learners: 1
-  totalSteps: 6000
+  totalSteps: 2000
   seed: 1
   worker:
     gpus: 0
