@@ -91,7 +91,9 @@ def estimate_buffers(spec: RunSpec, learners: int, observation_bytes: int, actio
     steps = min(spec.hyperparameters.buffer_capacity, math.ceil(spec.total_steps / spec.learners))
     size = 2 * observation_bytes + 4 * action_size + STORED_STEP_BYTES
     subject = f"replay buffers of {learners:,} x {steps:,} steps of {size:,} bytes"
-    return Need(learners * steps * size, "spec.hyperparameters.bufferSteps", subject, f"set it below {steps:,}")
+    return Need(
+        learners * steps * size, "spec.hyperparameters.bufferSteps", subject, f"set it below {steps:,}, in proportion"
+    )
 
 
 def check_disk(buffers: Need, room: int, place: str) -> None:

@@ -515,7 +515,7 @@ def make_policy(
             activation=policy.activation,
             initial_log_std=policy.initial_log_std,
             noise_steps=None if exploration is None else exploration.sample_every_steps or rollout_length,
-            normalisation=RunningNormalisation(vector_size) if normalises else None,
+            normalisation=RunningNormalisation(vector_size, is_relative=is_soft) if normalises else None,
             masked_space=masked_space,
             conventions=conventions,
             encoders=encoders,

@@ -279,7 +279,7 @@ def test_other_kwargs_of_the_environment_get_a_notice(notices):
 @pytest.mark.parametrize(
     ("source", "problem"),
     [
-        ({"run": "nowhere"}, "nowhere has no learner-N/replay; give a run of GALA-SAC"),
+        ({"run": "nowhere"}, "nowhere does not exist, so it has no learner-N/replay; give another run of GALA-SAC"),
         ({"minari": "tests/unknown-v0"}, "neither a data set's folder nor an id .* `minari download`"),
         ({"minari": "broken"}, "broken cannot be read"),
     ],

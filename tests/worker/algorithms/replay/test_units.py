@@ -32,7 +32,7 @@ def train(units, *, normalises=True):
     "units",
     [
         pytest.param((2.0**20, 1, 1), id="large-observations"),
-        pytest.param((2.0**-6, 1, 1), id="small-observations"),
+        pytest.param((2.0**-24, 1, 1), id="small-observations"),
         pytest.param((1, 2.0**-14, 1), id="narrow-bounds"),
         pytest.param((1, 2.0**10, 1), id="wide-bounds"),
         pytest.param((1, 1, 2.0**30), id="large-rewards"),

@@ -54,7 +54,9 @@ MAX_TURN_WAITS: Final = 4.0
 """A learner that is behind returns to its simulators after the gradient steps for that many steps of all the run's
 simulators, once they have also taken this many times its last wait. If it paid all that it owes first, the learner with
 the fastest CPU would make nearly all the run's steps, and the others would overfit their small buffers."""
-_MISSING: Final = "the others were made after its last checkpoint, or their files are gone; see spec.checkpoint"
+_MISSING: Final = (
+    "the others were made after its last checkpoint, did not fit a smaller buffer, or their files are gone"
+)
 EXCHANGE_STEPS: Final = 8
 DUE_EXCHANGE_STEPS: Final = 64
 """The gradient steps between two exchanges if they are affordable, and otherwise."""

@@ -50,7 +50,8 @@ class RunSteps:
         self.size = sum(int(Path(path).name.split("-")[1]) for path in self._parts)
         if not self._parts:
             raise UsageError(
-                f"has no learner-N/{names.REPLAY_DIRECTORY}; give a run of GALA-SAC that has written a checkpoint: its "
+                f"{'does not exist, so it ' * (self._stored is None and not self._folder.exists())}has no "
+                f"learner-N/{names.REPLAY_DIRECTORY}; give another run of GALA-SAC that has written a checkpoint: its "
                 "folder on every learner's machine, or its URI in a storage, since `gala fetch` leaves buffers out"
             )
 

@@ -31,7 +31,11 @@ MAX_LISTED: Final = 8
 class ObservationSurvey:
     """Collects a sample, and then warns of such entries by position, or refuses the environment."""
 
-    def __init__(self) -> None:
+    _is_relative = False  # pickles of 0.6.0 lack it
+
+    def __init__(self, *, is_relative: bool = False) -> None:
+        """`is_relative` is that of the normalisation."""
+        self._is_relative = is_relative
         self.is_sole_input = False
         """Whether the policy sees nothing else, such as images. Only then can the environment be refused."""
         self._batches: list[tuple[Tensor, Tensor]] = []
@@ -62,7 +66,7 @@ class ObservationSurvey:
                 source=__name__,
             )
         varying = [index for index in range(sample.shape[1]) if len(np.unique(sample[:, index])) > 1]
-        lost = {index: found for index in varying if (found := _describe_loss(sample[:, index]))}
+        lost = {index: found for index in varying if (found := _describe_loss(sample[:, index], self._is_relative))}
         if self.is_sole_input and lost and len(lost) == len(varying):
             first = next(iter(lost))
             raise SimulatorError(f"spec.environment: nothing can be learned: {_name([first])} {lost[first]}{REFUSAL}")
@@ -74,7 +78,7 @@ class ObservationSurvey:
             )
 
 
-def _describe_loss(values: npt.NDArray[np.float64]) -> str:
+def _describe_loss(values: npt.NDArray[np.float64], is_relative: bool) -> str:
     """Return why differences between one entry's `values` [N] do not reach the network, with a remedy; else ""."""
     finite = values[np.isfinite(values)]
     if len(np.unique(np.abs(finite[np.abs(finite) >= MAX_MAGNITUDE]))) > 1:
@@ -85,8 +89,9 @@ def _describe_loss(values: npt.NDArray[np.float64]) -> str:
     readings = finite[np.abs(finite) < MAX_MAGNITUDE]
     if len(np.unique(readings)) < 2:
         return ""
-    if (deviation := readings.std()) < MIN_DEVIATION:
-        return f"has a standard deviation of {deviation:.2g}, below {MIN_DEVIATION:g}; return it in a smaller unit"
+    least = np.clip(MIN_DEVIATION * abs(readings.mean()), NOISE, MIN_DEVIATION) if is_relative else MIN_DEVIATION
+    if (deviation := readings.std()) < least:
+        return f"has a standard deviation of {deviation:.2g}, below {least:.2g}; return it in a smaller unit"
     if deviation < np.spacing(np.abs(readings.mean()).astype(np.float32)):
         return f"varies by {deviation:.2g} around {readings.mean():.6g}, which float32 cannot hold; subtract the offset"
     extreme = readings[np.abs(readings).argmax()]

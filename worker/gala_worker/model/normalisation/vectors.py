@@ -13,6 +13,8 @@ from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE, Ob
 
 CLIP = 10.0
 EPSILON = 1e-8
+MIN_EPSILON = 1e-24
+"""That of an entry with a mean of 0, if it is relative. A simulator's rounding errors stay near 0."""
 MISSING = -3.0
 """The normalised value of NaN: unlike most readings, and small enough not to saturate the first layer."""
 
@@ -67,19 +69,24 @@ class RunningNormalisation(nn.Module):
     variance: Tensor
     count: Tensor
 
-    def __init__(self, num_features: int) -> None:
+    _is_relative = False  # pickles of 0.6.0 lack it
+
+    def __init__(self, num_features: int, *, is_relative: bool = False) -> None:
+        """If it `is_relative`, `EPSILON` shrinks with the square of a mean below 1, so that no unit is too large."""
         super().__init__()
+        self._is_relative = is_relative
         self.register_buffer("mean", torch.zeros(num_features))
         self.register_buffer("variance", torch.ones(num_features))
         self.register_buffer("count", torch.zeros(()))
         self._recent: Moments | None = None
         self._unread: Tensor | None = None
         """bool [D], the entries that have never had a reading; None before the first update."""
-        self.survey = ObservationSurvey()
+        self.survey = ObservationSurvey(is_relative=is_relative)
 
     def forward(self, observations: Tensor) -> Tensor:
         """Normalise observations [B, D] of any numeric dtype to float32 [B, D]."""
-        scale = torch.rsqrt(self.variance + EPSILON)
+        epsilon = (EPSILON * self.mean.square()).clamp(MIN_EPSILON, EPSILON) if self._is_relative else EPSILON
+        scale = torch.rsqrt(self.variance + epsilon)
         normalised = ((observations - self.mean) * scale).clamp_(-CLIP, CLIP)
         return normalised.masked_fill_(normalised.isnan(), MISSING)
 
