@@ -65,9 +65,9 @@ def check_spaces(recorded: Mapping[str, Any], here: Mapping[str, Any]) -> None:
         if (old := there.get(key)) == (new := here.get(key)):
             continue
         difference = f"they were {old or 'none'!s:.150}, and are {new or 'none'!s:.150}"
-        if key == "actionBounds":
-            old, new = (f"{describe_bounds(low, high)} for {len(low)}" for low, high in (old, new))
-            difference = f"they were {old} numbers, and are {new}"
+        if key == "actionBounds" and old and new:
+            was, now = (f"{describe_bounds(low, high)} for {len(low)}" for low, high in (old, new))
+            difference = f"they were {was} numbers, and are {now}"
         elif key in ("observations", "actions", "encoderInputs") and old and new:
             difference = describe_difference(old, new, compares_bounds=True) or difference
         raise OtherSpacesError(f"has other {name} than this run: {difference}")
