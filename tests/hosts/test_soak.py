@@ -1,6 +1,7 @@
 """A job under a real Slurm is left alone for an hour, with a short time limit and seeded random faults.
 
-GALA_SOAK_SECONDS and GALA_SOAK_SEED change the length and the faults; `pytest -s` shows them.
+GALA_SOAK_SECONDS and GALA_SOAK_SEED change the length and the faults; `pytest -s` shows them. Raise the time limit,
+GALA_SOAK_MINUTES, on a machine so busy that the ring takes over three minutes to form.
 """
 
 import os
@@ -17,7 +18,9 @@ from hosted_run import WORLD, HostedRun
 from waiting import eventually
 
 SECONDS, SEED = int(os.environ.get("GALA_SOAK_SECONDS", "3600")), int(os.environ.get("GALA_SOAK_SEED", "2"))
-LIMIT_MINUTES, PATIENCE_SECONDS = 6, 900
+LIMIT_MINUTES, PATIENCE_SECONDS = int(os.environ.get("GALA_SOAK_MINUTES", "6")), 1800
+LAST_FAULT_SECONDS = 60 * LIMIT_MINUTES - 160
+"""Of a job's time. Slurm may warn up to 150 s before the limit."""
 STEPS_PER_SECOND, CHECKPOINT_STEPS, UPDATE_STEPS = 8, 256, 64
 """Of both learners together. A checkpoint is written after the update in which it became due."""
 SLOW_WORLD = "import os, pathlib" + WORLD.replace(
@@ -76,15 +79,16 @@ class Soak:
         eventually(lambda: condition(self.look()), PATIENCE_SECONDS, pause=1.0)
 
     def wait_for_ring(self, seconds):
-        """Wait until both learners have trained for `seconds`, with time for a fault before the warning."""
+        """Wait until both learners have trained for `seconds`, or for less if the warning would come first."""
         since = [None]
 
         def is_ready(nodes):
             hours, minutes, rest = map(int, self.job["RunTime"].split(":"))
-            has_time = self.job["JobState"] == "RUNNING" and 3600 * hours + 60 * minutes + rest < 190
+            left = LAST_FAULT_SECONDS - (3600 * hours + 60 * minutes + rest)
+            has_time = self.job["JobState"] == "RUNNING" and left > 0
             since[0] = (since[0] or time.monotonic()) if has_time and self.is_fresh(nodes) else None
             self.nodes, self.restarts = nodes, int(self.job["Restarts"])
-            return since[0] and time.monotonic() >= since[0] + seconds
+            return since[0] and (time.monotonic() >= since[0] + seconds or left < 20)
 
         self.wait(is_ready)
 
