@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from gala.api.loading import build_import_environment
 from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
+from gala.display.console import create_console, print_line
 from gala.errors import RunError, UsageError, require_training
 from gala.pickled import code_file
 from gala.run_folder.rundir import RunDirectory
@@ -73,7 +75,9 @@ def train(
     directory = RunDirectory(Path(output, run.metadata.name))
     if force or directory.read_plan() is None:  # a stored run may have Python spellings, and must still resume
         spec.check_new_document(document.data)
-    if directory.is_live():  # `local.start` would pass the document to that launcher and return at once
+    console = create_console() if progress else Console(quiet=True)
+    # `local.start` would pass the document to a live launcher and return at once.
+    if directory.is_live(wait=True, report=partial(print_line, console)):
         raise UsageError(
             f"run {run.metadata.name} is already running in {directory.path}; stop it, or use another name"
         )
@@ -85,7 +89,7 @@ def train(
             output=Path(output),
             force=force,
             asked=document.asked,
-            console=None if progress else Console(quiet=True),
+            console=console,
             generated_name=spec.with_generated_name(document.data) is not document.data,
             environment=build_import_environment(),
             files=document.files,

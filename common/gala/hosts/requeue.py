@@ -101,7 +101,8 @@ def record_attempt(directory: RunDirectory, report: Callable[[str], None], *, is
 
     if attempt.state == "running":
         report(f"the last launcher of {directory.path.name} in this job was killed, or has lost its node")
-    attempt.restart, attempt.state, attempt.starts = count_restarts(), "running", attempt.starts + 1
+    attempt.starts = max(1, attempt.starts + (attempt.restart != count_restarts()))  # a start may have many commands
+    attempt.restart, attempt.state = count_restarts(), "running"
     write()
     attempt.state = "ended"
     try:

@@ -22,6 +22,7 @@ from gala.display import remarks
 from gala.display.console import Display, create_console, print_line
 from gala.display.table import RunSnapshot
 from gala.errors import (
+    FinishedError,
     GalaError,
     HostsLostError,
     RunError,
@@ -41,6 +42,7 @@ from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
 from gala.processes.supervisor import SupervisorTimeouts
+from gala.run_folder.changes import changed_fields
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
@@ -115,13 +117,15 @@ def start(
         return 0
     stored, advice, is_ring = None, list_training_advice(run.spec), run.spec.learners > 1
     listener, own_learners = None, names.MAX_LEARNERS
-    recording = contextlib.ExitStack()
+    recording, is_force_used_up = contextlib.ExitStack(), False
     try:
         with _remove_if_unused(directory):
             is_shared = listen is not None and listen.group is not None
             attempt = recording.enter_context(requeue.record_attempt(directory, report, is_shared=is_shared))
-            job, earlier_jobs = requeue.find_job(), _list_jobs(directory)
-            if force and requeue.count_restarts() and job in earlier_jobs:
+            job, restarts, jobs = requeue.find_job(), requeue.count_restarts(), _list_jobs(directory)
+            this_start = f"{job}.{restarts}" if restarts else job
+            first_start = next((each for each in jobs if each.partition(".")[0] == job), this_start)
+            if is_force_used_up := bool(force and restarts and first_start != this_start):
                 report(f"Slurm has requeued job {job}, so it resumes its run despite {spell_switch('force')}")
                 force = False
             if run.spec.run_policy.suspend:
@@ -152,7 +156,7 @@ def start(
                 uid=uid,
                 own_learners=own_learners,
             )
-        admission.record.jobs = [*dict.fromkeys(filter(None, (*earlier_jobs, job)))][-MAX_JOBS:]
+        admission.record.jobs = [*dict.fromkeys(filter(None, (*jobs, first_start)))][-MAX_JOBS:]
         launcher = Launcher(
             run=run,
             directory=directory,
@@ -175,6 +179,11 @@ def start(
             advice=[*requeue.list_advice(), *(() if admission.resumed else advice)],
         )
         return attempt.note_exit(launcher.run_to_end())
+    except FinishedError:
+        if not is_force_used_up or changed_fields(directory.read_run(), run):
+            raise
+        report(f"run {run.metadata.name} is finished, its results are in {directory.path}")
+        return 0  # the requeued program goes on with what follows its training
     except HostsLostError:
         attempt.state = "stopped"
         raise

@@ -23,6 +23,8 @@ from gala.support import slurm_commands
 BEAT_SECONDS: Final = 2.0
 LIVE_SECONDS: Final = 60.0
 """A launcher whose file is older counts as killed."""
+MIN_WATCH_SECONDS: Final = 2.5 * BEAT_SECONDS
+"""Even an older file is watched for this long before its run is taken, since the machines' clocks may differ."""
 
 
 def find_file(folder: Path) -> Path:
@@ -61,7 +63,8 @@ def is_recent(file: Path) -> bool:
 def is_beating(file: Path, report: Callable[[str], None] = lambda line: None) -> bool:
     """Return whether the launcher is live. It waits for its next beat, and for `LIVE_SECONDS` if it was just killed."""
     (last, job), notice_time = _read(file), time.monotonic() + 3 * BEAT_SECONDS
-    while is_recent(file):
+    watch_end = time.monotonic() + MIN_WATCH_SECONDS
+    while is_recent(file) or (last and time.monotonic() < watch_end):
         if _read(file)[0] not in (last, 0):
             return True
         if time.monotonic() > notice_time:

@@ -68,7 +68,8 @@ class RunRecord:
     energy: dict[str, dict[str, str]] = field(default_factory=dict)
     """For `cpu` and `gpu`, the source of the values in energy.jsonl or the reason why they are missing."""
     jobs: list[str] = field(default_factory=list)
-    """The latest Slurm jobs that have started this run or one that it replaced. Their --force is used up."""
+    """The latest Slurm jobs that have started this run or one that it replaced: `7`, or `7.2` if job 7 first did so
+    after its second requeue. In their later starts, --force is used up."""
 
     def to_json(self) -> str:
         document = {
@@ -208,17 +209,18 @@ class RunDirectory:
             self._lock.flush()
         return file.read_text(encoding="utf-8", errors="replace")
 
-    def is_live(self, *, wait: bool = False) -> bool:
+    def is_live(self, *, wait: bool = False, report: Callable[[str], None] = lambda line: None) -> bool:
         """Return whether a launcher holds the lock, without keeping it or creating anything.
 
-        One on another machine counts for a minute after it was killed, unless `wait` takes that time to find out.
+        One on another machine counts for a minute after it was killed, unless `wait` takes that time to find out,
+        and tells `report`.
         """
         try:
             with (self.path / names.LOCK_FILE).open("rb") as lock:
                 if not locks.try_lock(lock, shared=True):
                     return True
             files = self._list_other_heartbeats()
-            return any(heartbeat.is_beating(file) if wait else heartbeat.is_recent(file) for file in files)
+            return any(heartbeat.is_beating(file, report) if wait else heartbeat.is_recent(file) for file in files)
         except OSError:
             return False
 

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
+import gala
 from fake_slurm import OLD_BATCH_FILE, FakeSlurm
 from gala import cli
-from gala.errors import HostsLostError
+from gala.errors import FinishedError, HostsLostError
 from gala.hosts import requeue
 from gala.local import watch
 from gala.run_folder.rundir import RunDirectory
@@ -168,3 +169,30 @@ def test_force_starts_each_run_over_once_for_a_job(machine, slurm):
     assert start("b", 7, 2) == late
     assert (of_another_job := start("a", 8, 0)) != first
     assert start("a", 7, 2) == of_another_job
+
+
+def test_force_holds_throughout_the_start_in_which_a_job_first_has_the_run(machine, slurm):
+    machine.script("all", "finish")
+    uids = []
+    for restart in (1, 1, 2):
+        slurm.set(RESTART_COUNT=restart)
+        machine.wait_for_exit(machine.gala("--force"), 0)
+        uids.append(machine.uid())
+    assert uids[0] != uids[1] == uids[2]
+
+
+def test_a_requeued_program_gets_the_run_that_it_has_finished_with_force(machine, slurm):
+    machine.script("all", "finish")
+    machine.wait_for_exit(machine.gala("--force"), 0)
+    uid = machine.uid()
+    slurm.set(RESTART_COUNT=1)
+    assert (gala.train("pole.yaml", force=True).path, machine.uid()) == (machine.run, uid)
+    with pytest.raises(FinishedError):
+        gala.train("pole.yaml", force=True, total_steps=1000)
+
+
+def test_commands_within_one_start_of_a_job_are_no_requeues(slurm, tmp_path):
+    for _ in range(1 + requeue.MAX_IDLE_STARTS):
+        with requeue.record_attempt(RunDirectory(tmp_path), print, is_shared=True) as attempt:
+            attempt.state = "stopped"
+    assert attempt.starts == 1

@@ -2,9 +2,12 @@
 
 import os
 import socket
+import time
+from types import SimpleNamespace
 
 import pytest
 
+import gala
 from fake_slurm import FakeSlurm
 from gala.run_folder import heartbeat
 from gala.run_folder.rundir import RunDirectory
@@ -15,6 +18,7 @@ from gala.support import locks
 def go_to(monkeypatch):
     """A function that moves the test to a node, from which no other node's locks are seen."""
     monkeypatch.setattr(heartbeat, "BEAT_SECONDS", 0.01)
+    monkeypatch.setattr(heartbeat, "MIN_WATCH_SECONDS", 0)
     monkeypatch.setattr(locks, "try_lock", lambda file, shared=False: True)
     return lambda node: monkeypatch.setattr(socket, "gethostname", lambda: node)
 
@@ -51,6 +55,29 @@ def test_a_launcher_that_was_just_killed_is_waited_for(go_to, tmp_path):
     assert lines == ["waiting up to 60 s to see whether the launcher on node0 has ended"]
     directory.release()
     assert [entry.name for entry in tmp_path.iterdir()] == ["launcher.lock"]
+
+
+def test_gala_train_waits_for_a_launcher_that_was_killed_in_another_container(machine, go_to, monkeypatch):
+    go_to("node1")
+    machine.script("all", "finish")
+    machine.wait_for_exit(machine.gala(), 0)
+    (file := leave_heartbeat(machine.run)).touch()
+    monkeypatch.setattr(heartbeat, "LIVE_SECONDS", 1e6)
+    monkeypatch.setattr(heartbeat, "describe", lambda _: os.utime(file, (1, 1)))  # the wait ends with its notice
+    monkeypatch.setattr(gala.local, "start", lambda run, **options: 0)
+    assert (gala.train("pole.yaml").path, file.stat().st_mtime) == (machine.run, 1)
+
+
+def test_a_live_launcher_is_seen_from_a_node_whose_clock_is_ahead(go_to, tmp_path, monkeypatch):
+    go_to("node0")
+    job = RunDirectory(tmp_path)
+    assert job.acquire()
+    go_to("login")
+    clock = SimpleNamespace(time=lambda: time.time() + 180, monotonic=time.monotonic, sleep=time.sleep)
+    monkeypatch.setattr(heartbeat, "time", clock)
+    monkeypatch.setattr(heartbeat, "MIN_WATCH_SECONDS", 1e6)
+    assert (RunDirectory(tmp_path).acquire(), job.is_lock_lost()) == (False, False)
+    job.release()
 
 
 @pytest.mark.parametrize(("state", "is_free"), [("SUSPENDED", False), ("STOPPED", False), ("RUNNING", True)])
