@@ -75,6 +75,13 @@ def test_a_straggler_that_trained_apart_competes_with_its_checkpoint(run, score,
     assert load_offset(run) == (best, "final model")
 
 
+def test_a_late_learner_is_not_outdated_by_another_that_it_trained_apart_from(tmp_path):
+    run = Run(tmp_path, make_plan(learners=3, totalSteps=40_000))
+    for rank, (steps, score) in enumerate([(40_000, 10.0), (36_000, 20.0), (24_000, 200.0)]):
+        write(run, rank, {rank: steps}, score, is_finished=rank == 0)
+    assert (list(load_models(run.directory, run.plan, run.flat.schema, print)), load_offset(run)[0]) == ([2], 2)
+
+
 def test_a_straggler_of_a_whole_ring_is_left_out_however_good(run):
     write(run, 0, {0: 20_100, 1: 19_900}, -420.0, is_finished=True)
     write(run, 1, {0: 19_000, 1: 19_900}, -251.0)

@@ -41,7 +41,8 @@ def choose_models(
     related = RelatedModels(records, current)
     if spec.trainer is None:
         late = [rank for rank in related.find_apart(current) if steps[rank] >= MIN_LATE_SHARE * max(steps.values())]
-        return RelatedModels(records, current | select_current(late))
+        current |= {rank for rank in late if rank in select_current({*late} - {*related.find_apart([rank])})}
+        return RelatedModels(records, current)
     # Averaging is no danger to some trainers, such as convex ones, and leaving a learner out loses its data.
     if related.apart:
         related.kept = _choose_by_score(spec, models, [current, related.kept, {*current, *related.apart}], seed)
