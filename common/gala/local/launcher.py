@@ -42,7 +42,7 @@ from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
 from gala.processes.supervisor import SupervisorTimeouts
-from gala.run_folder.changes import changed_fields
+from gala.run_folder.changes import changed_fields, describe_changes, non_live_changes, with_bundle_of
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
@@ -179,8 +179,16 @@ def start(
             advice=[*requeue.list_advice(), *(() if admission.resumed else advice)],
         )
         return attempt.note_exit(launcher.run_to_end())
-    except FinishedError:
-        if not is_force_used_up or changed_fields(directory.read_run(), run):
+    except FinishedError as error:
+        if not is_force_used_up:
+            raise
+        changes = changed_fields(finished := directory.read_run(), with_bundle_of(finished, run))
+        if others := non_live_changes(changes):  # under Slurm, a FinishedError counts as success
+            raise UsageError(
+                f"this job has finished a run {run.metadata.name} with other settings ({describe_changes(others, 3)}), "
+                f"and {spell_switch('force')} does not apply after a requeue; give each run of a job its own name"
+            ) from error
+        if changes:
             raise
         report(f"run {run.metadata.name} is finished, its results are in {directory.path}")
         return 0  # the requeued program goes on with what follows its training

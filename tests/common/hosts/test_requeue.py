@@ -189,6 +189,8 @@ def test_a_requeued_program_gets_the_run_that_it_has_finished_with_force(machine
     assert (gala.train("pole.yaml", force=True).path, machine.uid()) == (machine.run, uid)
     with pytest.raises(FinishedError):
         gala.train("pole.yaml", force=True, total_steps=1000)
+    machine.wait_for_exit(machine.gala("--force", "--set", "spec.hyperparameters.learningRate=0.125"), 2)
+    assert machine.uid() == uid
 
 
 def test_commands_within_one_start_of_a_job_are_no_requeues(slurm, tmp_path):
