@@ -9,6 +9,7 @@
     │   └── LoginError          2   the cluster credentials are missing or expired
     ├── SimulatorError          2   an unknown or unsupported environment
     ├── RunError                1   a run that cannot start, or did not reach its end
+    │   ├── HostsLostError      1   a Slurm job has lost hosts that its run needs
     │   └── SupersededError     1   a newer process has taken over this one's rank or stored run
     ├── TimedOutError         124   --timeout has expired; the operation continues
     ├── ClusterError            1   an unexpected response from a cluster

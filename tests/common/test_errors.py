@@ -39,7 +39,7 @@ def test_user_errors_exit_with_2_and_all_else_with_1() -> None:
     assert {name for name, code in codes.items() if code == 124} == {"TimedOutError"}
     assert {name for name, code in codes.items() if code == 1} == {
         *("GalaError", "RunError", "SupersededError", "ClusterError", "UnreachableError", "CheckpointError"),
-        *("GossipError", "RefusedError", "PeerTimeoutError", "MessageError", "NotFiniteError"),
+        *("GossipError", "RefusedError", "PeerTimeoutError", "MessageError", "NotFiniteError", "HostsLostError"),
     }
 
 
