@@ -1,4 +1,4 @@
-"""What a learner records about its host in a run on several machines, and the comparison of those records."""
+"""The record of a learner's host in a run on several machines, and the comparison of those records."""
 
 from __future__ import annotations
 

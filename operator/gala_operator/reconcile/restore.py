@@ -35,7 +35,7 @@ from gala_operator.reconcile.status import invalid_spec, status
 from gala_operator.settings import OperatorSettings
 
 _SUFFIXES: Final = {"ConfigMap": "-plan", POD: r"-(\d+(-files)?|results)"}
-"""What follows the run's name in the names of its objects other than claims."""
+"""The suffixes of the names of a run's objects other than claims."""
 
 
 def decide_adoption(run: RunObject, observed: Observed, now: datetime) -> Actions | None:

@@ -10,7 +10,7 @@ import pytest
 import torch
 
 import gala_worker
-from gala.formats import worker_status
+from gala.formats import host_records, worker_status
 from gala.formats.notices import KINDS
 from gala.plan import Address, plan
 from gala.spec import parse
@@ -119,7 +119,7 @@ def test_events_and_their_keys_are_documented(learner):
     logged = [(record["event"], set(record) - common) for record in records if record["kind"] == "event"]
     logged += [(name, logged[0][1]) for name in START_EVENTS]
     logged += [*events_in_source(), (RESTART_EVENT, {"simulators", "failure", "text", "traceback"})]
-    logged += [(servers.EVENT, {"address"})]
+    logged += [(servers.EVENT, {"address"}), (host_records.KEY, {"name", "firstRank", host_records.PACKAGES})]
     assert documented("Event records") == {name for name, _ in logged}
     for name, keys in logged:
         assert any(row[0] == [name] and keys <= set(row[1]) for row in rows("Event records")), (name, keys)
