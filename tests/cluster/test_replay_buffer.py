@@ -10,6 +10,7 @@ PODS = (f"{RUN}-0", f"{RUN}-1")
 INTERVAL = 200
 
 
+@pytest.mark.conda
 @pytest.mark.timeout(900, func_only=True)
 @pytest.mark.usefixtures("operator")
 @pytest.mark.parametrize("place", ["storage", "volume"])
