@@ -138,6 +138,13 @@ def forbid_descriptor_leaks():
     assert count() <= allowed, "file descriptors have leaked, in this file or in earlier ones"
 
 
+@pytest.fixture(autouse=True, scope="module")
+def forget_jax():
+    """Minari's recorder imports JAX. A later learner on a GPU would then start it, after which every fork warns."""
+    yield
+    sys.modules.pop("jax", None)
+
+
 @pytest.fixture(autouse=True)
 def require_conda_marker(request):
     """Fail a test that gets `conda` through `getfixturevalue`, which collection cannot see, and lacks the marker."""

@@ -91,7 +91,7 @@ def test_a_heterogeneous_job_from_an_interactive_shell_trains_one_ring_under_a_g
     document = slurm.home / "galarun.yaml"
     document.write_text(document.read_text().replace('"name": "ring"', '"generateName": "ring-"'))
     with (slurm.home / "world.py").open("a") as file:
-        file.write("import os; print('place', os.environ.get('GALA_GPU_INDEX', os.environ.get('GALA_RANK')))")
+        file.write("import os; print('place', os.getenv('GALA_GPU_INDEX', os.getenv('GALA_RANK')), flush=True)")
     slurm.run("""
         gala init slurm
         sed -i 's/--nodes=2/--nodes=1/; s/^srun /&--het-group=0,1 /' gala.sbatch
@@ -102,6 +102,7 @@ def test_a_heterogeneous_job_from_an_interactive_shell_trains_one_ring_under_a_g
     (folder,) = slurm.home.glob("runs/*")
     run.directory = RunDirectory(folder)
     rows = run.wait_for("training", "training", "training").learners
+    eventually(lambda: all("place " in run.read_log(row.rank) for row in rows), PATIENCE_SECONDS)  # hosts copy logs
     places = {(row.node[:5], re.search(r"place (\d)", run.read_log(row.rank))[1]) for row in rows}
     assert sorted(place for _, place in places) == ["0", "0", "1"]
 
