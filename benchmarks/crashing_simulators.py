@@ -34,7 +34,7 @@ class CrashingSimulator(SleepingSimulator):
 
 
 class Restarting(gym.Wrapper[Any, Any, Any, Any]):
-    """What a user of another library would write: a crash makes a new simulator, and truncates the episode."""
+    """The rivals' restart wrapper: a crash makes a new simulator, and truncates the episode."""
 
     def __init__(self, make: Callable[[], gym.Env[Any, Any]]) -> None:
         super().__init__(make())
