@@ -135,6 +135,9 @@ class Player(Evaluator):
         choice = choose_evaluation(spec, episodes, traits)
         self._could_be_parallel = choice.could_be_parallel
         self._local, self._remote = LocalSlot(spec), make_remote_slots(spec, choice.processes)
+        self._local.begin(played := _list_played_tasks(context.earlier, choice.tasks))
+        for slot in self._remote if played else ():
+            slot.skip_seeds(len(context.earlier))
         self._scheduler = Scheduler(spec, self._remote or [self._local], context)
         open_local = self._local.open_scene if traits.is_batched and opens_scene else self._local.open
         open_task = self._remote[0].open if self._remote else partial(open_local, num=choice.vector_size)
@@ -199,6 +202,7 @@ class Player(Evaluator):
         environment_id, jobs, began = self._spec.environment.id, self._list_jobs(seed), time.monotonic()
         for outcome in earlier:
             jobs[outcome.job].outcomes.append(outcome)
+        self._local.begin(_list_played_tasks(earlier, self._tasks))
         progress = EvaluationProgress(0, sum(job.episodes for job in jobs))
 
         def play(slot: Slot, job: Job, seed: int) -> None:
@@ -222,6 +226,7 @@ class Player(Evaluator):
                     self._endless_steps and episode.is_cut and all(each.missing == each.episodes for each in jobs)
                 )
                 job.outcomes.append(episode._replace(job=job.index))
+                self._local.count_episode(job.task)
                 on_outcome(job.outcomes[-1])
                 if is_endless:
                     raise _Endless
@@ -273,6 +278,11 @@ class Player(Evaluator):
         for slot in self._remote:
             slot.close()
         self._local.stop()
+
+
+def _list_played_tasks(outcomes: Sequence[Outcome], tasks: range) -> list[int | None]:
+    """Return the task of each episode that has ended; None in an evaluation without tasks."""
+    return [tasks[each.job] if tasks else None for each in outcomes if isinstance(each, PlayedEpisode)]
 
 
 def _continue_episode(episode: Episode | None, before: EvaluationProgress, after: EvaluationProgress) -> Episode | None:

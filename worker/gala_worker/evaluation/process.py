@@ -19,7 +19,7 @@ import logging
 import math
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -108,8 +108,8 @@ class EvaluationProcess:
         self._schema: Schema | None = None
         """The schema of the child's model; None until the child has made its evaluator."""
 
-    def start(self, stop: threading.Event | None = None) -> Schema:
-        """Start the child unless it is running, and return the schema of its model.
+    def start(self, stop: threading.Event | None = None, earlier: Sequence[Outcome] = ()) -> Schema:
+        """Start the child unless it is running, and return the schema of its model. See `Context` for `earlier`.
 
         Raises:
             EvaluationFailed: the environment or the trainer cannot be made.
@@ -117,7 +117,7 @@ class EvaluationProcess:
         """
         if self._schema is None:
             try:
-                self._child = self._launch()
+                self._child = self._launch(earlier)
                 self._schema = self._receive(stop)
             except EvaluationFailed as error:
                 error.has_stepped = False
@@ -147,7 +147,7 @@ class EvaluationProcess:
         outcomes: list[Outcome] = []
         streak, is_over, attempt = Streak(), False, Attempt(seed, 0)
         while not is_over:
-            self.start(stop)
+            self.start(stop, outcomes)
             assert self._child is not None
             try:
                 self._child.send((parameters, mode, seed, outcomes))
@@ -198,7 +198,9 @@ class EvaluationProcess:
         return message
 
 
-def _serve(spec: RunSpec, threads: int, *, is_fork: bool, is_periodic: bool, **options: Any) -> None:
+def _serve(
+    spec: RunSpec, threads: int, earlier: Sequence[Outcome], *, is_fork: bool, is_periodic: bool, **options: Any
+) -> None:
     """Make the evaluator in the child, and answer requests until the connection is closed."""
     if not is_fork:
         user_program.configure_logging(logging.WARNING, "%(asctime)s %(levelname)s evaluation: %(message)s")
@@ -217,7 +219,7 @@ def _serve(spec: RunSpec, threads: int, *, is_fork: bool, is_periodic: bool, **o
         if waits and spec.trainer is not None:  # it has no scheduler
             stack.enter_context(allow_waiting(find_start_seconds(spec), on_wait))
         with _send_errors():
-            context = Context(is_periodic, on_wait, waits)
+            context = Context(is_periodic, on_wait, waits, earlier)
             evaluator = make_standalone_evaluator(spec, spec.evaluation.episodes, context=context, **options)
             send_to_parent(stack.enter_context(evaluator).schema)
             while True:

@@ -51,6 +51,8 @@ class Context(NamedTuple):
     on_wait: readiness.OnWait = lambda awaited: None
     waits_for_servers: bool = False
     """Whether servers are waited for even if none has answered yet."""
+    earlier: Sequence[Outcome] = ()
+    """Those of a process that has died in the present evaluation. Its successor's simulators get other seeds."""
 
 
 @dataclass(eq=False)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
+
+import numpy as np
 
 from gala.errors import SimulatorError
 from gala.spec import RunSpec, Supervision
 from gala_worker.environments import Simulators
 from gala_worker.environments.creation.readiness import is_outage
-from gala_worker.environments.creation.registry import find_evaluation_index, list_offered, takes_dense_index, with_task
+from gala_worker.environments.creation.registry import find_evaluation_index, with_task
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
@@ -27,6 +30,19 @@ class LocalSlot:
         self._simulators: Simulators | None = None
         self._opened: tuple[int | None, int] | None = None
         self.scene_size, self.scene_problem = spec.environment.simulators, ""
+        self._episodes = 0
+        self._last_episodes: dict[int | None, int] = {}
+        """For each task that has played in this evaluation, the number of its last episode among all of this slot."""
+
+    def begin(self, played: Iterable[int | None]) -> None:
+        """Begin an evaluation, of which another process has `played` one episode for each of these tasks."""
+        self._last_episodes.clear()
+        for task in played:
+            self.count_episode(task)
+
+    def count_episode(self, task: int | None) -> None:
+        """Give the task's next simulator another seed. One that seeds itself would otherwise repeat the episode."""
+        self._episodes = self._last_episodes[task] = self._episodes + 1
 
     def open(self, task: int | None, num: int = 1, *, batch_size: int | None = None) -> Simulators:
         """Return `num` simulators, with `task` as their dense index if it is given. Others are closed first."""
@@ -35,6 +51,9 @@ class LocalSlot:
             spec, size = self._spec, batch_size or num
             if task is not None:
                 spec = with_task(spec, task)
+            if last := self._last_episodes.get(task):
+                seed = np.random.SeedSequence(spec.seed, spawn_key=(last,)).generate_state(1)[0] >> 2
+                spec = spec.model_copy(update={"seed": int(seed)})
             self._simulators = make_evaluation_simulators(spec, num, batch_size=size)
             self._opened = task, size if is_batched(self._simulators) else num
         return self._simulators
@@ -82,6 +101,4 @@ def make_remote_slots(spec: RunSpec, num: int) -> list[RemoteSimulator]:
     step_seconds = (spec.supervision or Supervision()).step_timeout_seconds or TIMEOUT_SECONDS
     limits = Limits(step_seconds=step_seconds, start_seconds=find_start_seconds(spec), max_restarts=0, waits=False)
     first = find_evaluation_index(environment)
-    # With one `simulator_seed`, instances of the same task might all play the same episodes.
-    stride = "simulator_seed" in list_offered(environment) and not takes_dense_index(environment)
-    return [RemoteSimulator(spec, limits, seed=spec.seed + n * stride, index=first + n) for n in range(num)]
+    return [RemoteSimulator(spec, limits, seed=spec.seed + n, index=first + n) for n in range(num)]

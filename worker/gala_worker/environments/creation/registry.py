@@ -182,15 +182,13 @@ def takes_dense_index(environment: Environment) -> bool:
 
 
 def with_task(spec: RunSpec, dense: int) -> RunSpec:
-    """Return the spec with the kwargs and the seed of the simulator with this dense index, as far as it takes them."""
+    """Return the spec with the seed of the simulator with this dense index, and the indices that it takes."""
     reserved, size = dense - spec.learners * spec.environment.simulators, int(os.environ.get(ENV_POD_SIMULATORS, 0))
     indices = {DENSE_INDEX: dense, LOCAL_INDEX: size + reserved if size and reserved >= 0 else _to_local_index(dense)}
     offered = list_offered(spec.environment)
     environment = spec.environment.with_kwargs(**{key: indices[key] for key in offered & indices.keys()})
-    # If the index chooses only a server, one seed would give all the same episodes.
-    return spec.model_copy(
-        update={"environment": environment, "seed": spec.seed + dense * ("simulator_seed" in offered)}
-    )
+    # If the index chooses only a server, and the constructor seeds it, one seed would give all the same episodes.
+    return spec.model_copy(update={"environment": environment, "seed": spec.seed + dense})
 
 
 def count_within_pod(spec: RunSpec) -> None:

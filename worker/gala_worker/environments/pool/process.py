@@ -198,6 +198,10 @@ class SimulatorProcess:
         self._seed = seed
         self.submit(Request("reset", encode("reset", seed)))
 
+    def skip_seeds(self, count: int) -> None:
+        """Give later processes the seeds that they would have after `count` further failures."""
+        self._failures += count
+
     def remember(self, request: Request, key: Hashable, *, after_reset: bool) -> None:
         """Repeat a request in every later process, after the others and in place of an earlier one with its key.
 

@@ -27,7 +27,7 @@ class RemoteSimulator(WithoutAttributes):
         """Prepare a process for the simulator with this `simulator_index`. The calling thread must outlive it."""
         environment, raw = spec.evaluation_environment, spec.policy.needs_raw_rows
         self._spec, self._environment, self._raw = spec, environment, raw
-        self._make = partial(create, import_seed=seed, num=1, first_index=index, raw=raw)
+        self._make = partial(create, import_seed=spec.seed, num=1, first_index=index, raw=raw)
         self.supervisor = Supervisor(limits, threads=environment.threads_per_process)
         self._process = self.supervisor.add(
             range(index, index + 1), partial(self._make, environment.in_sync_mode()), seed
@@ -41,9 +41,10 @@ class RemoteSimulator(WithoutAttributes):
         spec = self._spec if task is None else with_task(self._spec, task)
         if (environment := spec.evaluation_environment) != self._environment:
             self.stop()
-            self._environment, self._process.first_seed = environment, spec.seed
+            self._environment = environment
             self._process.make = partial(self._make, environment.in_sync_mode())
-        if task is not None:
+        if task is not None:  # tasks of different pods have the same kwargs if they take only the local index
+            self._process.first_seed = spec.seed
             self._process.simulators = range(task, task + 1)  # its name in messages
         self._process.start()
         self._wait()
@@ -91,6 +92,10 @@ class RemoteSimulator(WithoutAttributes):
         with self.waiting():
             self._process.begin_stop()
             self._process.finish_stop(time.monotonic())
+
+    def skip_seeds(self, count: int) -> None:
+        """See `SimulatorProcess.skip_seeds`."""
+        self._process.skip_seeds(count)
 
     def close(self) -> None:
         """See `Simulators.close`."""
