@@ -1,6 +1,9 @@
 """Text observations: `Tokenize`, and the messages that name it."""
 
 import json
+import os
+import subprocess
+import sys
 
 import pytest
 
@@ -56,6 +59,30 @@ def test_the_ids_are_those_of_transformers():
     for text in ("", "Open the Door!", "Straße 你好 🙂", "far too many words " * 9):
         expected = theirs(text, padding="max_length", truncation=True, max_length=8, return_token_type_ids=False)
         assert {key: ids.tolist() for key, ids in ours.encode(text).items()} == dict(expected)
+
+
+@pytest.mark.slow
+@pytest.mark.fresh_interpreters
+def test_tokenizers_1_gives_the_same_ids_checksum_and_notice(tmp_path):
+    """transformers holds the tests' own environment at an older version."""
+    program = f"""
+import json, sys, tokenizers
+from gala_worker.environments.spaces.tokens import VOCABULARY, Tokens
+tokens = Tokens({MINILM!r}, 4)
+print(tokenizers.__version__, getattr(tokens["input_ids"], VOCABULARY), tokens["input_ids"].high[0])
+for text in ("", "left", "just fits", "far too many words"):
+    print([part.tolist() for part in tokens.encode(text).values()], flush=True)
+"""
+    Tokens(MINILM)  # fills the cache
+    pip = "-m", "pip", "install", "--quiet", "--no-deps", "--no-compile", f"--target={tmp_path}", "tokenizers==1.0.1"
+    subprocess.run([sys.executable, *pip], check=True)
+    options = {"check": True, "text": True, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    old, new = (
+        subprocess.run([sys.executable, "-c", program], env=os.environ | variables, **options).stdout.split(" ", 1)
+        for variables in ({}, {"PYTHONPATH": str(tmp_path)})
+    )
+    assert new == ["1.0.1", old[1]]
+    assert "cut off" in new[1].splitlines()[-2]
 
 
 def test_tokenisers_have_the_same_checksum_if_they_give_the_same_ids(tmp_path):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import json
 import zlib
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -40,10 +42,10 @@ class Tokens(spaces.Dict):
         if tokenizer is not None and Path(tokenizer).exists():  # another process may have another working directory
             tokenizer = str(Path(tokenizer).absolute())
         self.tokenizer, self.length = tokenizer, length
-        loaded, checksum = (None, 0) if tokenizer is None else _load_tokenizer(tokenizer, length)
-        highest = {"input_ids": 255 if loaded is None else loaded.get_vocab_size() - 1, "attention_mask": 1}
+        loaded = None if tokenizer is None else _load_tokenizer(tokenizer, length)
+        highest = {"input_ids": loaded.size - 1 if loaded else 255, "attention_mask": 1}
         super().__init__([(key, spaces.Box(0, high, (length,), np.int64)) for key, high in highest.items()])
-        vars(self["input_ids"])[VOCABULARY] = checksum
+        vars(self["input_ids"])[VOCABULARY] = loaded.checksum if loaded else 0
 
     def encode(self, text: str) -> dict[str, npt.NDArray[np.int64]]:
         """Return the element of this space for a text. Raises: SimulatorError if it is no string."""
@@ -54,8 +56,8 @@ class Tokens(spaces.Dict):
             ids, is_cut = [*content[: self.length].ljust(self.length, b"\0")], len(content) > self.length
             mask = np.arange(self.length) < len(content)
         else:
-            found = _load_tokenizer(self.tokenizer, self.length)[0].encode(content.decode())
-            ids, mask, is_cut = found.ids, found.attention_mask, bool(found.overflowing)
+            found, is_cut = _load_tokenizer(self.tokenizer, self.length).encode(content.decode())
+            ids, mask = found.ids, found.attention_mask
         if is_cut and self.length not in _reported_lengths:
             _reported_lengths.add(self.length)
             notify(
@@ -65,13 +67,26 @@ class Tokens(spaces.Dict):
         return {"input_ids": np.array(ids, np.int64), "attention_mask": np.array(mask, np.int64)}
 
 
+class _Tokenizer(NamedTuple):
+    """A tokeniser for one length."""
+
+    encode: Callable[[str], tuple[Any, bool]]
+    """Returns a `tokenizers.Encoding` of that length, and whether the text was cut."""
+    size: int
+    checksum: int
+
+
 @functools.cache
-def _load_tokenizer(name: str, length: int) -> tuple[Any, int]:
-    """Return a `tokenizers.Tokenizer` that cuts and pads to `length`, and its checksum. It imports no torch."""
+def _load_tokenizer(name: str, length: int) -> _Tokenizer:
+    """Load a tokeniser with any version of `tokenizers`. It imports no torch."""
     try:
         import tokenizers
 
-        tokenizer = tokenizers.Tokenizer.from_str(_find_file(name).read_text(encoding="utf-8-sig"))
+        settings = json.loads(_find_file(name).read_text(encoding="utf-8-sig"))
+        tokenizer: Any = tokenizers.Tokenizer.from_str(json.dumps(settings | {"padding": None, "truncation": None}))
+        if is_compiled := hasattr(tokenizer, "compile"):  # from 1.0 on, only the result of that encodes
+            tokenizer = tokenizer.compile()
+        special = len(tokenizer.encode("").ids)
     except ImportError as error:
         raise SimulatorError(f"{error}; install tokenizers, or list it in spec.code.requirements") from error
     except Exception as error:  # tokenizers raises the base class
@@ -79,19 +94,29 @@ def _load_tokenizer(name: str, length: int) -> tuple[Any, int]:
             f"the tokenizer {name} cannot be loaded: {describe_exception(error)}; name a model or a folder that has a "
             f"{_FILE}, which AutoTokenizer's save_pretrained writes"
         ) from error
-    if length <= (special := tokenizer.num_special_tokens_to_add(False)):
+    if length <= special:
         raise SimulatorError(f"length must exceed the {special} special tokens of {name}, got {length}")
-    pad_ids = (tokenizer.padding or {}).get("pad_id"), *map(tokenizer.token_to_id, ("[PAD]", "<pad>")), 0
+    pad_ids = (settings.get("padding") or {}).get("pad_id"), *map(tokenizer.token_to_id, ("[PAD]", "<pad>")), 0
     pad_id = next(each for each in pad_ids if each is not None)
-    tokenizer.no_padding()
-    tokenizer.no_truncation()
-    checksum = _hash_vocabulary(tokenizer, pad_id)
-    tokenizer.enable_padding(length=length, pad_id=pad_id)
-    tokenizer.enable_truncation(length)
-    return tokenizer, checksum
+    checksum = _hash_vocabulary(tokenizer, pad_id, is_random=bool(settings["model"].get("dropout")))
+    if is_compiled:
+        classes = vars(tokenizers)
+        fit = {"padding": classes["Padding"](length=length, pad_id=pad_id), "truncation": classes["Truncation"](length)}
+    else:
+        tokenizer.enable_padding(length=length, pad_id=pad_id)
+        tokenizer.enable_truncation(length)
+
+    def encode(text: str) -> tuple[Any, bool]:
+        if is_compiled:
+            found = tokenizer.encode(text, **fit)
+            return found, bool(found.attention_mask[-1]) and len(tokenizer.encode(text)) > length
+        found = tokenizer.encode(text)
+        return found, bool(found.overflowing)
+
+    return _Tokenizer(encode, tokenizer.get_vocab_size(), checksum)
 
 
-def _hash_vocabulary(tokenizer: Any, pad_id: int) -> int:
+def _hash_vocabulary(tokenizer: Any, pad_id: int, *, is_random: bool) -> int:
     """Return the CRC-32 of the vocabulary and of the ids of some texts, which show how text is normalised and split.
 
     The tokeniser's file would not do: libraries write equal tokenisers in different ways.
@@ -100,7 +125,7 @@ def _hash_vocabulary(tokenizer: Any, pad_id: int) -> int:
     words = [word for word, _ in vocabulary[:: len(vocabulary) // _SAMPLED_WORDS + 1]]
     texts = [*words, *map(str.upper, words), " ".join(words), "A café,  2 doors 你好.\n"]
     ids = {}
-    for text in () if getattr(tokenizer.model, "dropout", None) else texts:  # with dropout the ids are random
+    for text in () if is_random else texts:
         with suppress(Exception):  # a vocabulary without a token for unknown words
             ids[text] = tokenizer.encode(text).ids
     return zlib.crc32(ascii((vocabulary, pad_id, ids)).encode())
