@@ -119,6 +119,14 @@ class NestedOrders(Orders):
         return {"task": (np.zeros(1, np.float32), super().draw()), "remark": "none"}
 
 
+class WantsText(nn.Linear):
+    def __init__(self, space):
+        super().__init__(1, 8)
+
+    def forward(self, observations):
+        return super().forward(torch.tensor([[float(len(text))] for text in observations["remark"]]))
+
+
 class FirstLetter(nn.Embedding):
     def __init__(self, space):
         super().__init__(256, 8)
@@ -141,3 +149,31 @@ class MiniLm(nn.Module):
         if not torch.compiler.is_exporting():
             note(len(tokens["input_ids"]))
         return self.model(**tokens).last_hidden_state[:, 1]
+
+
+class Versioned(nn.Sequential):
+    """Its weights are those of a `version`, or of the variable VERSION. Without either, they follow the run's seed."""
+
+    def __init__(self, space, version=None, is_frozen=False):
+        version = os.environ.get("VERSION") if version is None else version
+        if version is not None:
+            torch.manual_seed(int(version))
+        super().__init__(nn.Linear(1, 4), nn.LayerNorm(4))
+        if version is not None:
+            nn.init.normal_(self[1].weight)
+        self.requires_grad_(not is_frozen)
+
+
+class OnGpu(nn.Module):
+    """Goes to the GPU, except for its last layer. With a `habit`, it also takes its inputs there, or keeps a tensor."""
+
+    def __init__(self, space, habit=""):
+        super().__init__()
+        self.first, self.habit = nn.Linear(1, 4).to("cuda"), habit
+        self.last = nn.Linear(4, 4)
+        self.register_buffer("scale", torch.ones(4, device="cuda"))
+        self.offset = torch.ones(4, device="cuda") if habit == "tensor" else 1.0
+
+    def forward(self, values):
+        values = values.to("cuda") if self.habit == "inputs" else values
+        return self.last(self.first(values) + self.offset) * self.scale

@@ -130,6 +130,13 @@ def test_the_caller_gets_the_original_exception_once_and_its_process_as_it_was(m
     assert (RunDirectory(Path("runs/t")).saved_steps() > 0) == (fails_at > 0)
 
 
+def test_a_network_that_asks_for_a_text_is_told_of_the_wrapper(capsys):
+    policy = {"network": "encoder_cases:WantsText", "raw_observations": True}
+    with pytest.raises((KeyError, GalaError), match="remark"):
+        gala.train(environment="encoder_cases:NestedOrders", algorithm="GALA-PPO", debug=True, policy=policy)
+    assert "gala_worker.text:Tokenize" in "".join(capsys.readouterr())
+
+
 @pytest.mark.parametrize(("debug", "trains"), [(True, False), (False, False), (False, True)])
 def test_a_notice_just_before_an_exception_reaches_the_terminal_and_the_log(capsys, debug, trains):
     policy = {"network": "notifying:Doomed", "kwargs": {"trains": trains}}

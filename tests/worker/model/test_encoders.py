@@ -1,5 +1,6 @@
 """`policy.encoders`: a policy learns as if the environment had returned the features, which are computed once."""
 
+import copy
 import os
 import time
 from types import SimpleNamespace
@@ -14,14 +15,14 @@ import gala
 from encoder_cases import Noisy
 from gala.errors import GalaError, SimulatorError
 from gala.spec import Policy
-from gala_worker import evaluate, export
+from gala_worker import evaluate, export, players
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
 from gala_worker.training import frozen_tensors
 from gala_worker.training.fresh_policy import FreshPolicy
-from network_cases import model_of, play, train
+from network_cases import Bit, model_of, play, train
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
@@ -157,3 +158,27 @@ def test_predict_onnx_and_videos_take_the_raw_observation(tmp_path):
         "action_mask": np.tile([True, True, False], (3, 1)),
     }
     assert onnxruntime.InferenceSession(f"{tmp_path}/a.onnx").run(["action"], inputs)[0].tolist() == [0, 1, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("without_second_build")
+@pytest.mark.parametrize("critic", [None, {}])
+def test_a_model_is_loaded_copied_and_played_in_inference_mode(tmp_path, critic):
+    policy = {"encoders": [{"id": "encoder_cases:Doubler"}], "network": "encoder_cases:Backbone", "critic": critic}
+    train(tmp_path, "Bit", 128, policy=policy | {"kwargs": {"inputs": 2}})
+    bits, plan = np.float32([[0], [1]]), players.open_plan(tmp_path)
+
+    def encode(model):
+        return model.policy.encoders.of_observation.encode(bits.view(np.uint8), torch.device("cpu")).tolist()
+
+    outside = gala.load(tmp_path, Bit())
+    with torch.inference_mode(), players.Player(plan.spec, 1) as player:
+        players.load_newest(player, tmp_path, plan)
+        assert len(player.evaluate(mode="greedy", seed=0).returns) == 1
+        inside, copied = gala.load(model_of(tmp_path), Bit()), copy.deepcopy(outside)
+        assert inside.predict(bits)[0].tolist() == copied.predict(bits)[0].tolist() == outside.predict(bits)[0].tolist()
+        for model in (inside, copied, player):
+            assert encode(model) == [[0, 0], [2, -2]]
+            model.policy.encoders.of_observation.body.factor.mul_(2)
+            assert encode(model) == [[0, 0], [4, -4]]
+    assert not any(tensor.is_inference() for tensor in inside.policy.state_dict().values())

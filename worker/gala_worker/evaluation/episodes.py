@@ -188,6 +188,7 @@ class EvaluationResult:
         return problems
 
 
+@torch.inference_mode(False)  # a user may create a `Player` in it, where a network's trial cannot be checked
 def make_evaluation_policy(spec: RunSpec, simulators: Simulators) -> ActorCritic:
     """Build the run's policy in evaluation mode. The caller loads its parameters."""
     spaces = simulators.observation_space, simulators.action_space

@@ -232,6 +232,7 @@ class _ParameterTarget(Evaluator):
         pass
 
 
+@torch.inference_mode(False)  # the caller's would give tensors that work only in that mode
 def load_predictor(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -> Predictor | TrainerPredictor:
     """Load a run's folder or a model file. See `gala.load`; `environment` is for the subprocess that reads spaces."""
     with translate_read_errors(path):

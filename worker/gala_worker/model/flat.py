@@ -101,6 +101,7 @@ class FlatState:
         frozen_loads: the number of calls of `load_frozen`.
     """
 
+    @torch.inference_mode(False)
     def __init__(
         self, module: nn.Module, gossiped_buffers: Iterable[str] = (), *, exclude_frozen: bool = False
     ) -> None:

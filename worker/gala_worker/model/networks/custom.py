@@ -20,6 +20,7 @@ from gala_worker.model.flat import UserModule
 from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, set_evaluation_mode
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
 from gala_worker.model.networks.multi_input import PackedReader
+from gala_worker.model.networks.placement import call_on, move_to_cpu
 from gala_worker.model.summary import describe_custom_inputs
 from gala_worker.system.user_code.user_modules import import_object
 
@@ -50,6 +51,9 @@ class CustomTrunk(UserModule):
     uint8 inputs are scaled to [0, 1], unless they are raw.
     """
 
+    _gpu: torch.device | None = None
+    """The device on which the module must run, if it has chosen one; see `placement`."""
+
     def __init__(self, body: nn.Module, space: gymnasium.spaces.Box, reader: PackedReader | None = None) -> None:
         """Wrap `body`, and check with a trial batch that it can be trained and averaged.
 
@@ -73,6 +77,10 @@ class CustomTrunk(UserModule):
         else:
             self.sees_images = space.dtype == np.uint8 or len(space.shape) == 3
             trial = torch.zeros(2, *space.shape, dtype=torch.float32 if reader is None else torch.uint8)
+        self._gpu = move_to_cpu(body, lambda: self(trial))
+        if self._gpu is not None:  # the checks must see what it writes, which it would write to copies
+            body.to(self._gpu)
+            trial = trial.to(self._gpu)
         features = self(trial)  # also initialises lazy layers
         if not isinstance(features, Tensor):
             raise TypeError(f"forward() must return one tensor of features, got {type(features).__name__}")
@@ -106,6 +114,8 @@ class CustomTrunk(UserModule):
         changing = set_evaluation_mode(body, lambda: self(other))
         self.sent_tensors = self.frozen_tensors & {f"body.{name}" for name in changing}
         """Those that are written through `.data`, which torch does not count."""
+        if self._gpu is not None:
+            body.to("cpu")
 
     @property
     def is_raw(self) -> bool:
@@ -120,9 +130,9 @@ class CustomTrunk(UserModule):
         """
         inputs = convert_inputs(observations, self._reader, self.raw_space)
         if self.raw_space is not None:
-            return self._call_body(inputs)
+            return self._call_body(inputs, observations.device)
         try:
-            return self._call_body(inputs)
+            return self._call_body(inputs, observations.device)
         except IndexError as error:
             if not self.explanation:
                 raise
@@ -131,10 +141,11 @@ class CustomTrunk(UserModule):
     def forward_raw(self, entries: Sequence[Tensor]) -> Tensor:
         """Map the entries [B, ...] of raw observations, in the order of their space, to features [B, H]."""
         assert self.raw_space is not None
-        return self._call_body(nest(zip((each.keys for each in self.raw_space.entries.values()), entries, strict=True)))
+        inputs = nest(zip((each.keys for each in self.raw_space.entries.values()), entries, strict=True))
+        return self._call_body(inputs, entries[0].device)
 
-    def _call_body(self, inputs: object) -> Tensor:
-        features: Tensor = self.body(inputs)
+    def _call_body(self, inputs: object, device: torch.device) -> Tensor:
+        features: Tensor = call_on(self._gpu, self.body, inputs, device)
         if self.reattach is not None and not torch.compiler.is_exporting():
             self.reattach()
         return features

@@ -12,6 +12,7 @@ import hashlib
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 import numpy as np
@@ -25,6 +26,7 @@ from gala_worker.environments.spaces.observations import TOKENIZE_REMEDY, adapt_
 from gala_worker.environments.spaces.packing import Entry, Keys, MaskedSpace, RawSpace, list_entries
 from gala_worker.model.networks.custom import make_trial_rows, seed_like_torch
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
+from gala_worker.model.networks.placement import call_on, move_to_cpu
 from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import import_object
 
@@ -50,6 +52,11 @@ _Value = TypeVar("_Value")
 class FrozenEncoder(nn.Module):
     """A user's module that maps some entries [B, ...] of an observation to features [B, ...]."""
 
+    _gpu: torch.device | None = None
+    """The device on which the module must run, if it has chosen one; see `placement`."""
+    _device: torch.device | None = None
+    """That of the last `encode`."""
+
     def __init__(self, spec: Encoder, field: str, keys: Keys, entries: Mapping[str, Entry]) -> None:
         """Build the module for the `entries` at or below `keys`. Raises: SimulatorError, which names `field`."""
         super().__init__()
@@ -69,7 +76,9 @@ class FrozenEncoder(nn.Module):
         self.body = body
         body.eval()
         self.shape: tuple[int, ...] = ()
-        self.trial_features = self._compute(make_trial_rows(self.space), torch.device("cpu"))
+        trial = partial(self._compute, make_trial_rows(self.space), torch.device("cpu"))
+        self._gpu = move_to_cpu(body, trial)
+        self.trial_features = trial()
         """[2, ...], for a fixed input and with the constructor's weights."""
         self.shape = self.trial_features.shape[1:]
         """The shape of one observation's features."""
@@ -91,14 +100,19 @@ class FrozenEncoder(nn.Module):
 
     def forward(self, entries: Sequence[Tensor]) -> Tensor:
         """Map the entries [B, ...], in the order of `space`, to float32 features [B, ...]."""
-        features = self.body(nest(zip(self._inner_keys, entries, strict=True)))
+        features = call_on(self._gpu, self.body, nest(zip(self._inner_keys, entries, strict=True)), entries[0].device)
         if not isinstance(features, Tensor):
             raise TypeError(f"forward() must return one tensor of features, got {type(features).__name__}")
         return features.to(torch.float32)
 
     def encode(self, rows: Observations, device: torch.device) -> Observations:
         """Return the features [B, ...] of rows [B, N] of `space`. Only inputs that are not cached are computed."""
-        if (version := sum(tensor._version for tensor in self._tensors)) != self._version:  # weights were loaded
+        if device != self._device:  # a move replaces the buffers
+            self._device, self._tensors, self._cache = device, [*self.body.parameters(), *self.body.buffers()], {}
+        # A copy that was made in inference mode does not count its writes, so nothing shows that its cache is valid.
+        is_counted = not any(map(Tensor.is_inference, self._tensors))
+        version = sum(tensor._version for tensor in self._tensors) if is_counted else self._version + 1
+        if version != self._version:  # weights were loaded
             self._version, self._cache = version, {}
         cache, digests = self._cache, [hashlib.blake2b(row, digest_size=16).digest() for row in rows]
         if new := {digest: row for digest, row in zip(digests, rows, strict=True) if digest not in cache}:
@@ -144,6 +158,11 @@ class FrozenEncoder(nn.Module):
             )
 
 
+def name_module(key: str | None) -> str:
+    """Return the name of the submodule that encodes this key of the observation."""
+    return f"of_{key or 'observation'}".replace(".", "_")
+
+
 def is_privileged(encoder: Encoder, policy: Policy) -> bool:
     """Return whether only the critic sees an encoder's features."""
     return any(f"{encoder.key}/".startswith(f"{key}/") for key in (policy.critic and policy.critic.privileged) or ())
@@ -172,7 +191,7 @@ class Encoders(nn.Module):
         for index, spec in sorted(enumerate(policy.encoders or ()), key=lambda each: is_privileged(each[1], policy)):
             encoder = FrozenEncoder(spec, f"{FIELD}[{index}]", *self._find_entries(spec.key, f"{FIELD}[{index}].key"))
             self._members.append(encoder)
-            self.add_module(f"of_{spec.key or 'observation'}".replace(".", "_"), encoder)
+            self.add_module(name_module(spec.key), encoder)
             shape = "x".join(map(str, encoder.shape))
             self.notes.append(f"{spec.id} encodes {spec.key or 'the observation'} as {shape} features")
         originals = {name: entry.original for name, entry in self.raw_space.entries.items()}
