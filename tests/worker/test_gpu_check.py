@@ -40,15 +40,15 @@ WRONG_KERNEL = """
 """
 
 
-def run_check(folder, monkeypatch, fault=""):
-    """Run the case with images on the stand-in. Return the process, the result of each check, and the stand-in."""
+def run_check(folder, monkeypatch, fault="", case="ppo-images"):
+    """Run a case on the stand-in. Return the process, the result of each check, and the stand-in."""
     (site := folder / "site").mkdir()
     fake = FakeGpuWorkers(site)
     with (site / "sitecustomize.py").open("a") as file:
         file.write(STAND_IN + fault)
     monkeypatch.setenv("PYTHONPATH", str(site), prepend=":")
     monkeypatch.setenv("TMPDIR", str(folder))
-    command = [sys.executable, "-m", "gala_worker.gpu_check", "--case=ppo-images"]
+    command = [sys.executable, "-m", "gala_worker.gpu_check", f"--case={case}"]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=folder)
     print(done.stdout, done.stderr)  # noqa: T201
     rows = [line.split() for line in done.stdout.splitlines() if line.startswith(("  ok ", "  FAILED "))]
@@ -58,8 +58,9 @@ def run_check(folder, monkeypatch, fault=""):
 @pytest.mark.gpu
 @pytest.mark.processes
 @pytest.mark.timeout(900)
-def test_the_check_passes_on_the_stand_in(tmp_path, monkeypatch):
-    done, results, _ = run_check(tmp_path, monkeypatch)
+@pytest.mark.parametrize("case", ["ppo-images", "ppo-encoder"])
+def test_the_check_passes_on_the_stand_in(tmp_path, monkeypatch, case):
+    done, results, _ = run_check(tmp_path, monkeypatch, case=case)
     assert not [line for line in done.stdout.splitlines() if "FAILED" in line]
     assert results == dict.fromkeys(("device", "gossip", "learning", "agreement", "resume", "steps/s"), "ok")
     assert (done.returncode, done.stdout.splitlines()[-2:]) == (0, ["PASSED", "```"])

@@ -88,6 +88,17 @@ CASES: Final = {
         min_return=8,
         shares_memory=False,
     ),
+    "ppo-encoder": Case(
+        fields={
+            "algorithm": "GALA-PPO",
+            "environment": {"id": "gala_worker.gpu_check.lamp:Lamp", "simulators": 16},
+            "policy": {"encoders": [{"id": "gala_worker.gpu_check.lamp:Eye"}]},
+            "gossip": {"maxStaleness": 2, "peerTimeoutSeconds": 120},
+            "hyperparameters": _LAMP_SETTINGS | {"learningRate": 3e-3},
+        },
+        steps=4_000,
+        min_return=8,
+    ),
     "sac": Case(
         fields={"algorithm": "GALA-SAC", "environment": {"id": "Pendulum-v1", "simulators": 4}},
         steps=6_000,

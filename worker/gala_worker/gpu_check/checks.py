@@ -112,13 +112,16 @@ def check_agreement(run_dir: Path, device: torch.device) -> Finding:
     with players.Player(plan.spec, 8) as player:
         players.load_newest(player, run_dir, plan)
         observations = model_checks.play(player, 4 * model_checks.COMPARED_STEPS).observations
+        of_encoders = model_checks.measure_encoder_difference(player, device) if plan.spec.policy.encoders else None
     dtype = choose_compute_type(plan.spec.precision, device, convolutional=player.policy.is_convolutional)
     difference, most = (
         model_checks.measure_difference(player.policy, observations, device, dtype),
         MAX_DIFFERENCE[dtype],
     )
     details = f"outputs and gradient differ from the CPU's by {difference:.2%} (at most {most:.0%})"
-    return Finding("agreement", difference <= most, details)
+    if of_encoders is not None:
+        details += f", the encoder's features by {of_encoders:.2%}"
+    return Finding("agreement", difference <= most and (of_encoders or 0.0) <= most, details)
 
 
 def check_resume(before: Run, after: Run, learning: Finding) -> Finding:

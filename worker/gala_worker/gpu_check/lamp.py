@@ -1,4 +1,4 @@
-"""An image environment that a convolutional network learns within seconds."""
+"""An image environment that a convolutional network learns within seconds, and an encoder for it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from typing import Any, Final
 import gymnasium
 import numpy as np
 import numpy.typing as npt
+import torch
 from gymnasium import spaces
+from torch import Tensor, nn
 
 SIZE: Final = 36
 """The side of the smallest image that nature-32 takes."""
@@ -41,3 +43,17 @@ class Lamp(gymnasium.Env[Image, np.int64]):
         image = np.zeros((SIZE, SIZE, 3), np.uint8)
         image[row : row + LAMP_SIZE, column : column + LAMP_SIZE] = 255
         return image
+
+
+class Eye(nn.Module):
+    """An encoder of the lamp's images, which moves itself to the GPU as the loaders of many pretrained models do."""
+
+    def __init__(self, space: spaces.Box) -> None:
+        super().__init__()
+        layers = nn.Conv2d(space.shape[2], 4, 4, 2), nn.BatchNorm2d(4), nn.ReLU(), nn.AdaptiveMaxPool2d((1, 2))
+        self.layers = nn.Sequential(*layers, nn.Flatten()).to("cuda" if torch.cuda.is_available() else "cpu")
+
+    def forward(self, images: Tensor) -> Tensor:
+        """Map uint8 images [B, H, W, 3] to features [B, 8], four for each side."""
+        features: Tensor = self.layers(images.permute(0, 3, 1, 2) / 255)
+        return features

@@ -37,11 +37,11 @@ class Play(NamedTuple):
 def play(player: Player, steps: int) -> Play:
     """Play with sampled actions on the CPU."""
     policy, simulators = player.policy, player.simulators
-    observations, values, rewards = [torch.tensor(simulators.reset(0))], [], []
+    observations, values, rewards = [policy.encode(simulators.reset(0)).clone()], [], []
     for _ in range(steps):
         output = policy(observations[-1])
         step = simulators.step(policy.actions.to_environment(policy.actions.sample(output.parameters)))
-        observations = [*observations[1 - COMPARED_STEPS :], torch.tensor(step.observations)]
+        observations = [*observations[1 - COMPARED_STEPS :], policy.encode(step.observations).clone()]
         values.append(output.value)
         rewards.append(torch.tensor(step.rewards))
     return Play(torch.stack(observations), torch.stack(values), torch.stack(rewards))
@@ -82,6 +82,12 @@ def measure_difference(policy: ActorCritic, observations: Tensor, device: torch.
     return _find_largest_error(found, expected * 2)
 
 
+def measure_encoder_difference(player: Player, device: torch.device) -> float:
+    """Return the relative error of the encoders' features on `device`, for the first observations of some episodes."""
+    rows, moved = player.simulators.reset(0), copy.deepcopy(player.policy).to(device)
+    return _find_largest_error([moved.encode(rows).cpu()], [player.policy.encode(rows)])
+
+
 def _find_largest_error(found: list[Tensor], expected: list[Tensor]) -> float:
     errors = [(one - other).norm() / other.norm() for one, other in zip(found, expected, strict=True)]
     return float(torch.stack(errors).max())  # unlike Python's, this maximum keeps a NaN
@@ -102,5 +108,5 @@ def _differentiate(policy: ActorCritic, flat: FlatState, parameters: Tensor, val
     # Unlike those of a policy gradient, this loss's terms do not cancel, which would magnify rounding errors.
     flat.differentiate(parameters.float().square().mean() + values.float().square().mean())
     # By layer, because the heads' large gradients would hide a wrong one of a convolution.
-    gradients = [flat.gradient_of(weight) for weight in policy.parameters() if weight.ndim > 1]
+    gradients = [flat.gradient_of(weight) for weight in policy.parameters() if weight.ndim > 1 and weight.requires_grad]
     return [each.detach().float().cpu().flatten().clone() for each in (parameters, values, *gradients)]
