@@ -6,7 +6,9 @@ Exit codes: 0 success, 1 failure, 2 usage error (explained in one line), 124 tim
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import gc
 import os
 import signal
 import subprocess
@@ -141,6 +143,8 @@ def run(
             debug=debug,
             listen=listening,
         )
+    if not debug:  # no code of the user's has run here
+        atexit.register(gc.freeze)  # the interpreter's last collections would take a quarter of a second
     raise typer.Exit(code)
 
 
@@ -157,11 +161,12 @@ def validate(
             show_default=False,
         ),
     ] = None,
+    overrides: Overrides = None,
 ) -> None:
     """Check documents and list all their problems."""
     from gala.cli.validation import report_files
 
-    raise typer.Exit(report_files(files or [find_default_file()]))
+    raise typer.Exit(report_files(files or [find_default_file()], overrides or ()))
 
 
 @app.command()

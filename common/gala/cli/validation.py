@@ -22,10 +22,10 @@ ID_FIELD: Final = "spec.environment.id"
 LOOKUP_SECONDS: Final = 60.0
 
 
-def report_files(paths: Sequence[str | Path]) -> int:
-    """Print each file's problems or warnings, and return the exit code. Warnings do not change it."""
+def report_files(paths: Sequence[str | Path], overrides: Sequence[str] = ()) -> int:
+    """Print the problems or warnings of each file with `overrides`. Return the exit code, which ignores warnings."""
     exit_code = 0
-    for path, result in _check_all(paths).items():
+    for path, result in _check_all(paths, overrides).items():
         if isinstance(result, SpecError):
             exit_code = result.exit_code
             for problem in result.problems:
@@ -42,17 +42,17 @@ def check_files(paths: Sequence[str | Path]) -> dict[str, SpecError | None]:
     return {path: result if isinstance(result, SpecError) else None for path, result in _check_all(paths).items()}
 
 
-def _check_all(paths: Sequence[str | Path]) -> dict[str, SpecError | list[str]]:
+def _check_all(paths: Sequence[str | Path], overrides: Sequence[str] = ()) -> dict[str, SpecError | list[str]]:
     """Return each file's error, or its warnings if it is valid."""
-    read = {path: _read_runs(path) for path in dict.fromkeys(map(str, paths))}
+    read = {path: _read_runs(path, overrides) for path in dict.fromkeys(map(str, paths))}
     runs = [run for each in read.values() if not isinstance(each, SpecError) for run in each]
     unknown = _look_up_ids({run.spec.environment.id for run in runs if _is_built_in(run.spec)})
     return {path: each if isinstance(each, SpecError) else _check_runs(each, unknown) for path, each in read.items()}
 
 
-def _read_runs(path: str) -> SpecError | list[spec.GalaRun]:
+def _read_runs(path: str, overrides: Sequence[str]) -> SpecError | list[spec.GalaRun]:
     try:
-        data = loader.read(path)
+        data = loader.override(loader.read(path), overrides)
         if data.get("kind") != definition.KIND:
             return [spec.validate(data)]
         spec.check_new_document(data)

@@ -93,6 +93,16 @@ def test_validate_lists_every_problem_of_every_file(gala: Gala, tmp_path: Path) 
     assert third.startswith("missing.yaml: ")
 
 
+def test_validate_checks_each_file_with_the_overrides(gala: Gala, tmp_path: Path) -> None:
+    environment = {"id": "mine:Game"}  # which no process looks up
+    good = write(tmp_path / "good.yaml", environment=environment, algorithm="GALA-PPO")
+    bad = write(tmp_path / "bad.yaml", environment=environment, algorithm="GALA-PPO", learners=-3)
+    assert gala("validate", good, bad, "--set", "spec.learners=2") == (0, f"{good}: valid\n{bad}: valid\n", "")
+    for override, problem in (("spec.learners=0", "spec.learners: must be at least 1"), ("8", "8: is not an override")):
+        code, out, err = gala("validate", good, "--set", "spec.seed=2", "--set", override)
+        assert (code, out, err.startswith(f"{good}: {problem}")) == (2, "", True), err
+
+
 @pytest.mark.slow
 def test_validate_judges_experiments_by_all_their_runs(gala: Gala, tmp_path: Path) -> None:
     files = sorted(str(path) for path in PAPER.glob("*.yaml"))
@@ -106,6 +116,8 @@ def test_validate_judges_experiments_by_all_their_runs(gala: Gala, tmp_path: Pat
     code, out, err = gala("validate", str(bad))
     assert (code, out) == (2, "")
     assert "A4C" in err
+    code, _, err = gala("validate", str(PAPER / "curves.yaml"), "--set", "spec.matrix.algorithm=[GALA-A2C, A5C]")
+    assert (code, "A5C" in err) == (2, True)
 
 
 def test_plan_shows_the_ring(gala: Gala, tmp_path: Path) -> None:
