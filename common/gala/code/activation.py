@@ -75,7 +75,7 @@ def prepare_local(
         run: the run.
         file: its document, which paths are relative to; None for the working directory.
         files: further contents for the bundle, by their paths in it.
-        echo: receives the lines that say what is packed and installed.
+        echo: receives warnings, what is installed, and what is packed if the learners work in a copy.
 
     Raises: SpecError, UsageError, IndexUnavailableError.
     """
@@ -92,7 +92,9 @@ def prepare_local(
         return LocalCode(run=run)
     kept = {}
     if packed is not None:
-        for line in packed.describe():
+        # In the user's own folder, the learners have all files, whatever the bundle lacks.
+        warnings = [note for note in packed.notes if note.startswith("warning: ")]
+        for line in warnings if packed.folder else packed.describe():
             echo(line)
         code = code.model_copy(update={"bundle": code_spec.Bundle(sha256=packed.sha256)})
         kept = {bundle.locate(packed.sha256): packed.data}

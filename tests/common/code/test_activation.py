@@ -42,6 +42,17 @@ def test_a_run_with_storage_keeps_its_modules_and_works_in_the_users_folder(proj
     assert prepared.environment[ENV_DIRECTORY] == str(project)
 
 
+def test_a_run_in_the_users_folder_says_nothing_about_packing_but_warnings(project, tmp_path):
+    said = []
+    write_files(project, {"maze.py": "", "requirements.txt": "", ".env": ""})
+    prepare(project, said, code={"requirements": ["numpy"]})
+    code = store(project, tmp_path / "run", "").code.model_dump(mode="json")
+    assert said == []
+    prepare(write_files(project, {".galaignore": "!nothing"}), said, code={"path": "."})
+    prepare(tmp_path / "run", said, code=code)
+    assert [line.split()[:2] for line in said] == [["warning:", "!nothing"], ["code:", "as"]]
+
+
 def test_the_document_in_a_run_folder_uses_the_bundle_beside_it(project, tmp_path):
     code = store(project, tmp_path / "run", "VERSION = 1").code.model_dump(mode="json")
     folder = Path(prepare(tmp_path / "run", code=code).environment[ENV_DIRECTORY])
