@@ -33,6 +33,7 @@ from gala.formats.notices import (
     KINDS,
     MAX_KEPT_NOTICES,
     MAX_NOTICES,
+    MESSAGES,
     Kind,
     Notice,
     parse_notice,
@@ -116,7 +117,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
     notices = select_notices(of_training, MAX_NOTICES // 2)
-    card |= write_notices([*notices, *of_training], MAX_KEPT_NOTICES)
+    _set_notices(card, [*notices, *of_training])
 
     final = run_dir / names.FINAL_DIRECTORY
     record = {key: card[key] for key in ("run", "uid", "globalSteps", "finishedAt")}
@@ -133,17 +134,23 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         EvaluationProcess(plan.spec, threads=threads, endless_steps=endless_steps, fork=can_fork())
     ) as process:
         notices += _add_scores(card, process, run_dir, plan, tensors, best, progress)
-        card |= write_notices([*notices, *of_training], MAX_KEPT_NOTICES)
+        _set_notices(card, [*notices, *of_training])
         _write_card(final, card)
     # After the evaluation has closed its simulator, which may hold the only licence.
     found = _check_failure_cause(card, plan, tensors, progress)
     if _may_depend_on_hash_seed(plan, notices):
         found += hash_order.check_hash_order(plan.spec)
     if found:
-        card |= write_notices([*notices, *found, *of_training], MAX_KEPT_NOTICES)
+        _set_notices(card, [*notices, *found, *of_training])
         _write_card(final, card)
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
+
+
+def _set_notices(card: dict[str, Any], notices: Sequence[Notice]) -> None:
+    """Replace the card's notices. It always has their kinds, so that no run loses the key when a kind is retired."""
+    written = write_notices(notices, MAX_KEPT_NOTICES)
+    card |= {MESSAGES: written[MESSAGES], KINDS: written.get(KINDS, [Kind.GENERAL.value] * len(written[MESSAGES]))}
 
 
 def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Tensor]) -> list[Notice]:

@@ -1,4 +1,4 @@
-"""Notices: facts about a run that its user should know and that do not stop it.
+"""Notices: facts that may change a run's result, have a remedy and do not stop it. Others are lines of a log.
 
 A worker's /status, a model card and a GalaRun's status hold them in two parallel lists, `MESSAGES` and `KINDS`. A
 learner's metrics.jsonl has one event for each. All of these are untrusted input.
@@ -49,7 +49,6 @@ class Kind(enum.StrEnum):
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
     FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
     FROZEN_TENSORS_DIFFER = "FrozenTensorsDiffer"
-    MLP_IN_TORCH = "MlpRunsInTorch"
     # The ring
     TRAINED_APART = "LearnersTrainedApart"
     SLOW_LINK = "SlowLink"

@@ -320,7 +320,7 @@ class Agent:
         return f"{auxiliary.FIELD}: is not set, so {auxiliary.METHOD} is not called; set it, with GALA-PPO or PPO"
 
     def describe_slow_path(self) -> str:
-        """Return a notice if the built-in MLP runs in torch on a CPU; else ""."""
+        """Return a line for the log if the built-in MLP runs in torch on a CPU; else ""."""
         policy = self._acting.policy
         if type(policy.trunk) is not Mlp or self._device.type != "cpu" or isinstance(policy, SoftActorCritic):
             return ""

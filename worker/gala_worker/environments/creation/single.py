@@ -25,7 +25,6 @@ from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accep
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, report_ignored_mask
-from gala_worker.system.notices import notify
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -132,7 +131,7 @@ def suppress_close_errors(environment_id: str) -> Iterator[None]:
     try:
         yield
     except (Exception, SystemExit) as error:  # a custom environment can raise anything
-        notify(f"{environment_id} cannot be closed: {describe_exception(error)}", source=__name__)
+        log.warning("%s cannot be closed: %s", environment_id, describe_exception(error))
 
 
 class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
