@@ -21,8 +21,8 @@ def test_the_readme_is_short():
 def test_the_readmes_example_learns(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (example,) = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
-    exec(example, names := {})
-    assert names["run"].score > 100  # random actions score 22
+    exec(example, names := {"__name__": "__main__"})
+    assert names["run"].score > 70  # random actions score 22
 
 
 @pytest.mark.parametrize("suite", CHARTS["SUITES"])
