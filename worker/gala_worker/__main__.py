@@ -1,7 +1,7 @@
 """Entry point of `python -m gala_worker`, the process of one rank.
 
 Reads a `WorkerConfig` from the environment, sets up signals and logging, and calls `Worker.run`. With
-`--fork-server` it is the process that `gala run` forks its workers from.
+`--fork-server [MODULE]` it is the process that `gala run` forks its workers from, or that module's program.
 
 Exit codes: 0 finished, or removed from the plan; 2 usage error, printed as the last line of stderr; 128 + signal after
 a clean stop. Any other code is a crash, after which the launcher restarts the rank. A supervisor asks for another code
@@ -10,6 +10,7 @@ in place of 0 (`names.ENV_COMPLETE_CODE`).
 
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 import signal
@@ -83,10 +84,16 @@ def _import_worker() -> None:
         import gala_worker.learner.worker  # noqa: F401 only to load it
 
 
-if __name__ == "__main__" and sys.argv[1:] == [names.FORK_SERVER_OPTION]:
+def _import_program() -> None:
+    with without_garbage_collection():
+        importlib.import_module(sys.argv[2])
+    del sys.modules[sys.argv[2]]  # a fork runs it as `__main__`
+
+
+if __name__ == "__main__" and sys.argv[1:2] == [names.FORK_SERVER_OPTION]:
     from gala_worker.system import fork_server
 
-    fork_server.serve(_import_worker)
+    fork_server.serve(_import_program if sys.argv[2:] else _import_worker)
 elif __name__ == "__main__":
     fork_from_init()
     user_program.host(has_terminal=os.isatty(0))

@@ -9,6 +9,7 @@ from functools import partial
 from gala import names
 from gala.display.console import print_line
 from gala.errors import HostsLostError, RunError, UsageError
+from gala.local.forks import ForkServer
 from gala.local.process import WorkerProcess
 from gala.local.session_state import Session
 from gala.local.stored_run import StoredRun
@@ -16,7 +17,6 @@ from gala.local.supervisor import Outcome
 from gala.processes import trackers
 from gala.processes.guarded import describe_signal_exit
 from gala.processes.signals import Interrupts
-from gala.processes.supervisor import build_thread_environment
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from gala.support.safe_json import json_file, json_object, text
@@ -65,14 +65,16 @@ def _finish(session: Session) -> int:
     session.display.log(session.note)
     trained_seconds = session.record.wall_seconds
     session.directory.discard_replaced()
-    environment = build_thread_environment(session.cores) | {names.ENV_OUTPUT_DIR: str(session.directory.path)}
+    if session.final_server is not None:
+        session.final_server.wait_until_ready(session.interrupts, session.options.timeouts.check)
     completed = finalize(
         session.directory,
         session.options.commands.finalize,
-        {**session.options.environment, **environment},
+        session.build_final_environment(),
         session.interrupts,
         on_progress=partial(_on_evaluation_progress, session),
         resume_command=session.resume_command,
+        server=session.final_server,
     )
     if not completed:
         return _report_stop(session)
@@ -83,6 +85,11 @@ def _finish(session: Session) -> int:
         session.directory, session.run.spec.evaluation.min_return, session.resume_command
     )
     session.write_record("failed" if missed else "finished")
+    shown = []
+    if session.stored is None and session.run.spec.tracking is None:  # nothing else will be said, or can still fail
+        session.display.close()
+        for line in (shown := summaries.format_outcome(session.directory, trained_seconds)):
+            print_line(session.options.console, line)
     report = summaries.write_report(session.directory.path)
     if session.stored is not None and not _store_results(session, session.stored):
         return session.interrupts.exit_code
@@ -95,7 +102,7 @@ def _finish(session: Session) -> int:
         trained_seconds,
         report,
         next_steps=session.options.next_steps,
-    ):
+    )[len(shown) :]:
         print_line(session.options.console, line)
     if missed:
         raise RunError(missed)
@@ -156,11 +163,12 @@ def finalize(
     interrupts: Interrupts,
     on_progress: Callable[[str], None],
     resume_command: str,
+    server: ForkServer | None = None,
 ) -> bool:
     """Average and evaluate the final model in a subprocess. Return False if the user interrupted it.
 
-    It is a new interpreter, as a user's program will be. A fork of the learners' server would share their hash seed,
-    and so give a good score to a model that works only with their order of sets.
+    It is a new interpreter, as a user's program will be, or the only fork of one, `server`. A fork of the learners'
+    server would share their hash seed, and so give a good score to a model that works only with their order of sets.
 
     `on_progress` is called several times a second with the latest progress text, which is empty at first. An exception
     from it ends the evaluation. `resume_command` is quoted in the error message.
@@ -169,13 +177,15 @@ def finalize(
     """
     log, card = directory.path / FINALIZE_LOG, directory.card_file
     earlier = card.stat().st_mtime_ns if card.exists() else None
-    process = WorkerProcess([*command, str(directory.path)], environment, log)
+    process = WorkerProcess([*command, str(directory.path)], environment, log, fork_server=server)
     progress = ""
 
     def has_model() -> bool:
         return card.exists() and card.stat().st_mtime_ns != earlier
 
     try:
+        if server is not None:
+            summaries.import_report()  # meanwhile, on another core
         while (code := process.exit_code()) is None:
             progress = text(json_object(process.last_line(PROGRESS_PREFIX)), "words") or progress
             on_progress(progress)
@@ -185,6 +195,8 @@ def finalize(
     finally:
         process.kill()
         process.wait()
+        if server is not None:
+            server.close()
     # A simulator's library may call exit(0).
     if code != 0 or not has_model():
         last_line = process.last_line() if code > 0 else ""  # otherwise it is only a progress line

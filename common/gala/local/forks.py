@@ -6,6 +6,8 @@ server of `multiprocessing` is one per process, keeps the forks as its own child
 
 The protocol has one JSON message per fork, with two descriptors: the log and a socket. The fork writes its pid to that
 socket, and runs only after the launcher has answered, so a request that timed out leaves no second worker.
+
+A short run has a second server, which imports the final evaluation's libraries while the learners start.
 """
 
 from __future__ import annotations
@@ -66,8 +68,14 @@ class Fork:
 class ForkServer(GuardedProcess):
     """The server's process. After any failure it forks nothing more, and callers start new interpreters."""
 
-    def __init__(self, environment: Mapping[str, str], cwd: Path | str | None) -> None:
-        """Start it with the workers' variables, so that it imports what they would. Raises: OSError."""
+    def __init__(self, environment: Mapping[str, str], cwd: Path | str | None, module: str = "") -> None:
+        """Start it with its forks' variables, so that it imports what they would. Raises: OSError.
+
+        With a `module`, it imports that instead of the worker, and its forks and their descendants end with it.
+        """
+        command: tuple[str, ...] = SERVER
+        if module:
+            command, environment = (*SERVER, module), self._add_mark(environment)
         self._environment = complete_environment(environment)
         self._is_ready = False
         with contextlib.ExitStack() as files:
@@ -75,7 +83,7 @@ class ForkServer(GuardedProcess):
             self._connection, theirs = map(files.enter_context, socket.socketpair(type=socket.SOCK_SEQPACKET))
             with theirs:
                 super().__init__(
-                    SERVER, environment, stdin=theirs.fileno(), stdout=self._output, stderr=self._output, cwd=cwd
+                    command, environment, stdin=theirs.fileno(), stdout=self._output, stderr=self._output, cwd=cwd
                 )
             self._files = files.pop_all()
 
@@ -116,7 +124,7 @@ class ForkServer(GuardedProcess):
         return Fork(pid)
 
     def close(self) -> None:
-        """End the server. Its forks continue."""
+        """End the server. The workers that it has forked continue."""
         self._is_ready = False
         self.kill()
         self.wait()
@@ -127,11 +135,11 @@ class ForkServer(GuardedProcess):
         return self._output.read().decode(errors="replace")
 
 
-def start_fork_server(environment: Mapping[str, str], cwd: Path | str | None) -> ForkServer | None:
+def start_fork_server(environment: Mapping[str, str], cwd: Path | str | None, module: str = "") -> ForkServer | None:
     """Start a server, unless this is not Linux, the user has switched it off, or it cannot be started."""
     if sys.platform == "linux" and complete_environment(environment).get(names.ENV_FORK_SERVER) != "0":
         with contextlib.suppress(OSError):
-            return ForkServer(environment, cwd)
+            return ForkServer(environment, cwd, module)
     return None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from gala import names
 from gala.errors import RunError, SimulatorError, UsageError, describe_io_error
@@ -15,6 +16,9 @@ from gala.local.session_state import Commands, Session
 from gala.run_folder import summaries
 from gala.run_folder.changes import describe_changes
 from gala.support import atomic
+
+SHORT_RUN_STEPS: Final = 250_000
+"""A longer run hardly notices the seconds that the final evaluation's imports take, and keeps their memory free."""
 
 
 def prepare(session: Session) -> list[str] | None:
@@ -43,6 +47,7 @@ def prepare(session: Session) -> list[str] | None:
         warnings = _check_environment(session)
         if not session.interrupts.received:
             session.invite_hosts()
+            _start_final_server(session)
     except (SimulatorError, UsageError) as error:
         raise type(error)(f"{error}{_undo_preparation(session, previous)}") from error
     except OSError as error:
@@ -51,6 +56,16 @@ def prepare(session: Session) -> list[str] | None:
         session.display.log(f"stopped before training began{_undo_preparation(session, previous)}")
         return None
     return warnings
+
+
+def _start_final_server(session: Session) -> None:
+    """Let a second core import the final evaluation's libraries. No code of the user's runs before training ends."""
+    finalize, is_short = session.options.commands.finalize, session.run.spec.total_steps <= SHORT_RUN_STEPS
+    gains = is_short and session.cores > 1 and session.leader is None  # a leader may wait long for its hosts
+    if gains and session.fork_server is not None and finalize == Commands().finalize:
+        environment = session.build_final_environment()
+        directory = choose_directory(environment, session.directory.path)
+        session.final_server = start_fork_server(environment, directory, module=finalize[-1])
 
 
 def _check_environment(session: Session) -> list[str]:

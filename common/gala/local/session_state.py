@@ -35,7 +35,7 @@ from gala.processes.gpus import assign_gpu
 from gala.processes.guarded import GuardedProcess, complete_environment
 from gala.processes.ports import PortReservation
 from gala.processes.signals import Interrupts
-from gala.processes.supervisor import SupervisorTimeouts, build_worker_environment
+from gala.processes.supervisor import SupervisorTimeouts, build_thread_environment, build_worker_environment
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory, State
 from gala.spec import GalaRun
@@ -123,6 +123,8 @@ class Session:
         self.ports = PortReservation()
         self.interrupts = Interrupts()
         self.fork_server: ForkServer | None = None
+        self.final_server: ForkServer | None = None
+        """The interpreter for the final evaluation, if it was started ahead."""
         self.leader: Leader | None = None
         """None on a single machine, and until `invite_hosts`."""
         self._own_ranks = range(names.MAX_LEARNERS) if options.listener is None else options.listener.blocks.first
@@ -152,11 +154,11 @@ class Session:
         self._tracker_lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
     def close(self) -> None:
-        """Dismiss the other hosts, end the fork server and the monitor, and free the ports."""
+        """Dismiss the other hosts, end the fork servers and the monitor, and free the ports."""
         if self.leader is not None:
             self.leader.close(self.record.state)
-        if self.fork_server is not None:
-            self.fork_server.close()
+        for server in filter(None, (self.fork_server, self.final_server)):
+            server.close()
         self.monitor.close()
         self.ports.close()
 
@@ -274,6 +276,11 @@ class Session:
             names.ENV_PLAN_FILE: str(self.directory.plan_file),
             names.ENV_OUTPUT_DIR: str(self.directory.path),
         }
+
+    def build_final_environment(self) -> dict[str, str]:
+        """Return the variables that are added for the final evaluation."""
+        folder = {names.ENV_OUTPUT_DIR: str(self.directory.path)}
+        return {**self.options.environment, **build_thread_environment(self.cores), **folder}
 
     def take_snapshot(self, now: float, evaluation: str = "") -> RunSnapshot:
         """Poll the workers, and publish and return the run's state."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib.util
 import os
 import shlex
@@ -25,6 +26,12 @@ from gala.support.safe_json import array, count, items, json_file, mapping, numb
 
 MIN_SKIPS_FOR_WARNING = 20
 """The skipped exchanges needed to report a learner that never mixed. With fewer, it may have started near the end."""
+
+
+def import_report() -> None:
+    """Import what `write_report` needs, which takes as long as drawing a short run. That function reports errors."""
+    with contextlib.suppress(Exception):
+        importlib.import_module("gala.report.page")
 
 
 def write_report(directory: Path) -> tuple[Path | None, str]:
@@ -57,16 +64,22 @@ def format_summary(
         source: the document's path as the user gave it; None if it does not fully define the run.
         next_steps: end with commands to try next.
     """
-    steps = count(json_file(directory.card_file), "globalSteps") or 0
     return [
-        f"{directory.path.name} has reached {steps:,} steps in {format_duration(wall_seconds)}.",
-        *format_results(directory, report),
+        *format_outcome(directory, wall_seconds),
+        _format_report(*report),
         *([f"  {'stored':<15} {run_uri(run.spec.storage.uri, run.metadata.name)}"] if run.spec.storage else []),
         *_format_hosts(directory),
         *_format_skipped(directory, run.spec.learners),
         *_format_unmixed(directory, run),
         *(_format_next_steps(directory, run, source) if next_steps else []),
     ]
+
+
+def format_outcome(directory: RunDirectory, wall_seconds: float) -> list[str]:
+    """Return the first lines of `format_summary`, which need no report: the steps, the scores and the models."""
+    steps = count(json_file(directory.card_file), "globalSteps") or 0
+    reached = f"{directory.path.name} has reached {steps:,} steps in {format_duration(wall_seconds)}."
+    return [reached, *_format_models(directory)]
 
 
 def _format_next_steps(directory: RunDirectory, run: GalaRun, source: Path | None) -> list[str]:
@@ -123,7 +136,14 @@ def build_resume_command(directory: RunDirectory, run: GalaRun, is_same: bool) -
 
 def format_results(directory: RunDirectory, report: tuple[Path | None, str]) -> list[str]:
     """Return the lines that list a finished run's scores, models and report."""
-    report_path, reason = report
+    return [*_format_models(directory), _format_report(*report)]
+
+
+def _format_report(path: Path | None, reason: str) -> str:
+    return f"  {'report':<15} {format_path(path) if path else reason}"
+
+
+def _format_models(directory: RunDirectory) -> list[str]:
     final = directory.path / names.FINAL_DIRECTORY
     card = json_file(directory.card_file)
     results = {mode: result for mode, result in mapping(card, "evaluation").items() if isinstance(result, dict)}
@@ -136,12 +156,7 @@ def format_results(directory: RunDirectory, report: tuple[Path | None, str]) -> 
     if restarts := RestartTally.read(card).describe():
         lines.append(f"  {'restarts':<15} {restarts}")
     lines += _format_failed_episodes(results.values())
-    return [
-        *lines,
-        f"  {'final model':<15} {format_path(final / names.MODEL_FILE)}",
-        *_format_best(directory),
-        f"  {'report':<15} {format_path(report_path) if report_path else reason}",
-    ]
+    return [*lines, f"  {'final model':<15} {format_path(final / names.MODEL_FILE)}", *_format_best(directory)]
 
 
 def describe_missing_score(card: Mapping[str, Any]) -> str:

@@ -10,12 +10,15 @@ import signal
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from gala import names
 from gala.local.forks import RUN_MODULE, start_fork_server
+from gala.local.preparation import SHORT_RUN_STEPS
 from gala.local.process import WorkerProcess, kill_orphans
 from gala.processes.signals import Interrupts
+from gala.support.cores import available_cores
 from local_machine import alive
 from waiting import eventually
 
@@ -93,6 +96,55 @@ def test_there_is_no_server_if_it_is_switched_off_or_on_another_system(monkeypat
     assert start_fork_server({names.ENV_FORK_SERVER: "0"}, None) is None
     monkeypatch.setattr(sys, "platform", "darwin")
     assert start_fork_server({names.ENV_FORK_SERVER: "1"}, None) is None
+
+
+DAEMON = """
+import os, time
+if __name__ == "__main__" and os.fork() == 0:
+    os.setsid()
+    print(os.getpid())
+    time.sleep(600)
+"""
+COUNTED = """
+import os
+from slow_pole import *
+with open(os.environ["IMPORTS"], "a") as file:
+    print(os.getpid(), file=file)
+"""
+
+
+def test_what_the_fork_of_a_modules_server_leaves_behind_ends_with_that_server(tmp_path):
+    (tmp_path / "daemon.py").write_text(DAEMON)
+    environment = {"PYTHONPATH": str(tmp_path), names.ENV_FORK_SERVER: "1"}
+    with Interrupts() as interrupts, contextlib.closing(start_fork_server(environment, None, "daemon")) as server:
+        server.wait_until_ready(interrupts, math.inf)
+        process = WorkerProcess([*RUN_MODULE, "daemon"], environment, tmp_path / "log", fork_server=server)
+        eventually(process.last_line)
+        assert process.wait() == 0
+        daemon = int(process.last_line())
+        assert is_forked(daemon)
+        assert "RuntimeWarning" not in process.log_tail(), "runpy warns of a module that is imported already"
+    eventually(lambda: not alive(daemon))
+
+
+@pytest.mark.skipif(available_cores() == 1, reason="nothing is started ahead on one core")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_the_final_evaluations_interpreter_waits_without_the_users_code_and_ends_with_the_launcher(
+    live_run, tmp_path, number
+):
+    (tmp_path / "counted.py").write_text(COUNTED)
+    spec = {"environment": {"id": "counted:SlowPole-v0", "simulators": 1}, "learners": 1, "worker": {"gpus": 0}}
+    spec |= {"totalSteps": SHORT_RUN_STEPS, "evaluation": {"everySteps": 0}}
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "ahead"}, "spec": spec}
+    variables = {"PYTHONPATH": str(tmp_path), "IMPORTS": str(tmp_path / "imports"), "STEP_SECONDS": "0.02"}
+    run = live_run(document, env={names.ENV_FORK_SERVER: "1", **variables})
+    run.until(lambda: run.status(0).get("steps"), "it trains")
+    children = psutil.Process(run.process.pid).children()
+    (server,) = (child for child in children if "gala_worker.finalize" in child.cmdline())
+    run.process.send_signal(number)
+    run.process.wait()
+    eventually(lambda: not any(alive(child.pid) for child in children))
+    assert str(server.pid) not in (tmp_path / "imports").read_text().split()
 
 
 def test_forked_learners_are_restarted_outlive_the_server_and_end_with_the_launcher(live_run):
