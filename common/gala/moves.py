@@ -189,7 +189,6 @@ MOVES: Final = Moves(
             "titled": "build_table",
         },
         "gala.names": {"LAST_WORDS": "CLEAN_EXIT_MESSAGE"},
-        "gala.pickled._originals": {"PinnedGlobals": "types:SimpleNamespace"},  # in models that 0.6.0 pickled
         "gala.remote.cluster": {
             "CLOSING_SECONDS": "CLOSE_TIMEOUT_SECONDS",
             "Cluster": "RemoteCluster",

@@ -18,6 +18,7 @@ import torch
 import gala
 from gala import names
 from gala.pickled import code_file
+from gala.pickled._originals import PinnedGlobals
 from gala.spec import parse
 from gala_worker.checkpointing.model_file import save_model
 from gala_worker.evaluation.spaces_probe import get_spaces
@@ -157,6 +158,21 @@ def test_a_model_and_its_copies_play_as_trained_whatever_the_script_changes(scri
     find_network(model).layer.bias.data -= 2
     assert model.predict(OBSERVATION)[0] != before
     assert all(each.predict(OBSERVATION)[0] == before for each in twins)
+
+
+def test_a_pickle_of_0_6_0_plays_with_the_values_that_it_holds(script, load, monkeypatch):
+    """It names the script's classes, and has the values of their globals in `_globals`."""
+    model, pinned = load("Trainer"), PinnedGlobals()
+    expected, own = model.predict(OBSERVATION)[0], script.Trainer(None)
+    own.model.load_state_dict(model.trainer.model.state_dict())
+    pinned._values = {(script.signed, "SIGN"): 1.0}
+    vars(model).update(trainer=own, _act=own.act, _globals=pinned)
+    del model._has_copied_code
+    content, script.SIGN = pickle.dumps(model), 0.0
+    monkeypatch.setattr(cloudpickle.cloudpickle, "_PICKLE_BY_VALUE_MODULES", {"script"})  # as `__main__` always is
+    restored = pickle.loads(content)
+    assert (restored.predict(OBSERVATION)[0], isinstance(restored.trainer, script.Trainer)) == (expected, True)
+    assert (script.SIGN, own.act(OBSERVATION, True), expected != 0) == (0, 0, True)
 
 
 def test_predict_neither_hides_nor_undoes_nor_adopts_an_assignment_of_the_script(script, load):

@@ -87,6 +87,16 @@ class FunctionCopy:
         return copy.copy, (_replace_copies(self.__wrapped__, {}),)  # which returns a function itself
 
 
+class PinnedGlobals:
+    """Part of a model that 0.6.0 pickled: the values that its code's globals had when it was loaded."""
+
+    _values: dict[tuple[FunctionType, str], object]
+
+    def select(self, function: FunctionType) -> dict[str, object]:
+        """Return those of a function's module."""
+        return {name: each for (user, name), each in self._values.items() if user.__globals__ is function.__globals__}
+
+
 def wrap_functions(layers: Iterable[object]) -> None:
     """Let `pickle` save torch's own layers among these, if they hold copies of functions, such as hooks."""
 

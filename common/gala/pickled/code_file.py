@@ -19,12 +19,12 @@ import weakref
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
-from types import CodeType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
-from gala.pickled._originals import ORIGINALS, Copy, EnumCopy, is_constant
+from gala.pickled._originals import ORIGINALS, Copy, EnumCopy, PinnedGlobals, is_constant
 from gala.support.safe_json import at
 
 FILE: Final = "code.pkl"
@@ -156,11 +156,12 @@ def use_new_copies() -> Iterator[None]:
         _own_copies.reset(token)
 
 
-def reduce_with_code(target: object, data: type) -> tuple[Any, ...]:
+def reduce_with_code(target: object, data: type, pinned: PinnedGlobals | None = None) -> tuple[Any, ...]:
     """Return a result of `__reduce_ex__` that holds the object's copied classes and functions, not their names.
 
     Args:
         data: the type of the objects that are left to the caller's pickler, such as tensors.
+        pinned: values for the functions' globals, in place of the present ones.
     """
     import cloudpickle
 
@@ -169,6 +170,12 @@ def reduce_with_code(target: object, data: type) -> tuple[Any, ...]:
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
         def persistent_id(self, each: object) -> int | None:
             return id(outside.setdefault(id(each), each)) if isinstance(each, data) else None
+
+        def reducer_override(self, each: object) -> Any:
+            reduced = super().reducer_override(each)
+            if pinned and isinstance(each, FunctionType) and reduced is not NotImplemented:
+                reduced[2][1]["__globals__"].update(pinned.select(each))
+            return reduced
 
     Pickler(file := io.BytesIO()).dump(target)
     return restore_with_code, (_PYTHON, file.getvalue(), outside)

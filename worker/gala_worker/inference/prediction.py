@@ -56,6 +56,13 @@ class _PickledWithCode:
             return code_file.reduce_with_code(self, Tensor)
         return super().__reduce_ex__(protocol)
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        if pinned := state.pop("_globals", None):  # 0.6.0 stored the script's classes, and the values that they need
+            restore, arguments = code_file.reduce_with_code(state, Tensor, pinned)
+            state = restore(*arguments) | {"_has_copied_code": True}
+            wrap_functions((state["policy"] if "policy" in state else state["trainer"].model).modules())
+        vars(self).update(state)
+
 
 class Predictor(_PickledWithCode):
     """A policy on the CPU. Implements `gala.Model`."""
