@@ -83,12 +83,14 @@ def describe_task() -> str:
 def name_for_job(data: Mapping[str, Any], output: Path) -> spec.GalaRun | None:
     """Return a document that has `generateName`, with the name that all tasks of the job get, also after a requeue.
 
-    A task that repeats its command gets the next name. None outside Slurm, or if `output` is not writable.
+    A task that repeats its command gets the next name. One learner cannot be shared, so each task then gets its own.
+    None outside Slurm, or if `output` is not writable.
     """
     own, size = _find_task()
+    tasks = (own, size) if spec.parse(data).spec.learners == 1 else size
     with contextlib.suppress(OSError):
         for number in itertools.count() if requeue.find_job() else ():
-            seed = ascii((os.environ.get("SLURM_CLUSTER_NAME"), requeue.find_job(), size, number, str(output), data))
+            seed = ascii((os.environ.get("SLURM_CLUSTER_NAME"), requeue.find_job(), tasks, number, str(output), data))
             run = spec.parse(spec.with_generated_name(data, seed))
             taken = output / run.metadata.name / f"{names.SLURM_PREFIX}named-{requeue.count_restarts()}.{own}"
             if not taken.exists():

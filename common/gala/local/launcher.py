@@ -11,6 +11,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -42,7 +43,7 @@ from gala.local.stored_run import StoredRun
 from gala.local.watch import WatchLoop
 from gala.processes import trackers
 from gala.processes.supervisor import SupervisorTimeouts
-from gala.run_folder.changes import changed_fields, describe_changes, non_live_changes, with_bundle_of
+from gala.run_folder.changes import Changes, changed_fields, describe_changes, non_live_changes, with_bundle_of
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
@@ -122,10 +123,9 @@ def start(
         with _remove_if_unused(directory):
             is_shared = listen is not None and listen.group is not None
             attempt = recording.enter_context(requeue.record_attempt(directory, report, is_shared=is_shared))
-            job, restarts, jobs = requeue.find_job(), requeue.count_restarts(), _list_jobs(directory)
-            this_start = f"{job}.{restarts}" if restarts else job
-            first_start = next((each for each in jobs if each.partition(".")[0] == job), this_start)
-            if is_force_used_up := bool(force and restarts and first_start != this_start):
+            jobs, is_force_used_up = _record_command(directory, run, force=force)
+            if is_force_used_up:
+                job = requeue.find_job()
                 report(f"Slurm has requeued job {job}, so it resumes its run despite {spell_switch('force')}")
                 force = False
             if run.spec.run_policy.suspend:
@@ -156,7 +156,7 @@ def start(
                 uid=uid,
                 own_learners=own_learners,
             )
-        admission.record.jobs = [*dict.fromkeys(filter(None, (*jobs, first_start)))][-MAX_JOBS:]
+        admission.record.jobs = jobs
         launcher = Launcher(
             run=run,
             directory=directory,
@@ -182,14 +182,13 @@ def start(
     except FinishedError as error:
         if not is_force_used_up:
             raise
-        changes = changed_fields(finished := directory.read_run(), with_bundle_of(finished, run))
-        if others := non_live_changes(changes):  # under Slurm, a FinishedError counts as success
+        if others := non_live_changes(_list_changes(directory, run)):  # under Slurm, a FinishedError counts as success
             raise UsageError(
                 f"this job has finished a run {run.metadata.name} with other settings ({describe_changes(others, 3)}), "
-                f"and {spell_switch('force')} does not apply after a requeue; give each run of a job its own name"
+                f"and {spell_switch('force')} does not apply after a requeue; restore them, or submit a new job"
             ) from error
-        if changes:
-            raise
+        if record := directory.read_record():
+            directory.write_record(replace(record, jobs=jobs))
         report(f"run {run.metadata.name} is finished, its results are in {directory.path}")
         return 0  # the requeued program goes on with what follows its training
     except HostsLostError:
@@ -209,12 +208,29 @@ def start(
     raise cause  # outside the handler, so that its traceback shows no wrapper
 
 
-def _list_jobs(directory: RunDirectory) -> list[str]:
-    """Return `RunRecord.jobs`. 0.6.0 recorded only the job of a leader."""
+def _record_command(directory: RunDirectory, run: GalaRun, *, force: bool) -> tuple[list[str], bool]:
+    """Return `RunRecord.jobs` with this command, and whether it repeats one from before its job was requeued.
+
+    A job that forces one name several times, as a sweep may, has left only its last run, which may be another.
+    """
+    record = None
     with contextlib.suppress(RunError):
-        if (record := directory.read_record()) is not None and record.jobs:
-            return record.jobs
-    return [safe_json.text(directory.read_leader(), "job")]
+        record = directory.read_record()
+    # 0.6.0 recorded only the job of a leader.
+    entries = record.jobs if record and record.jobs else [safe_json.text(directory.read_leader(), "job")]
+    jobs = {each.partition(".")[0]: each for each in entries if each}
+    job, restarts = requeue.find_job(), requeue.count_restarts()
+    start, last = f"{job}.{restarts}", jobs.get(job, "")
+    is_same_start = last.removesuffix("+") == start
+    if job and (force or not last):
+        jobs[job] = start + "+" * is_same_start
+    is_repeated = bool(force and restarts and last and not is_same_start)
+    return [*jobs.values()][-MAX_JOBS:], is_repeated and not (last.endswith("+") and _list_changes(directory, run))
+
+
+def _list_changes(directory: RunDirectory, run: GalaRun) -> Changes:
+    stored = directory.read_run()
+    return changed_fields(stored, with_bundle_of(stored, with_defaults_of_plan(directory, run)))
 
 
 @contextlib.contextmanager

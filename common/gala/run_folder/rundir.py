@@ -68,8 +68,8 @@ class RunRecord:
     energy: dict[str, dict[str, str]] = field(default_factory=dict)
     """For `cpu` and `gpu`, the source of the values in energy.jsonl or the reason why they are missing."""
     jobs: list[str] = field(default_factory=list)
-    """The latest Slurm jobs that have started this run or one that it replaced: `7`, or `7.2` if job 7 first did so
-    after its second requeue. In their later starts, --force is used up."""
+    """The latest Slurm jobs that have started this run or one that it replaced: `7.2` if job 7 last started it over
+    after its second requeue, and `7.2+` if it had already used the name since that requeue."""
 
     def to_json(self) -> str:
         document = {

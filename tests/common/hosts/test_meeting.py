@@ -132,13 +132,14 @@ def test_a_task_does_not_wait_for_a_leader_that_was_killed_before_it_invited(mee
 
 
 def test_a_generated_name_is_the_same_in_all_tasks_and_after_a_requeue_and_else_new(tmp_path, monkeypatch):
-    def name(task, job=7, restart=0, seed=1):
+    def name(task, job=7, restart=0, seed=1, learners=2):
         for key, value in {"JOB_ID": job, "STEP_NUM_TASKS": 2, "PROCID": task, "RESTART_COUNT": restart}.items():
             monkeypatch.setenv(f"SLURM_{key}", str(value))
-        document = a_run(seed=seed).document() | {"metadata": {"generateName": "t-"}}
+        document = a_run(seed=seed, learners=learners).document() | {"metadata": {"generateName": "t-"}}
         return slurm.name_for_job(document, tmp_path).metadata.name
 
     first, repeated = name(0), name(0)
     assert [name(1), name(1), name(0, restart=1), name(0, restart=1)] == [first, repeated] * 2
     assert len({first, repeated, name(0, job=8), name(1, seed=2)}) == 4
+    assert name(0, learners=1, restart=1) == name(0, learners=1) != name(1, learners=1)
     assert RunDirectory(tmp_path / first).is_empty()

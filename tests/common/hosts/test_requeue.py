@@ -9,7 +9,7 @@ import pytest
 import gala
 from fake_slurm import OLD_BATCH_FILE, FakeSlurm
 from gala import cli
-from gala.errors import FinishedError, HostsLostError
+from gala.errors import HostsLostError
 from gala.hosts import requeue
 from gala.local import watch
 from gala.run_folder.rundir import RunDirectory
@@ -187,10 +187,25 @@ def test_a_requeued_program_gets_the_run_that_it_has_finished_with_force(machine
     uid = machine.uid()
     slurm.set(RESTART_COUNT=1)
     assert (gala.train("pole.yaml", force=True).path, machine.uid()) == (machine.run, uid)
-    with pytest.raises(FinishedError):
-        gala.train("pole.yaml", force=True, total_steps=1000)
+    slurm.set(RESTART_COUNT=2)
+    assert gala.train("pole.yaml", force=True, total_steps=1000).path == machine.run  # it may have been extended since
+    slurm.set(RESTART_COUNT=3)
     machine.wait_for_exit(machine.gala("--force", "--set", "spec.hyperparameters.learningRate=0.125"), 2)
     assert machine.uid() == uid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("before_requeue", [(1,), (1, 2)])
+def test_a_sweep_that_forces_one_name_trains_each_of_its_settings_after_a_requeue(machine, slurm, before_requeue):
+    machine.script("all", "finish")
+    uids = []
+    for restart, seeds in enumerate((before_requeue, (1, 2))):
+        slurm.set(RESTART_COUNT=restart)
+        for seed in seeds:
+            machine.wait_for_exit(machine.gala("--force", "--set", f"spec.seed={seed}"), 0)
+            assert RunDirectory(machine.run).read_run().spec.seed == seed
+            uids.append(machine.uid())
+    assert len(set(uids)) == (2 if before_requeue == (1,) else 4)  # only the job's first run is known to be the same
 
 
 def test_commands_within_one_start_of_a_job_are_no_requeues(slurm, tmp_path):
