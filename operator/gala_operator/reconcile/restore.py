@@ -36,6 +36,7 @@ from gala_operator.settings import OperatorSettings
 
 _SUFFIXES: Final = {"ConfigMap": "-plan", POD: r"-(\d+(-files)?|results)"}
 """The suffixes of the names of a run's objects other than claims."""
+_ENDED: Final = "It had ended before it was restored, and does not train again."
 
 
 def decide_adoption(run: RunObject, observed: Observed, now: datetime) -> Actions | None:
@@ -70,7 +71,7 @@ def decide_adoption(run: RunObject, observed: Observed, now: datetime) -> Action
     if released := sorted(children.select_released_claims(run, observed).keys() - adopted):
         message += f" Released claims outlive it: {', '.join(released[:8])}."
     if after.has_ended:
-        message += f" {after.message}"
+        message += f" {after.message}" + f" {_ENDED}" * (_ENDED not in after.message)
     elif not (adopted or released or pods or after.storage):
         message += " Unless it has a claim of yours, its training starts over."
     if not after.state:
@@ -126,11 +127,13 @@ def _judge_again(run: RunObject, final: RunStatus, plan: ObservedChild, now: dat
     document = storage.resolve_storage(run, run.parse(), observed, OperatorSettings())
     conditions = [each.model_copy(update={"observed_generation": run.generation}) for each in final.conditions]
     table = Conditions(RunStatus(conditions=conditions), generation=run.generation, now=now)
-    note = "It had ended before it was restored, and does not train again."
+    table.set("Accepted", True, "Valid", "The spec is valid.")
+    note = ""
     present = manifests.hash_plan(children.compute_plan(run, document, observed))
     if plan.annotations.get(names.ANNOTATION_PLAN_HASH, present) != present:
-        note += " Its changed spec is not run; a run of another name can start from its model with policy.pretrained."
-    table.set("Accepted", True, ALREADY_ENDED, note)
+        note = f"{_ENDED} Its changed spec is not run; a run of another name can start from its model with "
+        note += "policy.pretrained."
+        table.set("Accepted", True, ALREADY_ENDED, note)
     state, message = final.state, read_end_message(run)
     if (model := final.final_model) is not None:
         # The status of 0.6.0 has this score only in its message.
@@ -140,7 +143,7 @@ def _judge_again(run: RunObject, final: RunStatus, plan: ObservedChild, now: dat
         if not (outcome.succeeded and state == "Succeeded"):
             state, message = "Succeeded" if outcome.succeeded else "Failed", outcome.message
             status.set_outcome(table, outcome)
-    return final | status.restate(run, state, f"{message} {note}") | RunStatus(conditions=table.to_list())
+    return final | status.restate(run, state, f"{message} {note}".strip()) | RunStatus(conditions=table.to_list())
 
 
 def _require_same_run(run: RunObject, child: ObservedChild, own_hash: str, how: str) -> None:

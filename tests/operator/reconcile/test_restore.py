@@ -161,7 +161,8 @@ def test_an_ended_run_says_that_it_does_not_train_and_is_judged_by_its_present_s
         assert made(adopt(run)) == ["pong-results"]
         message, is_low = run.status["message"], state == "Failed"
         assert (run.status["state"], run.condition(state)["status"]) == (state, "True")
-        assert (message.count("does not train again"), "changed spec is not run" in message) == (1, bool(change))
+        assert [message.count(each) for each in ("not train again", "changed spec is not run")] == [bool(change)] * 2
+        assert run.condition("Accepted")["reason"] == ("AlreadyEnded" if change else "Valid")
         assert ("below evaluation.minReturn 100" in message, bool(run.condition("Stalled"))) == (is_low, is_low)
 
 

@@ -56,7 +56,7 @@ GONE: Final = RESULT_GONE
 """Reason of the Event that says that the result cannot be fetched."""
 SERVED_AGAIN: Final = "ResultServedAgain"
 ALREADY_ENDED: Final = "AlreadyEnded"
-"""Reason of Accepted for a run that was restored after its end."""
+"""Reason of Accepted for a run that was restored after its end, with a changed spec."""
 MAX_PROBLEM: Final = 512
 """Characters. The same status message also says how the run ended."""
 HOST_SERVES: Final = timedelta(seconds=30)
