@@ -80,6 +80,9 @@ def test_a_bug_and_a_server_of_its_own_that_has_exited_are_not_waited_for(stack,
         ("raise RuntimeError('no such map') from KeyError('Twon01')", False, False),
         ("import ctypes; ctypes.CDLL('./missing.so')", False, False),
         ("raise ValueError('no server at this address')", True, True),
+        ("raise ValueError('could not connect to viewer')", False, True),
+        ("assert 0 > 1, 'the server is down'", False, True),
+        ("{}['server']", False, False),
         ("raise RuntimeError('could not connect in 3 tries')", False, True),
         ("try: {}['cached client']\nexcept KeyError: raise ClientError('no server')", False, True),
     ],
@@ -90,6 +93,16 @@ def test_a_mistake_after_a_handled_failure_to_connect_is_no_outage(
     monkeypatch.chdir(tmp_path)
     kwargs = {"path": "viewer", "then": then, "is_handling": is_handling}
     with pytest.raises(SimulatorError, match="cannot be made") as raised:
+        make_simulators(Environment(id="restarting:call_after_probe", kwargs=kwargs), 1, seed=0)
+    assert is_outage(raised.value) == is_late
+
+
+@pytest.mark.parametrize(("condition", "is_late"), [("is_connected", True), ("pumps", False)])
+def test_an_assert_without_a_message_is_judged_by_its_line(stack, tmp_path, monkeypatch, condition, is_late):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "client.py").write_text(f"{condition} = 0\nassert {condition}\n")
+    kwargs = {"path": "sim", "then": f"import runpy; runpy.run_path({str(tmp_path / 'client.py')!r})"}
+    with pytest.raises(SimulatorError, match="AssertionError") as raised:
         make_simulators(Environment(id="restarting:call_after_probe", kwargs=kwargs), 1, seed=0)
     assert is_outage(raised.value) == is_late
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 import dis
 import errno
 import functools
+import linecache
 import os
+import re
 import select
 import socket
 import stat
@@ -34,7 +36,8 @@ _MISTAKES: Final = (
     *(SyntaxError, NotImplementedError, gymnasium.error.Error),
     *(FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError),
 )
-"""Errors about a value, name, type or file, which no wait mends."""
+"""Errors about a value, name, type or file, which no wait mends, unless a client words its report as one."""
+_REPORT: Final = re.compile(r"connect|reach|listen|respon[ds]|timed out|\bserver\b|\bsock", re.IGNORECASE)
 
 _attempts: ContextVar[list[tuple[int, int | None]] | None] = ContextVar("attempts", default=None)
 """The descriptor of each socket that the watched code has tried to connect, and after a failure `_count_exits`."""
@@ -128,11 +131,14 @@ def _may_report_connect(error: BaseException) -> bool:
     origins = [_find_origin(each) for each in list_causes(error, implicit=True)]
     if any(origin and origin.tb_frame.f_globals is globals() for origin in origins):
         return True
-    causes = list_causes(error, implicit=False)
-    if isinstance(causes[-1], GalaError) or any(isinstance(each, _MISTAKES) for each in causes):
+    causes, last = list_causes(error, implicit=False), origins[0]
+    # An `assert` without a message has only its line of source.
+    words = str(error) or (linecache.getline(last.tb_frame.f_code.co_filename, last.tb_lineno) if last else "")
+    is_mistake = any(isinstance(each, _MISTAKES) for each in causes) and not _REPORT.search(words)
+    if isinstance(causes[-1], GalaError) or is_mistake:
         return False
     # An error of native code, such as a missing shared library, comes from no `raise` statement.
-    return not (last := origins[0]) or dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
+    return not last or dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
 
 
 def list_causes(error: BaseException | None, *, implicit: bool) -> list[BaseException]:
