@@ -5,10 +5,10 @@ import contextlib
 import pytest
 import torch
 
-from gala.errors import UsageError
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.checkpointing.frozen_weights import hash_tensors
+from gala_worker.system.notices import Channel
 from ports import hold_port
 from ranks import Rank
 from synchronous_ranks import Synchronous, run_concurrently
@@ -46,8 +46,8 @@ def test_a_synchronous_rank_gets_the_runs_weights(stack, loop_thread, tmp_path, 
 
 
 @pytest.mark.parametrize("algorithm", ["A3C", "IMPALA"])
-@pytest.mark.parametrize(("factor", "is_refused"), [(1 + 1e-6, False), (1.1, True)], ids=["rounding", "other"])
-def test_an_actor_with_other_weights_is_refused(stack, loop_thread, algorithm, factor, is_refused):
+@pytest.mark.parametrize(("factor", "differs"), [(1 + 1e-6, False), (1.1, True)], ids=["rounding", "other"])
+def test_an_actor_with_other_weights_trains_with_a_notice(stack, loop_thread, algorithm, factor, differs):
     made = make_plan(stack, algorithm)
     server, actor = two = [Rank(made, rank, loop_thread) for rank in range(2)]
     next(iter(actor.flat.list_frozen().values())).data.mul_(factor)
@@ -55,10 +55,12 @@ def test_an_actor_with_other_weights_is_refused(stack, loop_thread, algorithm, f
         stack.callback(rank.close)
         rank.algorithm.open()
     server.begin()
-    refusal = pytest.raises(UsageError, match="learner 1 has other frozen weights")
-    with refusal if is_refused else contextlib.nullcontext():
+    with Channel() as channel:
         actor.begin()
         actor.until(lambda: actor.counters.steps, server)
+    assert [each.kind for each in channel.pending if "learner 1 has other" in each.message] == [
+        "FrozenTensorsDiffer"
+    ] * differs
 
 
 def test_a_gossip_learner_that_catches_up_takes_the_neighbours_weights_and_stores_them_once(tmp_path, monkeypatch):

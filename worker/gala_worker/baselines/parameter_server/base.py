@@ -16,7 +16,6 @@ from typing import Any, Final
 
 from torch import nn
 
-from gala.errors import UsageError
 from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.support.rate_limited_log import RateLimitedLogger
@@ -244,7 +243,7 @@ class ParameterServerWorker(Algorithm):
         return True
 
     def _check_frozen(self, theirs: tuple[float, ...]) -> None:
-        """Raise UsageError unless this rank's frozen parameters are the server's, which it does not send."""
+        """Give a notice unless this rank's frozen parameters are the server's, which it does not send."""
         ours = _fingerprint_frozen(self.setup)
         if all(abs(own - other) <= ROUNDING * ours[0] for own, other in zip(ours, theirs, strict=False)):
             return
@@ -252,8 +251,6 @@ class ParameterServerWorker(Algorithm):
             f"spec.policy: learner {self.setup.me.rank} has other frozen weights than the run trains with; restore the "
             "weights that its network or encoders loaded when the run began, such as by pinning their revision"
         )
-        if not self.plan.spec.callbacks:  # they may change those weights on purpose
-            raise UsageError(message)
         notify(message, Kind.FROZEN_TENSORS_DIFFER)
 
     def push(self, payload: Sequence[BytesLike], num_steps: int) -> None:
