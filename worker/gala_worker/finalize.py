@@ -213,7 +213,7 @@ def _check_failure_cause(
     if not do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
         return []
     message = (
-        "the final model makes its simulator fail: its failures recur from their seeds, and random actions avoid them; "
+        "the final model makes its simulator fail: in an experiment, random actions made it fail less often; "
         "set spec.supervision.failurePenalty, so that it learns to avoid them"
     )
     return [Notice(Kind.ACTIONS_CAUSE_FAILURES, message)]

@@ -1,13 +1,15 @@
 """Failures count against a model only if its actions are shown to cause them."""
 
+import random
+from types import SimpleNamespace
+
 import pytest
 
 from gala import spec
 from gala_worker.evaluation.evaluators import Player
-from gala_worker.evaluation.failure_cause import do_actions_cause_failures
+from gala_worker.evaluation.failure_cause import _does_model_fail_more, do_actions_cause_failures
+from gala_worker.evaluation.outcomes import FailedEpisode
 from run_documents import lasting
-
-pytestmark = pytest.mark.processes
 
 ENVIRONMENT = """
 import pathlib
@@ -31,10 +33,12 @@ class Bridge(gymnasium.Env):
             file.write(".")
             clock = file.tell()
         is_unlucky = self.np_random.random() < 0.15
+        by_chance = np.random.default_rng(clock).random() < 0.15
         if {
+            "action and chance": by_chance and action == 1,
             "action": is_unlucky and action == 1,
             "seed": is_unlucky,
-            "chance": np.random.default_rng(clock).random() < 0.15,
+            "chance": by_chance,
             "age": self.age == 8,
             "period": clock % 11 == 0,
         }[self.cause]:
@@ -44,7 +48,8 @@ class Bridge(gymnasium.Env):
 """
 
 
-@pytest.mark.parametrize("cause", ["action", "seed", "chance", "age", "period"])
+@pytest.mark.processes
+@pytest.mark.parametrize("cause", ["action", "action and chance", "seed", "chance", "age", "period"])
 def test_only_failures_that_other_actions_avoid_are_the_models(cause, tmp_path, monkeypatch):
     (tmp_path / "bridge.py").write_text(ENVIRONMENT)
     monkeypatch.syspath_prepend(tmp_path)
@@ -56,5 +61,29 @@ def test_only_failures_that_other_actions_avoid_are_the_models(cause, tmp_path, 
         tensors = player.read_tensors()
     tensors["policy_head.bias"][1] = 10.0
 
-    assert do_actions_cause_failures(run, tensors, 0) == (cause == "action")
+    assert do_actions_cause_failures(run, tensors, 0) == cause.startswith("action")
     assert (tmp_path / "steps.failed").exists()
+
+
+@pytest.mark.parametrize(
+    ("hazards", "lengths", "is_guilty"),
+    [
+        ((0.0, 0.05), (5, 5), True),
+        ((0.02, 0.06), (5, 5), True),
+        ((0.05, 0.05), (5, 5), False),
+        ((0.007, 0.007), (2, 40), False),
+        ((0.02, 0.02), (15, 40), False),
+    ],
+)
+def test_the_comparison_blames_a_higher_risk_for_each_step_but_not_longer_episodes(hazards, lengths, is_guilty):
+    """Both pairs are for random actions and for the model."""
+    chance, failed = random.Random(0), []
+
+    def play(is_model, seed):
+        step = next((step for step in range(lengths[is_model]) if chance.random() < hazards[is_model]), None)
+        failures = [] if step is None else [FailedEpisode(seed, "dropped", steps=step)]
+        failed.extend(failures)
+        return SimpleNamespace(left_out={}, failures=failures, episode_steps=[lengths[is_model]])
+
+    assert [_does_model_fail_more(play, seed) for seed in range(3)] == [is_guilty] * 3
+    assert failed

@@ -2,14 +2,18 @@
 
 Counts of failures cannot: they also rise when episodes grow or a server gets worse. So an episode that has failed is
 played twice more from its seed. The model's actions are the cause if they fail at the same step again, while random
-actions get past that step.
+actions get past that step. If a failure does not recur, the seed does not determine the simulator. The model and random
+actions then play in random order, and must differ in how often they fail at the same step of an episode.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Mapping
+import math
+import random
+from collections import Counter
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import torch
@@ -25,31 +29,69 @@ PROOFS: Final = 6
 """Episodes that must show it. If a tenth of all steps fail at random, chance repeats them all once in a million."""
 MAX_FAILURES: Final = 40
 MAX_EPISODES_WITHOUT_FAILURE: Final = 40
+ODDS: Final = (1 / 20, 10_000)
+"""The odds for "the model fails twice as often" against "as often" that end the comparison with no, and with yes."""
+MAX_COMPARED_EPISODES: Final = 2_000
+MAX_UNMATCHED_FAILURES: Final = 10
+"""Failures at steps that few episodes of the other player reach. If most are such, the comparison can show nothing."""
 
 
 def do_actions_cause_failures(
     spec: RunSpec, tensors: Mapping[str, Tensor], first_seed: int, on_progress: ProgressCallback | None = None
 ) -> bool:
-    """Return whether that was shown for the model with these tensors. The first failure that does not recur ends it."""
+    """Return whether that was shown for the model with these tensors."""
     uniform = {name: torch.zeros_like(it) if name.startswith("policy_head.") else it for name, it in tensors.items()}
     spec = spec.model_copy(update={"evaluation": spec.evaluation.model_copy(update={"episodes": 1})})
     proofs = failures = without_failure = 0
     with contextlib.suppress(EvaluationFailed), contextlib.closing(EvaluationProcess(spec, fork=can_fork())) as process:
+
+        def play(is_model: bool, seed: int) -> EvaluationResult:
+            if is_model:
+                return process.evaluate(tensors, mode="greedy", seed=seed, on_progress=on_progress)
+            return process.evaluate(uniform, mode="sampled", seed=seed, on_progress=on_progress)
+
         for seed in itertools.count(first_seed, MAX_PARALLEL_EPISODES):
             if proofs == PROOFS or failures == MAX_FAILURES or without_failure == MAX_EPISODES_WITHOUT_FAILURE:
                 break
-            failed = _find_failed_steps(process.evaluate(tensors, mode="greedy", seed=seed, on_progress=on_progress))
+            failed = _find_failed_steps(play(True, seed))
             failures, without_failure = (failures + 1, 0) if failed else (failures, without_failure + 1)
             if not failed:
                 continue
             # Each of the two follows a failure, so a server that fails every so many steps treats them alike.
-            again = process.evaluate(tensors, mode="greedy", seed=seed, on_progress=on_progress)
-            control = process.evaluate(uniform, mode="sampled", seed=seed, on_progress=on_progress)
-            if _find_failed_steps(again) != failed or control.left_out:
+            again, control = play(True, seed), play(False, seed)
+            if control.left_out:
                 break
+            if _find_failed_steps(again) != failed:
+                return _does_model_fail_more(play, seed)
             passed = failed.keys() - {failure.job for failure in control.failures}
             proofs += any(control.episode_steps[job] > failed[job] for job in passed)
     return proofs == PROOFS
+
+
+def _does_model_fail_more(play: Callable[[bool, int], EvaluationResult], first_seed: int) -> bool:
+    """Make a sequential test on Cox's partial likelihood, in which longer episodes alone are no evidence.
+
+    A coin chooses each episode's player, so the server's state favours neither.
+    """
+    coin = random.Random(first_seed)
+    reached = Counter[tuple[bool, int]]()  # the episodes of a player that have tried a step
+    failures: list[tuple[bool, int]] = []
+    for episode in range(MAX_COMPARED_EPISODES):
+        is_model = coin.random() < 0.5
+        if (result := play(is_model, first_seed + (episode + 1) * MAX_PARALLEL_EPISODES)).left_out:
+            break
+        failed = _find_failed_steps(result)
+        for job, steps in enumerate(result.episode_steps):
+            reached.update((is_model, step) for step in range(failed[job] + 1 if job in failed else steps))
+        failures += ((is_model, step) for step in failed.values())
+        shares = [reached[True, step] / max(1, reached[True, step] + reached[False, step]) for _, step in failures]
+        log_odds = math.log(2) * sum(own for own, _ in failures) - sum(map(math.log1p, shares))
+        if log_odds > math.log(ODDS[1]):
+            return True
+        unmatched = sum(not 0.1 < share < 0.9 for share in shares)
+        if log_odds < math.log(ODDS[0]) or unmatched >= max(MAX_UNMATCHED_FAILURES, len(failures) / 2):
+            break
+    return False
 
 
 def _find_failed_steps(result: EvaluationResult) -> dict[int, int]:
