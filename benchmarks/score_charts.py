@@ -1,4 +1,4 @@
-"""Draw the README's charts of scores from benchmarks/results/scores.csv.
+"""Draw the manual's charts of scores from benchmarks/results/scores.csv.
 
     python benchmarks/score_charts.py
 

@@ -31,6 +31,13 @@ def test_the_chart_is_drawn_from_the_present_scores(suite):
     assert chart == CHARTS["draw_chart"](suite), "run benchmarks/score_charts.py"
 
 
+def test_the_first_chart_is_drawn_from_the_present_race(monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    race = runpy.run_path(str(ROOT / "benchmarks/sac_race_chart.py"))
+    first = re.search(r"\]\((\S+\.svg)\)", README)[1]
+    assert (ROOT / first).read_text() == race["draw_chart"](race["read_times"]()), "run benchmarks/sac_race_chart.py"
+
+
 @pytest.mark.parametrize(("suite", "page"), [("atari", "atari.md"), ("mujoco", "ppo.md")])
 def test_the_charts_scores_are_those_of_the_results_page(suite, page):
     numbers = re.findall(r"\d+(?:\.\d+)?", (ROOT / "benchmarks/results" / page).read_text().replace(",", ""))
