@@ -135,6 +135,11 @@ def test_a_default_that_the_user_wrote_is_named():
     assert re.match("spec.policy.hiddenSizes: has no effect .*a:B.*spec.policy.headSizes", warning)
 
 
+@pytest.mark.parametrize(("value", "named"), [(0, ["policy.initialLogStd"]), (-2, [])])
+def test_the_default_log_std_does_not_replace_that_of_a_pretrained_model(value, named):
+    assert list_named(spec.list_warnings(parse("policy.pretrained=a", f"policy.initialLogStd={value}"))) == named
+
+
 @pytest.mark.parametrize(
     ("setting", "findings"),
     [

@@ -20,7 +20,7 @@ from gala.support.safe_json import count
 from gala_worker.algorithms.base import Algorithm, Setup
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import LearnerCheckpoint
-from gala_worker.checkpointing.model_file import load_pretrained
+from gala_worker.checkpointing.declared import start_from
 from gala_worker.observability.health import HUNG_SECONDS, LearnerHeartbeat
 from gala_worker.storage import pretrained
 from gala_worker.storage.learner import LearnerStorage
@@ -70,7 +70,7 @@ def load_frozen_tensors(setup: Setup, storage: LearnerStorage | None) -> None:
     flat, spec = setup.flat, setup.plan.spec
     if flat.schema.frozen and not copy_frozen_tensors(setup, storage) and spec.policy.pretrained is not None:
         with pretrained.open_locally(spec.policy.pretrained) as path:
-            load_pretrained(path, flat, spec.policy.activation, spec=spec, build=setup.build_tensors)
+            start_from(path, flat, spec, setup.build_tensors)
 
 
 def copy_frozen_tensors(setup: Setup, storage: LearnerStorage | None = None) -> bool:

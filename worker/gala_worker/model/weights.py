@@ -10,6 +10,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.model.flat import FlatState
+from gala_worker.model.networks import encoders
 from gala_worker.system.notices import notify
 
 if TYPE_CHECKING:
@@ -69,6 +70,10 @@ def load_weights(given: Mapping[str, Tensor], flat: FlatState, policy: Policy) -
         notes.append(f"the layers must have been trained with {policy.activation} (spec.policy.activation)")
     if is_policy and flat.schema.description.action_low is not None and "policy_head.weight" in tensors:
         notes.append("the outputs -1 and 1 stand for the bounds of the actions")
+    if "log_std" in tensors and policy.initial_log_std:
+        notes.append("its log_std replaces spec.policy.initialLogStd, so remove one of the two")
+    if replaced := [name for name in tensors if name.startswith(encoders.PREFIX)]:
+        notes.append(f"{len(replaced)} of them replace the weights of {encoders.FIELD}")
     if pairs := [f"{name} as {target}" for target, name in by_shape.items() if target.endswith(".weight")]:
         notes.append(f"matched by shape: {', '.join(pairs)}")
     notify(f"spec.policy.pretrained: {'; '.join(notes)}", source=__name__)

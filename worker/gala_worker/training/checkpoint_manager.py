@@ -27,8 +27,9 @@ from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
 from gala_worker.algorithms.base import Algorithm
 from gala_worker.checkpointing import best_model, checkpoint, model_file
+from gala_worker.checkpointing.declared import start_from
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
-from gala_worker.checkpointing.model_file import export_model, load_pretrained, read_conventions
+from gala_worker.checkpointing.model_file import export_model, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation import agreement
 from gala_worker.evaluation.background import BackgroundEvaluator
@@ -135,8 +136,7 @@ class CheckpointManager:
             try:
                 with pretrained.open_locally(policy.pretrained) as path:
                     self._check_conventions(Path(path))
-                    build = self._algorithm.setup.build_tensors
-                    load_pretrained(path, self._flat, policy.activation, spec=self._plan.spec, build=build)
+                    start_from(path, self._flat, self._plan.spec, self._algorithm.setup.build_tensors)
                 return "pretrained"
             except UsageError as error:
                 self._algorithm.on_state_lost(error)

@@ -130,6 +130,11 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         (":" not in of_critic, "policy.critic.kwargs", "on a built-in network; remove it, or name your own network"),
         (not findings.has_box_actions, "policy.initialLogStd", "without Box actions; remove it"),
         (
+            policy.pretrained and not policy.initial_log_std,
+            "policy.initialLogStd",
+            "at its default with policy.pretrained; remove it, or set another value, such as 0.001",
+        ),
+        (
             findings.evaluates_scene,
             "evaluation.parallel",
             "on a batched environment, which plays as a whole; remove it",
