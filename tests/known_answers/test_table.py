@@ -108,6 +108,11 @@ ROWS = {
 # A target of one step passes a reward back only through observations that show its cause.
 SHOWN_DEBT = {"environment": {"kwargs": {"shows_debt": True}}, **tune(gaeLambda=None)}
 ADJUSTED = {
+    # Sixteen simulators would play only six episodes each, and the clip range limits what one episode teaches.
+    **{("LateReward", column): scale_steps(2) for column in ("four", "four-independent", "one-batch", "resumed")},
+    # At the column's rate, crashes take half of the late rewards, and with them nearly all of the better choice's lead.
+    ("LateReward", "restarted"): scale_steps(2) | {"environment": {"kwargs": {"crash_rate": 0.002}}},
+    ("RarePenalty", "synchronous-one-batch"): scale_steps(2),
     # A reset takes one of A2C's steps, and a return ends with its rollout.
     ("LateReward", "gala-a2c"): tune(rolloutLength=33),
     ("LateReward", "gala-sac"): SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=2),
@@ -120,18 +125,7 @@ ADJUSTED = {
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
-FEW_EPISODES = (
-    "The window learns from first steps before their late reward while it fills, at the ring's rate. Advantages that"
-    " are normalised over a few episodes then hold the policy there, or slow its recovery."
-)
-FAILING = {
-    **{("LateReward", column): SHORT_ROLLOUTS for column in ("one-batch", "synchronous-one-batch")},
-    **{
-        ("LateReward", column): FEW_EPISODES
-        for column in ("four", "four-independent", "one-simulator-each", "restarted", "resumed")
-    },
-    ("RarePenalty", "synchronous-one-batch"): "Each rank normalises 16 advantages, which often hold no penalty.",
-}
+FAILING = {("LateReward", "synchronous-one-batch"): SHORT_ROLLOUTS}
 """The cells in which the product learns a wrong policy, and why. Remove a cell when it passes."""
 
 

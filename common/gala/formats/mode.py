@@ -24,6 +24,10 @@ class Batch(NamedTuple):
     """The steps of an update, summed over all learners."""
     rate_weight: float = 1.0
     """The factor on the learning rate that makes up for the rounding of `minibatches`."""
+    horizon: int = 0
+    """The rollout that one learner would have. A rolling window credits a step with as many later rewards."""
+    is_split: bool = False
+    """Whether a learner has only a part of each minibatch."""
 
     def __str__(self) -> str:
         return (

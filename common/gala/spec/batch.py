@@ -11,7 +11,7 @@ from gala.spec.run import RunSpec
 
 FIELD: Final = "spec.hyperparameters.stepsPerUpdate"
 MIN_MINIBATCH_STEPS: Final = 8
-"""A learner normalises the advantages of its part of a minibatch, which takes several steps."""
+"""The least steps in a learner's part of a minibatch."""
 
 
 def derive_batch(spec: RunSpec, rows: int, *, has_window: bool = False) -> Batch | None:
@@ -27,16 +27,16 @@ def derive_batch(spec: RunSpec, rows: int, *, has_window: bool = False) -> Batch
     if (steps := hyper.steps_per_update) is None or not spec.derives_rollout:
         return None
     length = derive_rollout_length(steps, spec.learners * rows)
-    size = length * rows
+    size, horizon = length * rows, derive_rollout_length(steps, rows)
     if not has_window:
         most = size // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1)
-        return Batch(length, min(hyper.minibatches, most), size * spec.learners)
+        return Batch(length, min(hyper.minibatches, most), size * spec.learners, 1.0, horizon, spec.learners > 1)
     # Where a bound on the rollout changes the batch, a minibatch keeps its size.
     share = hyper.minibatches / spec.learners
     if length != divide_rounded(steps, spec.learners * rows):
         share = min(hyper.minibatches * size / steps, size)
     minibatches = min(max(1, round(share)), size)
-    return Batch(length, minibatches, size * spec.learners, share / minibatches)
+    return Batch(length, minibatches, size * spec.learners, share / minibatches, horizon)
 
 
 def describe_unmet_batch(spec: RunSpec, rows: int, batch: Batch | None) -> str:

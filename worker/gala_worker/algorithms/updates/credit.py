@@ -1,13 +1,14 @@
-"""The steps of a rolling window that wait for a later reward before they are learned from."""
+"""How a rolling window credits a step with later rewards: how long it keeps the step, and whether the step waits."""
 
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
+from gala.spec import Hyperparameters
 from gala_worker.environments.base import Flags
 
 Counts = npt.NDArray[np.intp]
@@ -17,6 +18,50 @@ LEAST_CREDIT: Final = 0.01
 """A step does not wait for a reward whose weight in its advantage is smaller."""
 LONG_CREDIT: Final = 0.5
 """Credit is long if a reward that is a whole rollout away still has this weight."""
+
+
+def count_reach(trace: float, most: int) -> int:
+    """Return the steps, up to `most`, until a weight that falls by `trace` with each step is `LEAST_CREDIT`."""
+    return math.ceil(min(most, math.log(LEAST_CREDIT, trace) if 0 < trace < 1 else math.inf if trace else 0))
+
+
+class Credit(NamedTuple):
+    """The span of a window, and the spread of a step's uses over it.
+
+    In one learner's rollout of H steps, a TD error j steps later has the mean weight `trace ** j * (1 - j / H)` in an
+    advantage. A learner that shares the batch has a rollout of T < H steps, so its window keeps steps for longer than
+    a rollout. Even uses would make its data H / T times older, and learning that much slower. So a step's uses fall by
+    `decay` with each step of its age, and about `decay ** j` of them see that TD error. Each has it with the weight
+    `(trace / decay) ** j`, so that the sum over the uses is as with one learner. This is the lambda-return as a mixture
+    of n-step returns (Sutton and Barto, Reinforcement Learning, 2nd edition, section 12.1).
+    """
+
+    span: int
+    """The steps of each simulator that are learned from; T to H."""
+    decay: float
+    """1 if the span is T."""
+    gae_lambda: float | None
+    """That of each use; it may exceed 1."""
+    trace: float
+    """`discount` x `gaeLambda`."""
+
+    @classmethod
+    def plan(cls, hyperparameters: Hyperparameters, horizon: int) -> Credit:
+        """Return the credit that looks as far as whole rollouts of `horizon` steps do."""
+        length, gae_lambda = hyperparameters.rollout_length, hyperparameters.gae_lambda
+        trace = hyperparameters.discount * (weight := 1.0 if gae_lambda is None else gae_lambda)
+        if (span := count_reach(trace, horizon)) <= length or trace**length < LONG_CREDIT:
+            return cls(length, 1.0, gae_lambda, trace)
+        decay = max(trace, math.exp(-2 / length))  # the latter keeps the mean age of T / 2
+        return cls(span, decay, weight / decay, trace)
+
+    def spread(self, ages: Counts, steps: Counts) -> npt.NDArray[np.float64]:
+        """Return the uses in the next `steps` [V] of steps with these `ages` [H, V], in units of `1 / span` of all."""
+        if self.decay == 1:
+            return steps.astype(np.float64)
+        decay = self.decay
+        uses: npt.NDArray[np.float64] = decay**ages * ((1 - decay**steps) * self.span / (1 - decay**self.span))
+        return uses
 
 
 class CreditGuard:
@@ -30,8 +75,7 @@ class CreditGuard:
     def __init__(self, length: int, num_simulators: int, trace: float) -> None:
         """`length` is T, and `trace` the factor by which a reward's weight in an advantage falls with each step."""
         self._length, self._is_long = length, trace**length >= LONG_CREDIT
-        reach = math.log(LEAST_CREDIT, trace) if 0 < trace < 1 else math.inf if trace else 0
-        self._reach = math.ceil(min(length, reach))
+        self._reach = count_reach(trace, length)
         self._began, self._last_length = np.zeros((2, num_simulators), np.intp)
         """The first step of each simulator's episode, and the length of its last one."""
         self._is_steady = np.zeros(num_simulators, np.bool_)
@@ -53,5 +97,5 @@ class CreditGuard:
         waits = self._is_steady & (end < due) & ((episode <= length) | (episode % length == 0))
         ready: Counts = np.where(waits, np.minimum(end, due - self._reach), end)
         if self._is_long:
-            ready = np.minimum(ready, end - end % length)
+            ready = np.minimum(ready, np.where(end - self._began < length, 0, end - end % length))
         return np.maximum(ready, self._began)

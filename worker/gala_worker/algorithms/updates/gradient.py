@@ -17,6 +17,8 @@ class Objective(NamedTuple):
     entropy_coefficient: float
     advantage_scale: float | None = None
     """The divisor of normalised advantages; None for each minibatch's standard deviation."""
+    advantage_centre: float | None = None
+    """The number that is subtracted from them; None for each minibatch's mean."""
 
 
 class Terms(NamedTuple):
@@ -41,11 +43,12 @@ class Gradient(Protocol):
     def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
         """Differentiate A2C's loss on a whole rollout, with the inputs and activations that acting has cached."""
 
-    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+    def load(self, rollout: Rollout, *, recompute_values: bool, gae_lambda: float | None = None) -> int:
         """Make a recorded rollout the source of minibatches, and compute its returns and advantages.
 
         Args:
             recompute_values: use the present critic's values instead of those from acting.
+            gae_lambda: replaces that of the hyperparameters.
 
         Returns: the number of samples: whole sequences for a recurrent policy, and otherwise transitions, time first.
         """
@@ -56,8 +59,11 @@ class Gradient(Protocol):
     def explain_variance(self) -> SupportsFloat:
         """Return the share of the loaded returns' variance that the values explain."""
 
-    def measure_advantages(self) -> float:
-        """Return the variance of the loaded advantages. The host waits for a GPU."""
+    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
+        """Return the mean and the variance of the loaded advantages, or 0 twice without any. The host waits for a GPU.
+
+        `chosen` selects transitions, by their positions in a flattened array [T, B].
+        """
 
     def average(self, terms: list[Terms]) -> Terms:
         """Return the means of at least one result of `differentiate`, as tensors."""

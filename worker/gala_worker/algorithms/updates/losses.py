@@ -105,14 +105,16 @@ def ppo_loss(
     )
 
 
-def normalise_advantages(advantages: Tensor, valid: Tensor, scale: float | None = None) -> Tensor:
-    """Standardise advantages of any shape by the mean and standard deviation of the valid entries, or by a `scale`.
+def normalise_advantages(
+    advantages: Tensor, valid: Tensor, scale: float | None = None, centre: float | None = None
+) -> Tensor:
+    """Standardise advantages of any shape by the mean and standard deviation of the valid entries.
 
-    With fewer than two valid entries, the advantages are returned unchanged.
+    `centre` and `scale` replace those. With fewer than two valid entries, the advantages are returned unchanged.
     """
     # Masked sums, because selecting the valid entries would make the host wait for a GPU.
     count = valid.sum()
-    centred = advantages - torch.where(valid, advantages, 0.0).sum() / count
+    centred = advantages - (torch.where(valid, advantages, 0.0).sum() / count if centre is None else centre)
     deviation = scale or (torch.where(valid, centred, 0.0).square().sum() / (count - 1)).sqrt()
     return torch.where(count < 2, advantages, centred / (deviation + NORMALISATION_EPSILON))
 

@@ -80,12 +80,12 @@ class NumpyGradient:
     @np.errstate(all="ignore")
     def differentiate_rollout(self, rollout: Rollout, entropy_coefficient: float) -> A2CLoss:
         inputs, masks = rollout.cache.cached_inputs()
-        transitions = self._read(rollout, rollout, inputs.numpy(), None if masks is None else masks.numpy())
+        transitions = self._read(rollout, rollout, inputs.numpy(), None if masks is None else masks.numpy(), None)
         terms = self._differentiate(transitions, transitions.valid.nonzero()[0], None, entropy_coefficient)
         return A2CLoss(*[torch.from_numpy(np.array(loss, np.float32)) for loss in terms[: len(A2CLoss._fields)]])
 
     @np.errstate(all="ignore")
-    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+    def load(self, rollout: Rollout, *, recompute_values: bool, gae_lambda: float | None = None) -> int:
         mlp, recording, valued, count = self._mlp, rollout.recording, rollout, rollout.valid.numel()
         assert recording is not None
         mlp.refresh()
@@ -93,7 +93,7 @@ class NumpyGradient:
         if recompute_values:
             values = mlp.critic.forward(inputs.T)[-1].reshape(rollout.values.shape)
             valued = replace(rollout, values=torch.from_numpy(values))
-        transitions = self._read(rollout, valued, inputs[:count], None if masks is None else masks[:count])
+        transitions = self._read(rollout, valued, inputs[:count], None if masks is None else masks[:count], gae_lambda)
         behaviour = np.ascontiguousarray(_flatten(recording.parameters.numpy()).T)
         log_prob = mlp.distribution.evaluate(behaviour, transitions.actions).log_prob
         recent = None if rollout.recent is None else rollout.recent.numpy().ravel()
@@ -110,17 +110,20 @@ class NumpyGradient:
         return compute_explained_variance(*map(torch.from_numpy, (loaded.returns, loaded.advantages, loaded.valid)))
 
     @np.errstate(all="ignore")
-    def measure_advantages(self) -> float:
-        advantages = self._loaded.advantages[self._loaded.valid]
-        return float(advantages.var()) if len(advantages) else 0.0
+    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
+        at = slice(None) if chosen is None else chosen.numpy()
+        advantages = self._loaded.advantages[at][self._loaded.valid[at]]
+        return (float(advantages.mean()), float(advantages.var())) if len(advantages) else (0.0, 0.0)
 
     @np.errstate(all="ignore")
     def average(self, terms: list[Terms]) -> Terms:
         return Terms(*torch.from_numpy(np.mean(np.array(terms), 0, dtype=np.float32)).unbind())
 
-    def _read(self, rollout: Rollout, valued: Rollout, inputs: Array, masks: Array | None) -> Transitions:
+    def _read(
+        self, rollout: Rollout, valued: Rollout, inputs: Array, masks: Array | None, gae_lambda: float | None
+    ) -> Transitions:
         """Return the transitions of `rollout`, with the targets that follow from the values of `valued`."""
-        returns, advantages = compute_targets(valued, self._hyper.discount, self._hyper.gae_lambda)
+        returns, advantages = compute_targets(valued, self._hyper.discount, gae_lambda or self._hyper.gae_lambda)
         actions, valid = _flatten(rollout.actions.numpy()), rollout.valid.numpy().ravel()
         values = rollout.values.numpy()[:-1].ravel()
         return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid, values)
@@ -132,6 +135,7 @@ class NumpyGradient:
         clip_range: float | None,
         entropy_coefficient: float,
         scale: float | None = None,
+        centre: float | None = None,
     ) -> Terms:
         """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
         mlp, hyper, count = self._mlp, self._hyper, len(chosen)
@@ -151,7 +155,7 @@ class NumpyGradient:
         else:
             assert transitions.behaviour_log_prob is not None
             if hyper.normalize_advantages and count > 1:
-                advantages -= _sum(advantages) / count
+                advantages -= _sum(advantages) / count if centre is None else centre
                 advantages /= (scale or (_sum(np.square(advantages)) / (count - 1)) ** 0.5) + NORMALISATION_EPSILON
             log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
             ratio = np.exp(log_ratio)

@@ -110,6 +110,11 @@ class PPO:
         """The run's, with this learner's part of the batch."""
         return self._hyper
 
+    @property
+    def horizon(self) -> int:
+        """The rollout that one learner would have with the whole batch."""
+        return self._hyper.rollout_length if self._batch is None else self._batch.horizon
+
     def set_batch(self, batch: Batch | None, collector: Collector) -> bool:
         """Take the sizes of a `batch`, if any, between two updates. Return whether they have changed."""
         if batch is None or batch == self._batch:
@@ -142,6 +147,10 @@ class PPO:
         state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)
         samples = self.gradient.load(rollout, recompute_values=False)
         state.details["explainedVariance"] = self.gradient.explain_variance()
+        if self._batch is not None and self._batch.is_split:
+            # A small part of a minibatch often lacks a rare penalty, and would be scaled up as if there were none.
+            centre, variance = self.gradient.measure_advantages()
+            state.objective = state.objective._replace(advantage_scale=variance**0.5, advantage_centre=centre)
         try:
             for epoch in range(hyper.epochs):
                 if epoch and hyper.recompute_advantages:

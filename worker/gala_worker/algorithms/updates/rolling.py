@@ -29,7 +29,7 @@ from torch import Tensor
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
-from gala_worker.algorithms.updates.scales import RunningScales
+from gala_worker.algorithms.updates.scales import MIN_EPISODES, RunningScales
 from gala_worker.algorithms.updates.window import Contents, Window
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.rollout import Collector
@@ -116,7 +116,7 @@ class _Tally:
 
 
 class RollingUpdate:
-    """Applies a `PPO` to a window of each simulator's last `rolloutLength` environment steps, at least two."""
+    """Applies a `PPO` to a window of each simulator's last environment steps. `rolloutLength` is at least 2."""
 
     def __init__(self, ppo: PPO, hyperparameters: Hyperparameters, collector: Collector) -> None:
         self._ppo, self._hyper, self._collector = ppo, hyperparameters, collector
@@ -124,10 +124,10 @@ class RollingUpdate:
         """B, the rows of one environment step in every simulator."""
         self._size = hyperparameters.rollout_length * num_rows
         """The rows of an update, and the samples of a full window."""
-        self._window = Window(hyperparameters, num_rows)
-        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches)
+        self._window = Window(hyperparameters, num_rows, ppo.horizon)
+        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches, self._size)
         self._variance = math.nan
-        """That of the loaded advantages; NaN in lockstep, which has no use for it."""
+        """That of the loaded advantages; NaN with many simulators in lockstep, which have no use for it."""
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
         self._unearned_steps, self._rows_left = 0.0, 0
@@ -160,8 +160,8 @@ class RollingUpdate:
             time_shares.switch(time_shares.LEARNING)
             if not ring.is_complete:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
-            self._scales.add_segment(segment.lengths)
-            self._load(self._window.append(segment), independent=independent)
+            self._scales.add_segment(segment.lengths, segment.ended)
+            self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, measure_update=measure_update)
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
@@ -206,7 +206,7 @@ class RollingUpdate:
         time_shares.switch(time_shares.LEARNING)
         tally.made_steps += due
         scale, limit = self._scales.choose(self._variance)
-        state.objective = state.objective._replace(advantage_scale=scale)
+        state.objective = state.objective._replace(advantage_scale=scale, advantage_centre=self._scales.centre)
         state.max_gradient_norm = max(self._hyper.max_gradient_norm, limit)
         state.has_old_steps = self._loaded is not None and self._loaded.rollout.recent is not None
         ppo.descend(itertools.islice(self._minibatches, due), state)
@@ -229,17 +229,29 @@ class RollingUpdate:
             self._is_spoiled = False
         elif contents is not None:
             self._loaded, self._minibatches = contents, self._draw(contents)
-            self._ppo.gradient.load(contents.rollout, recompute_values=bool(hyper.recompute_advantages))
-            self._variance = self._ppo.gradient.measure_advantages() if independent else math.nan
+            gradient, credit = self._ppo.gradient, self._window.credit
+            recomputes = bool(hyper.recompute_advantages)
+            gradient.load(contents.rollout, recompute_values=recomputes, gae_lambda=credit.gae_lambda)
+            if independent or self._num_rows < MIN_EPISODES:
+                typical = None if credit.decay == 1 else self._resample(contents, self._size, 0.5)
+                mean, self._variance = gradient.measure_advantages(typical)
+                self._scales.add_window(mean)
             self._unearned_steps = float(contents.uses.sum()) * hyper.minibatches / self._size
 
     def _draw(self, contents: Contents) -> Iterator[Tensor]:
         """Yield minibatches, epoch after epoch. Unequal uses are met by systematic resampling."""
         samples, uses, ppo = contents.samples, contents.uses, self._ppo
-        count = max(1, round(self._hyper.minibatches * len(samples) / self._size))
-        bounds = np.cumsum(uses)[:-1] * (len(uses) / uses.sum()) if np.ptp(uses) else None
+        count, num = max(1, round(self._hyper.minibatches * len(samples) / self._size)), len(samples)
+        if self._window.credit.decay < 1:  # most steps are old and hardly used, so an epoch has only the due uses
+            count = max(1, round(float(uses.sum()) * self._hyper.minibatches / self._size))
+            num = count * self._size // self._hyper.minibatches
         while True:
-            if bounds is not None:
-                points = np.arange(len(uses)) + float(torch.rand((), generator=ppo.generator))
-                samples = contents.samples[upload(np.searchsorted(bounds, points), samples.device)]
+            if np.ptp(uses) or num != len(uses):
+                samples = self._resample(contents, num, float(torch.rand((), generator=ppo.generator)))
             yield from ppo.shuffle(samples, count)
+
+    @staticmethod
+    def _resample(contents: Contents, num: int, offset: float) -> Tensor:
+        """Return `num` samples in proportion to their uses, at even distances from an `offset` in [0, 1)."""
+        bounds = np.cumsum(contents.uses)[:-1] * (num / contents.uses.sum())
+        return contents.samples[upload(np.searchsorted(bounds, np.arange(num) + offset), contents.samples.device)]

@@ -52,10 +52,10 @@ class TorchGradient:
         self._flat.differentiate(loss.total)
         return loss
 
-    def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
+    def load(self, rollout: Rollout, *, recompute_values: bool, gae_lambda: float | None = None) -> int:
         self._rollout = rollout
         values = self._compute_values(rollout) if recompute_values else rollout.values
-        self._targets = self._compute_targets(rollout, values)
+        self._targets = self._compute_targets(rollout, values, gae_lambda)
         return rollout.valid.numel() if self._policy.memory is None else rollout.valid.shape[1]
 
     def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:
@@ -86,7 +86,7 @@ class TorchGradient:
             distribution.entropy(parameters),
             values,
             select(self._targets.returns),
-            normalise_advantages(advantages, valid, objective.advantage_scale)
+            normalise_advantages(advantages, valid, objective.advantage_scale, objective.advantage_centre)
             if hyper.normalize_advantages
             else advantages,
             valid,
@@ -111,17 +111,18 @@ class TorchGradient:
     def explain_variance(self) -> Tensor:
         return compute_explained_variance(*self._targets, self._rollout.valid)
 
-    def measure_advantages(self) -> float:
-        advantages = self._targets.advantages[self._rollout.valid]
-        return float(advantages.var(correction=0)) if len(advantages) else 0.0
+    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
+        at = slice(None) if chosen is None else chosen
+        advantages = self._targets.advantages.flatten()[at][self._rollout.valid.flatten()[at]]
+        return (float(advantages.mean()), float(advantages.var(correction=0))) if len(advantages) else (0.0, 0.0)
 
     def average(self, terms: list[Terms]) -> Terms:
         rows = [torch.stack([torch.as_tensor(each) for each in row]) for row in terms]
         return Terms(*torch.stack(rows).mean(0).unbind())
 
-    def _compute_targets(self, rollout: Rollout, values: Tensor) -> Targets:
-        ends, hyper = (rollout.terminated, rollout.truncated), self._hyper
-        return compute_targets(rollout.rewards, values, *ends, discount=hyper.discount, gae_lambda=hyper.gae_lambda)
+    def _compute_targets(self, rollout: Rollout, values: Tensor, gae_lambda: float | None = None) -> Targets:
+        ends, gae_lambda = (rollout.terminated, rollout.truncated), gae_lambda or self._hyper.gae_lambda
+        return compute_targets(rollout.rewards, values, *ends, discount=self._hyper.discount, gae_lambda=gae_lambda)
 
     @torch.no_grad()
     def _compute_values(self, rollout: Rollout) -> Tensor:

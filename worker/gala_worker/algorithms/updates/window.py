@@ -1,8 +1,10 @@
-"""The last T steps of each of a learner's simulators, from which `rolling` draws its minibatches.
+"""The last steps of each of a learner's simulators, from which `rolling` draws its minibatches.
 
 Each simulator's window moves on by its own steps, at the points where it would in lockstep. Every position of it is a
 *view*: the steps to learn from, and the later ones whose rewards they are credited with. So the simulators' timing
 decides when a view is learned from, but neither what it holds nor how often it is used.
+
+T is the length of a rollout, and L that of the window, `Credit.span`. They differ if learners share a batch.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.updates.credit import Counts, CreditGuard
+from gala_worker.algorithms.updates.credit import LONG_CREDIT, Counts, Credit, CreditGuard
 from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.transitions import Outcomes
@@ -44,9 +46,9 @@ class Contents(NamedTuple):
     """The V views to learn from during the next segment. In lockstep, each simulator has one."""
 
     rollout: Rollout
-    """[H, V], at most 2 T steps that end with each view's last. Shorter columns begin with invalid rows."""
+    """[H, V], at most 2 L steps that end with each view's last. Shorter columns begin with invalid rows."""
     samples: Tensor
-    """int64 [N], the positions in a flattened array [H, V] of the steps to learn from, at most T of each view."""
+    """int64 [N], the positions in a flattened array [H, V] of the steps to learn from, at most L of each view."""
     uses: npt.NDArray[np.float64]
     """[N], how often each is to be used."""
 
@@ -67,23 +69,27 @@ class _Views(NamedTuple):
 class Window:
     """A ring buffer of recorded steps with a column for each simulator, for a feed-forward policy."""
 
-    def __init__(self, hyperparameters: Hyperparameters, num_simulators: int) -> None:
-        """The memory for the steps is allocated by the first `append`."""
+    def __init__(self, hyperparameters: Hyperparameters, num_simulators: int, horizon: int = 0) -> None:
+        """`horizon` is the rollout that one learner would have, if that is longer. `append` allocates the memory."""
         hyper, segments = hyperparameters, split_rollout(hyperparameters)
         self._length, self._epochs = hyper.rollout_length, hyper.epochs
-        # A view reaches 2 T steps back, and is kept until the segment in which its simulator's next one ends.
-        self._capacity = 3 * self._length + max(segments)
+        credit = self.credit = Credit.plan(hyper, horizon)
+        # A view reaches 2 L steps back, and is kept until the segment in which its simulator's next one ends.
+        self._capacity = 2 * credit.span + self._length + max(segments)
         self._to_move = np.concatenate([np.arange(length, 0, -1) for length in segments])
         """[T], the steps until a window next moves on, by its simulator's steps modulo T."""
         limits = UNALIGNED_SEGMENTS // len(segments), min(segments) // MIN_SEGMENT_STEPS, hyper.minibatches // 2
         self._max_splits = max(1, min(limits))
         self._longest_segment = max(segments)
-        trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
-        self._guard, self._shares = CreditGuard(self._length, num_simulators, trace), Shares(num_simulators)
+        # Waiting slows learning, so it exceeds a rollout only where the rewards beyond one weigh much.
+        longest_wait = credit.span if credit.trace**self._length >= LONG_CREDIT else self._length
+        self._guard, self._shares = CreditGuard(longest_wait, num_simulators, credit.trace), Shares(num_simulators)
         self._buffers: list[Tensor] = []
-        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next five."""
+        """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next six."""
         self._weights, self._acted_at = np.zeros((2, self._capacity * num_simulators))
         """A step's weight, and the mean steps of a simulator when its action was chosen."""
+        self._ready_at = np.zeros(self._capacity * num_simulators, np.intp)
+        """The `end` of the first view that learns from a step, from which its age counts."""
         self._ended = np.zeros(self._capacity * num_simulators, np.bool_)
         self._raw_rewards = np.zeros(self._capacity * num_simulators, np.float32)
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
@@ -109,15 +115,15 @@ class Window:
         """Forget all steps."""
         self._first, self._ready, self._unfinished = self._end.copy(), self._end.copy(), self._unfinished[:, :0]
 
-    def append(self, segment: Segment) -> Contents | None:
+    def append(self, segment: Segment, *, may_wait: bool = True) -> Contents | None:
         """Add the steps that follow each simulator's last ones. Return a copy of the views that are due, if any.
 
-        The result's `cache` and `num_steps` are those of the segment.
+        The result's `cache` and `num_steps` are those of the segment. `may_wait` lets steps wait for later rewards.
         """
         self._store(segment)
         found = [self._unfinished]
         while (moves := (end := self._moved + self._to_move[self._moved % self._length]) <= self._end).any():
-            found.append(self._move(np.where(moves, end, self._moved))[:, moves])
+            found.append(self._move(np.where(moves, end, self._moved), may_wait)[:, moves])
         views = _Views(*(stacked := np.concatenate(found, 1)))
         parts = np.where(views.end == self._moved[views.simulator], 1, views.parts_left)
         views.parts_left[:] -= parts
@@ -152,16 +158,18 @@ class Window:
             places = dict(zip((t * len(lengths) + columns).tolist(), at.tolist(), strict=True))
             last |= {places[position]: each for position, each in outcomes.last_observations.items()}
 
-    def _move(self, end: Counts) -> Counts:
+    def _move(self, end: Counts, may_wait: bool) -> Counts:
         """Move each simulator's window on to `end`, and return the new `_Views` as one array."""
         steps = self._moved + np.arange((end - self._moved).max())[:, None]
         self._guard.add(self._moved, self._ended[self._locate(steps, self._columns)] & (steps < end))
-        is_filling = self._moved - self._first < self._length  # nothing waits then, so that every update learns
-        ready = np.where(is_filling, end, np.maximum(self._ready, self._guard.count_ready(end)))
-        self._ready, self._moved = np.where(end > self._moved, ready, self._ready), end
+        ready = np.maximum(self._ready, self._guard.count_ready(end) if may_wait else end)
+        ready = np.where(end > self._moved, ready, self._ready)
+        t, columns = np.nonzero(np.arange((ready - self._ready).max())[:, None] < ready - self._ready)
+        self._ready_at[self._locate(self._ready[columns] + t, columns)] = end[columns]
+        self._ready, self._moved = ready, end
         weights = self._weights[self._locate(end - 1, self._columns)]
         parts = np.maximum(1, (self._splits * weights).round().astype(np.intp))
-        return np.stack([self._columns, np.maximum(self._first, ready - self._length), ready, end, parts, parts])
+        return np.stack([self._columns, np.maximum(self._first, ready - self.credit.span), ready, end, parts, parts])
 
     def _gather(self, views: _Views, parts: Counts, like: Rollout) -> Contents | None:
         """Copy the views, of which this many `parts` [V] are due. Return None if those hold no step."""
@@ -177,6 +185,7 @@ class Window:
         is_held = steps >= views.start
         # Old steps have waited a rollout longer than in lockstep. No learning rate could keep their KL low.
         is_recent = self._end.mean() - self._acted_at[at] <= views.end - steps + self._length
+        is_recent &= (steps >= views.ready - self._length) | ~is_held
         rollout = replace(
             like,
             actions=actions,
@@ -189,8 +198,11 @@ class Window:
             recent=None if is_recent.all() else self._upload(is_recent),
         )
         fractions = self._divide_uses(views, parts, steps)
-        # In lockstep a view lasts until the next, and a step is in the views of one rollout.
-        uses = self._weights[at] * (fractions * self._to_move[views.end % self._length] * self._epochs / self._length)
+        # In lockstep a view lasts until the next, and a step is in the views of L steps.
+        shares = self.credit.spread(
+            np.maximum(0, views.end - self._ready_at[at]), self._to_move[views.end % self._length]
+        )
+        uses = self._weights[at] * (fractions * shares * self._epochs / self.credit.span)
         samples = np.flatnonzero(is_held & (steps < views.ready) & (fractions > 0))
         return Contents(rollout, self._upload(samples), uses.ravel()[samples]) if len(samples) else None
 
