@@ -268,6 +268,10 @@ spec:
               message: must be false for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
                 gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.recurrent
+            - rule: self.algorithm != 'GALA-SAC' || !(has(self.policy.memory))
+              message: must be unset for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
+                gymnasium.wrappers:FrameStackObservation
+              fieldPath: .policy.memory
             - rule: self.algorithm != 'GALA-SAC' || !(has(self.policy.stateDependentExploration))
               message: 'must be unset for algorithm GALA-SAC; remove it: the policy learns a standard deviation for each state'
               fieldPath: .policy.stateDependentExploration
@@ -741,8 +745,8 @@ spec:
                     maximum: 1000
                   minibatches:
                     description: 'PPO: minibatches per epoch, with one optimiser step each. The default is lowered, to 4 at
-                      least, where it would leave fewer than 64 steps in each, and is 4 for a recurrent policy. Default: 4;
-                      GALA-PPO and PPO without images 32.'
+                      least, where it would leave fewer than 64 steps in each, and is 4 for a policy with memory. Default:
+                      4; GALA-PPO and PPO without images 32.'
                     type: integer
                     minimum: 1
                     maximum: 65536
@@ -771,7 +775,7 @@ spec:
                     description: 'GALA-PPO: several learners learn from their last rolloutLength steps while they act, and
                       exchange every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset
                       = true, except in a run that began without, and for images without stepsPerUpdate or independent simulators.
-                      Recurrent policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.'
+                      A run with momentumWeight, maxStaleness, everyUpdates above 1 or diagnostics needs whole rollouts.'
                     type: boolean
                   targetKl:
                     description: 'PPO: an update ends early once a minibatch''s approximate KL divergence from the acting
@@ -903,7 +907,7 @@ spec:
                     maxItems: 16
                   critic:
                     description: A separate network for the value function, which may see other entries of the observation.
-                      Unset = actor and critic share one network, unless it is an mlp without a GRU.
+                      Unset = actor and critic share one network, unless it is an mlp without memory.
                     type: object
                     properties:
                       network:
@@ -964,8 +968,9 @@ spec:
                     maxItems: 16
                     minItems: 1
                   headSizes:
-                    description: 'Widths of hidden layers behind any network and its GRU, separately for the policy and the
-                      value, like Stable-Baselines3''s net_arch behind a feature extractor. Unset = none: the heads are linear.'
+                    description: 'Widths of hidden layers behind any network and its memory, separately for the policy and
+                      the value, like Stable-Baselines3''s net_arch behind a feature extractor. Unset = none: the heads are
+                      linear.'
                     type: array
                     items:
                       description: One entry.
@@ -1005,8 +1010,35 @@ spec:
                     enum:
                     - orthogonal
                     - torch
+                  memory:
+                    description: 'Memory of the episode''s earlier steps, for tasks in which one observation is not enough.
+                      Unset = none, or a GRU with recurrent: true.'
+                    type: object
+                    required:
+                    - id
+                    properties:
+                      id:
+                        description: gru, lstm, or package.module:name of a class or function that takes the number of features
+                          and returns a torch module with the methods initial_state, step and, optionally, sequence.
+                        type: string
+                        maxLength: 253
+                        pattern: ^(gru|lstm|[A-Za-z_][A-Za-z0-9_.]*:[A-Za-z_][A-Za-z0-9_]*)$
+                      size:
+                        description: Units of the gru or lstm. Unset = as many as the network has features.
+                        type: integer
+                        minimum: 1
+                        maximum: 8192
+                      kwargs:
+                        description: Keyword arguments for a custom memory.
+                        type: object
+                        default: {}
+                        maxProperties: 64
+                        additionalProperties:
+                          description: One entry.
+                          nullable: true
+                          x-kubernetes-preserve-unknown-fields: true
                   recurrent:
-                    description: Put a GRU between the network and its heads.
+                    description: 'Short for memory: {id: gru}, unless memory is set.'
                     type: boolean
                     default: false
                   initialLogStd:

@@ -42,6 +42,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "policy.critic": FEATURES_FORMAT,
     "policy.rawObservations": FEATURES_FORMAT,
     "policy.encoders": FEATURES_FORMAT,
+    "policy.memory": FEATURES_FORMAT,
     "policy.headSizes": FEATURES_FORMAT,
     "policy.valueHeadSizes": FEATURES_FORMAT,
     "policy.initialization": FEATURES_FORMAT,

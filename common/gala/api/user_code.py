@@ -59,8 +59,9 @@ class UserCode:
             if isinstance(spec.get(section), Mapping):
                 spec[section] = self._replace(section, spec[section], key)
         if isinstance(policy := spec.get("policy"), dict):
-            if isinstance(policy.get("critic"), Mapping):
-                policy["critic"] = self._replace("policy.critic", policy["critic"], "network")
+            for section, key in (("critic", "network"), ("memory", "id")):
+                if isinstance(policy.get(section), Mapping):
+                    policy[section] = self._replace(f"policy.{section}", policy[section], key)
             self._replace_listed("policy.", policy, "encoders")
 
     def _replace_listed(self, prefix: str, section: dict[str, Any], key: str) -> None:
@@ -98,7 +99,7 @@ class UserCode:
         if not isinstance(target, type) and any(hasattr(target, name) for name in _INSTANCE_MEMBERS):
             message = f"must be a class or a function, got an instance of {type(target).__name__}"
             remedy = "every learner creates its own; pass the class, or a function such as lambda: gymnasium.make(...)"
-            if path.startswith(("callbacks", "policy.encoders")):
+            if path.startswith(("callbacks", "policy.encoders", "policy.memory")):
                 remedy = 'every learner creates its own; pass the class, or {"id": the class, "kwargs": {...}}'
             raise SpecError([Problem(path=f"spec.{path}.{key}", message=message, remedy=remedy)])
         if not callable(target):

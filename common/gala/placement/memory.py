@@ -125,7 +125,7 @@ def estimate_machine(spec: RunSpec, ranks: Iterable[int] = (), sizes: Sizes | No
 def count_mlp_weights(spec: RunSpec, inputs: int = 0) -> int:
     """Return the weights of the hidden layers that an `mlp` has for this many inputs, with those of a critic's."""
     policy = spec.policy
-    sizes = [policy.hidden_sizes] * (2 if policy.critic is None and not policy.recurrent else 1)
+    sizes = [policy.hidden_sizes] * (2 if policy.critic is None and policy.chosen_memory is None else 1)
     if policy.critic is not None and policy.critic.network in (None, "mlp"):
         sizes.append(policy.critic.hidden_sizes or policy.hidden_sizes)
     return inputs * sizes[0][0] + sum(one * other for each in sizes for one, other in itertools.pairwise(each))

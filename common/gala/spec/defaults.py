@@ -74,5 +74,6 @@ def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
         return defaults
     defaults |= VECTOR_PPO_DEFAULTS
     # A recurrent policy's minibatch is unrolled step by step, which costs the same for any number of sequences.
-    most = MIN_MINIBATCHES if at(spec, "policy", "recurrent") is True else steps // MINIBATCH_STEPS
+    has_memory = at(spec, "policy", "recurrent") is True or at(spec, "policy", "memory") is not None
+    most = MIN_MINIBATCHES if has_memory else steps // MINIBATCH_STEPS
     return defaults | {"minibatches": max(MIN_MINIBATCHES, min(most, defaults["minibatches"]))}

@@ -112,7 +112,7 @@ class Hyperparameters(Section):
         "minibatches",
         4,
         "PPO: minibatches per epoch, with one optimiser step each. The default is lowered, to 4 at least, where it"
-        " would leave fewer than 64 steps in each, and is 4 for a recurrent policy.",
+        " would leave fewer than 64 steps in each, and is 4 for a policy with memory.",
     )
     clip_range: Annotated[Number, Field(gt=0, le=1)] = algorithm_dependent_field(
         "clip_range", 0.1, "PPO: the probability ratio is clipped to 1 plus or minus this."
@@ -129,8 +129,8 @@ class Hyperparameters(Section):
         default=None,
         description="GALA-PPO: several learners learn from their last rolloutLength steps while they act, and exchange"
         " every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset = true, except"
-        " in a run that began without, and for images without stepsPerUpdate or independent simulators. Recurrent"
-        " policies, momentumWeight, maxStaleness, everyUpdates above 1 and diagnostics need whole rollouts.",
+        " in a run that began without, and for images without stepsPerUpdate or independent simulators. A run with"
+        " momentumWeight, maxStaleness, everyUpdates above 1 or diagnostics needs whole rollouts.",
     )
     target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(
         default=None,

@@ -14,6 +14,9 @@ from gala.spec.run import RunSpec
 
 MIN_WINDOW_LENGTH: Final = 4
 """A shorter window would get new steps too rarely to differ from a whole rollout."""
+MAX_MEMORY_GAIN: Final = 4.0
+"""Learners with memory that share a batch multiply their rate by the root of their number, up to this, as outer
+momentum does with whole rollouts. They have few minibatches, so without it the window would learn more slowly."""
 _DIAGNOSTICS: Final = "diagnostics.everyUpdates"
 
 
@@ -84,6 +87,8 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
 
     rows = traits.rows or environment.simulators
     batch = derive_batch(spec, rows, has_window=rolls)
+    if batch and rolls and spec.policy.chosen_memory and not traits.sees_images:
+        batch = batch._replace(rate_weight=batch.rate_weight * min(spec.learners**0.5, MAX_MEMORY_GAIN))
     unmet_batch = describe_unmet_batch(spec, rows, batch)
 
     is_ppo_ring, can_roll = is_ring and spec.algorithm == GALA_PPO, not obstacles and not rolls
@@ -180,7 +185,6 @@ def _list_window_obstacles(spec: RunSpec) -> list[str]:
         f"a hyperparameters.rolloutLength below {MIN_WINDOW_LENGTH}": hyper.rollout_length < MIN_WINDOW_LENGTH,
         "gossip.maxStaleness": gossip.max_staleness is not None,
         "gossip.everyUpdates": gossip.every_updates > 1,
-        "policy.recurrent": spec.policy.recurrent,
         _DIAGNOSTICS: spec.diagnostics.every_updates is not None,
     }
     return list(_select(obstacles))

@@ -6,7 +6,17 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field, StringConstraints
 
-from gala.spec.base import CUSTOM_CLASS, EMPTY_MEANS_UNSET, NETWORK, FreeObject, Integer, Number, Section, Switch
+from gala.spec.base import (
+    CUSTOM_CLASS,
+    EMPTY_MEANS_UNSET,
+    MEMORY,
+    NETWORK,
+    FreeObject,
+    Integer,
+    Number,
+    Section,
+    Switch,
+)
 
 MIN_CRITIC_WIDTH: Final = 128
 """The least default width of a layer of GALA-SAC's critics, which need more units than its actor."""
@@ -58,6 +68,27 @@ class Encoder(Section):
     )
 
 
+class Memory(Section):
+    """A module between the network and its heads that carries a state through each episode."""
+
+    id: Annotated[str, StringConstraints(max_length=253, pattern=MEMORY)] = Field(
+        description="gru, lstm, or package.module:name of a class or function that takes the number of features and"
+        " returns a torch module with the methods initial_state, step and, optionally, sequence."
+    )
+    size: Annotated[Integer, Field(ge=1, le=8192)] | None = Field(
+        default=None, description="Units of the gru or lstm. Unset = as many as the network has features."
+    )
+    kwargs: FreeObject = Field(default={}, description="Keyword arguments for a custom memory.")
+
+    @property
+    def is_custom(self) -> bool:
+        """Whether it is a user's module."""
+        return ":" in self.id
+
+
+GRU: Final = Memory(id="gru")
+
+
 class StateDependentExploration(Section):
     """Generalised state-dependent exploration (gSDE)."""
 
@@ -90,13 +121,13 @@ class Policy(Section):
     critic: Critic | None = Field(
         default=None,
         description="A separate network for the value function, which may see other entries of the observation. Unset"
-        " = actor and critic share one network, unless it is an mlp without a GRU.",
+        " = actor and critic share one network, unless it is an mlp without memory.",
     )
     hidden_sizes: HiddenSizes = Field(default=(64, 64), description="Widths of the mlp's hidden layers.")
     head_sizes: Annotated[HeadSizes | None, EMPTY_MEANS_UNSET] = Field(
         default=None,
-        description="Widths of hidden layers behind any network and its GRU, separately for the policy and the value,"
-        " like Stable-Baselines3's net_arch behind a feature extractor. Unset = none: the heads are linear.",
+        description="Widths of hidden layers behind any network and its memory, separately for the policy and the"
+        " value, like Stable-Baselines3's net_arch behind a feature extractor. Unset = none: the heads are linear.",
     )
     value_head_sizes: HeadSizes | None = Field(
         default=None, description="The same for the value alone; [] = none. Unset = headSizes."
@@ -113,7 +144,12 @@ class Policy(Section):
         description="Initial weights of the built-in layers and the heads. torch: each layer's default in torch. Unset"
         " = orthogonal.",
     )
-    recurrent: Switch = Field(default=False, description="Put a GRU between the network and its heads.")
+    memory: Memory | None = Field(
+        default=None,
+        description="Memory of the episode's earlier steps, for tasks in which one observation is not enough. Unset ="
+        " none, or a GRU with recurrent: true.",
+    )
+    recurrent: Switch = Field(default=False, description="Short for memory: {id: gru}, unless memory is set.")
     initial_log_std: Annotated[Number, Field(ge=-20, le=5)] = Field(
         default=0.0,
         description="Natural logarithm of the initial standard deviation of Box actions, on a scale where their bounds"
@@ -139,6 +175,11 @@ class Policy(Section):
         " learners' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong. A safetensors"
         " file with the state_dict of your own network is accepted too.",
     )
+
+    @property
+    def chosen_memory(self) -> Memory | None:
+        """The memory that `memory` or `recurrent` asks for."""
+        return self.memory or (GRU if self.recurrent else None)
 
     @property
     def needs_raw_rows(self) -> bool:

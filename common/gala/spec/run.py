@@ -192,6 +192,9 @@ def _exclude_with_sac(path: str, is_set: Callable[[Any], object], cel: str, mess
     )
 
 
+_STACK_FRAMES: Final = (
+    "use GALA-PPO, or stack the last observations with the wrapper gymnasium.wrappers:FrameStackObservation"
+)
 _EXCHANGES_OFTEN: Final = "remove it, or use GALA-PPO: these learners exchange parameters within their updates"
 
 
@@ -440,7 +443,10 @@ class RunSpec(Section):
             lambda spec: spec.policy.recurrent,
             "self.policy.recurrent",
             "must be false",
-            "use GALA-PPO, or stack the last observations with the wrapper gymnasium.wrappers:FrameStackObservation",
+            _STACK_FRAMES,
+        ),
+        _exclude_with_sac(
+            "policy.memory", lambda spec: spec.policy.memory, "has(self.policy.memory)", "must be unset", _STACK_FRAMES
         ),
         _exclude_with_sac(
             "policy.stateDependentExploration",

@@ -312,6 +312,7 @@ CASES = {
     "an auxiliary loss without PPO": {"hyperparameters": {"auxiliaryCoefficient": 1}},
     "experience without SAC": {"experience": [{"run": "runs/first"}]},
     "experience of two kinds in one": {"algorithm": "GALA-SAC", "experience": [{"run": "a", "minari": "b-v0"}]},
+    "SAC with an LSTM": {"algorithm": "GALA-SAC", "policy": {"memory": {"id": "lstm"}}},
     "SAC with memory": {"algorithm": "GALA-SAC", "policy": {"recurrent": True}},
     "SAC with gSDE": {"algorithm": "GALA-SAC", "policy": {"stateDependentExploration": {}}},
     "SAC with a staleness bound": {"algorithm": "GALA-SAC", "gossip": {"maxStaleness": 0}},

@@ -35,6 +35,7 @@ def test_images_keep_the_defaults_for_atari(algorithm):
         ({"simulators": 4}, 8),
         ({"simulators": 1, "hyperparameters": {"rolloutLength": 4}}, 4),
         ({"policy": {"recurrent": True}}, 4),
+        ({"policy": {"memory": {"id": "lstm"}}}, 4),
     ],
 )
 def test_the_default_minibatches_fit_the_rollout(spec, minibatches):

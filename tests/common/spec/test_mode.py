@@ -50,7 +50,7 @@ TABLE = [
     (hyper(momentumWeight=0), {}, NEW, WHOLE, "momentumWeight", []),
     (hyper(rolloutLength=3, rollingWindow=True), {}, NEW, WHOLE, "below 4", ["hyperparameters.rollingWindow"]),
     (gossip(maxStaleness=5), {}, NEW, EXACT, "maxStaleness", []),
-    ({"environment": ALONE, "policy": {"recurrent": True}}, {}, NEW, WHOLE, "recurrent", ["environment.independent"]),
+    ({"environment": ALONE, "policy": {"recurrent": True}}, {}, NEW, FAST, None, []),
     (
         {"environment": ASYNC} | gossip(everyUpdates=2),
         *({}, NEW, WHOLE, "everyUpdates", ["environment.kwargs.vectorization_mode"]),
@@ -68,6 +68,7 @@ TABLE = [
     # Resumed runs
     ({}, {}, OLD, WHOLE, "began with whole rollouts", []),
     (hyper(rollingWindow=True), {}, OLD, RING, None, []),
+    ({"policy": {"recurrent": True}}, {}, OLD, WHOLE, "began with whole rollouts", []),
     ({"environment": ALONE}, {}, OLD, FAST, None, []),
     ({"environment": ASYNC}, {}, Marks(window=True, independent=False), RING, "began in lockstep", []),
     ({"environment": ASYNC}, {"sees_images": True}, Marks(window=True, independent=True), FAST, None, []),
@@ -86,6 +87,13 @@ def test_the_mode(fields, traits, began, expected, reason, warned):
     assert reason in shown["description"].partition("(")[2] if reason else not mode.reasons
     assert [warning.partition(":")[0] for warning in warnings] == [f"spec.{field}" for field in warned]
     assert set(warnings) <= set(list_warnings(run))
+
+
+def test_learners_with_memory_that_share_a_batch_keep_the_gain_of_outer_momentum():
+    fields = {"learners": 4, **hyper(stepsPerUpdate=2048, minibatches=4)}
+    plain, remembers = (make_run(fields | {"policy": {"recurrent": each}}).spec for each in (False, True))
+    assert [choose_mode(each, Traits()).mode.batch.rate_weight for each in (plain, remembers)] == [1, 2]
+    assert choose_mode(remembers, Traits(), OLD).mode.batch.rate_weight == 1
 
 
 def test_one_learner_marks_the_mode_that_it_takes_when_the_run_grows():

@@ -109,6 +109,9 @@ OWN = {"features_extractor_class": "a:B"}
         ({"net_arch": [], **OWN}, "write headSizes: [] and network: a:B"),
         (OWN | {"net_arch": [{"pi": [8]}]}, "write network: a:B and headSizes: [8] and valueHeadSizes: []"),
         ({"share_features_extractor": False}, "write critic: {}"),
+        ({"lstm_hidden_size": 64, "shared_lstm": True}, "write memory.id: lstm and memory.size: 64"),
+        ({"enable_critic_lstm": False}, "write memory.id: lstm and critic: {}"),
+        ({"n_lstm_layers": 2}, "remove it; GALA has no equivalent of n_lstm_layers as given"),
         (
             {"ortho_init": False, "use_expln": True},
             "write initialization: torch; GALA has no equivalent of use_expln as given",
@@ -125,6 +128,15 @@ def test_the_remedy_keeps_or_names_every_key_of_policy_kwargs(given, remedy):
     with pytest.raises(SpecError) as refusal:
         parse(environment={"id": "CartPole-v1"}, policy_kwargs=given)
     assert [problem.remedy.replace("spec.policy.", "") for problem in refusal.value.problems] == [remedy]
+
+
+@pytest.mark.parametrize(
+    "given", [{"algorithm": "RecurrentPPO"}, {"policy": "MlpLstmPolicy"}, {"policy": {"memory": "lstm"}}]
+)
+def test_the_remedy_for_the_names_of_recurrent_ppo_is_an_lstm(given):
+    with pytest.raises(SpecError) as refusal:
+        parse(environment={"id": "CartPole-v1"}, **given)
+    assert ["write spec.policy.memory.id: lstm" in each.remedy for each in refusal.value.problems] == [True]
 
 
 def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):

@@ -57,6 +57,7 @@ TABLE = [
     (POLICIES, "policy.", "critic.network=mlp critic.privileged=[a] critic.ignored=[a]"),
     (POLICIES, "policy.", 'encoders=[{"id":"a:b"}]'),
     (ON_POLICY, "policy.", "recurrent=true stateDependentExploration.sampleEverySteps=2"),
+    (ON_POLICY, "policy.", "memory.id=lstm memory.size=8 memory.kwargs.a=1"),
     (POLICIES - {"network"}, "policy.", "hiddenSizes=[8] critic.hiddenSizes=[8] activation=relu"),
     ({"network"}, "policy.", "kwargs.a=1 critic.kwargs.a=1"),
     (ALL, "policy.", "pretrained=a"),
@@ -79,7 +80,10 @@ NEEDS = {
     "diagnostics.maxSnapshots": "diagnostics.everyUpdates=2",
 }
 """The fields that no run uses without another setting."""
-REFUSED_BY_SAC = ("policy.recurrent", "policy.stateDependent", "gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
+MEMORIES = {"policy.memory.size": "policy.memory.id=gru", "policy.memory.kwargs": "policy.memory.id=a:B"}
+"""The fields of one kind of memory."""
+REFUSED_BY_SAC = ("policy.recurrent", "policy.memory", "policy.stateDependent")
+REFUSED_BY_SAC += ("gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
 
 
 def parse(*settings):
@@ -112,7 +116,7 @@ def test_a_field_is_used_or_named_once(setting):
     path = get_path(setting)
     for name, base in RUNS.items():
         try:
-            run = parse(*base, setting, NEEDS.get(path, setting))
+            run = parse(*base, setting, (NEEDS | MEMORIES).get(path, setting))
         except SpecError:
             assert name not in USERS[setting]
             is_refused = name in SAC and path.startswith(REFUSED_BY_SAC)
@@ -122,6 +126,9 @@ def test_a_field_is_used_or_named_once(setting):
             assert list_named(spec.list_warnings(each)).count(path) == (name not in USERS[setting]), name
     if path in NEEDS:
         assert list_named(spec.list_warnings(parse(*RUNS["PPO"], setting))) == [path]
+    if path in MEMORIES:
+        (other,) = set(MEMORIES.values()) - {MEMORIES[path]}
+        assert list_named(spec.list_warnings(parse(*RUNS["PPO"], setting, other))) == [path]
 
 
 @pytest.mark.parametrize("name", RUNS)

@@ -152,15 +152,16 @@ def test_the_recurrent_state_is_reset_for_every_episode() -> None:
 def test_the_recurrent_state_lasts_for_a_whole_episode() -> None:
     simulators = Scripted([[3]])
     policy = policy_for(simulators, recurrent=True)
-    advance, states, starting = policy.advance_state, [policy.initial_state(1)], []
+    advance, states, starting = policy._apply_memory, [policy.initial_state(1)], []
 
-    def spy(features: torch.Tensor, state: Any, starts: Any) -> Any:
+    def spy(features: torch.Tensor, state: Any, starts: Any, sequences: Any) -> Any:
         assert torch.equal(state, states[-1])
         starting.append(bool(starts))
-        states.append(advance(features, state, starts))
-        return states[-1].clone()
+        outputs, state = advance(features, state, starts, sequences)
+        states.append(state)
+        return outputs, state.clone()
 
-    policy.advance_state = spy
+    policy._apply_memory = spy
     evaluate(policy, simulators, environment_id="X-v0", episodes=2, mode="greedy", seed=0)
     assert starting == [True, False, False, False, True, False, False]
 

@@ -38,20 +38,20 @@ def forward_batch(
 ) -> Replay:
     """Run `policy` with its current parameters on all observations, and return differentiable float32 outputs.
 
-    A recurrent policy is unrolled over the T steps from `state`, which is treated as a constant and reset to zero where
+    A recurrent policy is unrolled over the T steps from `state`, which is treated as a constant and reset where
     `starts` is true. Other policies ignore both and process all steps as one batch. The observation statistics are not
     updated. `compute_type` is the precision of the trunks, float32 or bfloat16, as during acting.
 
     Shapes: observations [T, B, ...], where T includes the bootstrap row if one was recorded; starts bool [T, B];
-    state [B, H], or None for zeros. Raises: ValueError if they are inconsistent.
+    state [B, H], or None for the initial one. Raises: ValueError if they are inconsistent.
     """
     if observations.ndim < 3 or min(observations.shape) < 1:
         raise ValueError(f"observations must be [T, B, ...] with no empty axis, got {list(observations.shape)}")
     steps, batch = shape = observations.shape[:2]
     if starts is not None and (starts.shape != (steps, batch) or starts.dtype != torch.bool):
         raise ValueError(f"starts must be bool [T, B] = {[steps, batch]}, got {starts.dtype} {list(starts.shape)}")
-    if state is not None and policy.memory is not None and state.shape != (batch, policy.memory.hidden_size):
-        raise ValueError(f"state must be [B, H] = {[batch, policy.memory.hidden_size]}, got {list(state.shape)}")
+    if state is not None and (initial := policy.initial_state(batch)) is not None and state.shape != initial.shape:
+        raise ValueError(f"state must be [B, H] = {list(initial.shape)}, got {list(state.shape)}")
     starts = observations.new_zeros(shape, dtype=torch.bool) if starts is None and policy.memory is not None else starts
     return split_steps(
         policy.run(policy.prepare_inputs(observations.flatten(0, 1)), state, starts, compute_type), shape
@@ -59,6 +59,6 @@ def forward_batch(
 
 
 def unroll_recurrent(policy: ActorCritic, features: Tensor, starts: Tensor | None, state: Tensor | None) -> Replay:
-    """Run the GRU and the heads over features [T, B, H]. Unused; it is a released name."""
+    """Run the memory and the heads over features [T, B, H]. Unused; it is a released name."""
     starts = features.new_zeros(features.shape[:2], dtype=torch.bool) if starts is None else starts
     return split_steps(policy.apply_heads(features.flatten(0, 1), None, state, starts), starts.shape)

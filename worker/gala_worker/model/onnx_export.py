@@ -37,6 +37,7 @@ from gala_worker.environments.spaces.observations import (
 from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
 from gala_worker.model.distributions import Product, make_distribution
 from gala_worker.model.networks.custom import CustomTrunk
+from gala_worker.model.networks.memory import CustomMemory
 from gala_worker.model.policy import ActorCritic, SoftActorCritic
 
 if TYPE_CHECKING:
@@ -217,12 +218,17 @@ def make_onnx(
                 dynamo=True,
             )
     except Exception as error:
-        if not isinstance(policy.trunk, CustomTrunk) and policy.encoders is None:
+        custom = {
+            "spec.policy.network": isinstance(policy.trunk, CustomTrunk),
+            "spec.policy.memory": isinstance(policy.memory, CustomMemory),
+            "spec.policy": policy.encoders is not None,
+        }
+        if not (fields := [field for field, is_custom in custom.items() if is_custom]):
             raise
         reason: BaseException = error
         while reason.__cause__ is not None:  # each export stage wraps the root cause in generic advice
             reason = reason.__cause__
-        field = "spec.policy.network" if policy.encoders is None else "spec.policy"
+        field = "spec.policy" if fields[1:] else fields[0]
         raise SimulatorError(
             f"{field}: cannot be exported to ONNX; the network must accept any batch size and must not "
             f"branch on tensor values: {describe_exception(reason)}"

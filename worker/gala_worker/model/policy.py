@@ -22,10 +22,12 @@ from torch import Tensor, nn
 from gala.algorithms import GALA_A2C, GALA_SAC
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import UNWRAPPED
-from gala.spec.policy import MIN_CRITIC_WIDTH, Critic
+from gala.spec.policy import GRU, MIN_CRITIC_WIDTH, Critic
+from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.layout import describe_action_layout, describe_layout
 from gala_worker.environments.spaces.packing import MaskedSpace
+from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.distributions import (
     ActionDistribution,
     DiagonalGaussian,
@@ -39,12 +41,14 @@ from gala_worker.model.networks.critics import Critics
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
 from gala_worker.model.networks.inputs import Feed, hide_entries
+from gala_worker.model.networks.memory import CustomMemory, Gru, Lstm, Memory, make_memory
 from gala_worker.model.networks.multi_input import MultiInputTrunk, PackedReader
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn, init_orthogonal
 from gala_worker.model.networks.trunks import PRIVILEGED, describe_trunks, plan_trunks
 from gala_worker.model.networks.trunks import Trunk as Trunk
 from gala_worker.model.normalisation.images import FloatImageNormalisation, ImageNormalisation, measure_statistics
 from gala_worker.model.normalisation.vectors import RunningNormalisation
+from gala_worker.model.sequences import Sequences, cut_at_starts, run_sequences
 from gala_worker.model.summary import NetworkSummary, summarise_network
 
 if TYPE_CHECKING:
@@ -73,15 +77,15 @@ class PolicyOutput(NamedTuple):
     value: Tensor
     """[N], or `EMPTY` if it was not asked for."""
     state: Tensor | None
-    """[B, H], the recurrent state to pass to the next call; None for a feed-forward policy."""
+    """[B, S], the recurrent state after a single step; None for a feed-forward policy."""
 
 
 class ActorCritic(nn.Module):
-    """A trunk, an optional GRU, a policy head and a value head. Each head may have hidden layers of its own.
+    """A trunk, an optional memory, a policy head and a value head. Each head may have hidden layers of its own.
 
     Both heads share an image trunk, a custom trunk, or the trunk of a recurrent policy. A feed-forward MLP policy has
-    one trunk per head, as is usual, and so has any policy with `spec.policy.critic`. A separate critic has no GRU. The
-    names of the submodules are tensor names in checkpoints and models.
+    one trunk per head, as is usual, and so has any policy with `spec.policy.critic`. A separate critic has no memory.
+    The names of the submodules are tensor names in checkpoints and models.
 
     If the two trunks have different inputs, the observation statistics cover the actor's vector and then the critic's.
 
@@ -91,8 +95,7 @@ class ActorCritic(nn.Module):
     encoders: Encoders | None
     normalisation: RunningNormalisation | None
     critic_trunk: Trunk | None
-    memory: nn.GRUCell | None
-    """The GRU of a recurrent policy."""
+    memory: Memory | None
     log_std: nn.Parameter | None
     """[D] for Box actions, or [H, D] with state-dependent exploration."""
     summary: NetworkSummary
@@ -107,7 +110,7 @@ class ActorCritic(nn.Module):
         reader: PackedReader | None = None,
         critic_trunk: Trunk | None = None,
         feeds: Sequence[Feed] = (),
-        recurrent: bool = False,
+        recurrent: bool | MemorySettings | None = False,
         head_sizes: Sequence[int] = (),
         value_head_sizes: Sequence[int] = (),
         activation: str = "tanh",
@@ -123,6 +126,7 @@ class ActorCritic(nn.Module):
         Args:
             reader: required for `PackedSpace` observations, unless there are `feeds`.
             feeds: the actor's and, if its inputs differ, the critic's.
+            recurrent: the memory; True for a GRU.
             noise_steps: the steps between samples of the weights of state-dependent exploration; None without it.
             masked_space: required for observations that end with an action mask.
             conventions: the version of the treatment of spaces that the policy was built with.
@@ -137,7 +141,8 @@ class ActorCritic(nn.Module):
         self.normalisation = normalisation
         self.trunk = trunk
         self.critic_trunk = critic_trunk
-        self.memory = _make_gru(size) if recurrent else None
+        self.memory = make_memory(GRU if recurrent is True else recurrent, size) if recurrent else None
+        size = size if self.memory is None else self.memory.num_outputs
         critic_size = size if critic_trunk is None else critic_trunk.num_features
         self.policy_layers = Mlp(size, head_sizes, activation) if head_sizes else None
         self.value_layers = Mlp(critic_size, value_head_sizes, activation) if value_head_sizes else None
@@ -152,7 +157,7 @@ class ActorCritic(nn.Module):
             assert isinstance(actions, DiagonalGaussian)
             self.log_std = nn.Parameter(torch.full((size, actions.num_outputs), initial_log_std))
             self.actions = StateDependentGaussian(actions, self.log_std, noise_steps)
-        custom = [(prefix, module) for prefix, module in self.named_children() if isinstance(module, CustomTrunk)]
+        custom = [(name, each) for name, each in self.named_children() if isinstance(each, CustomTrunk | CustomMemory)]
         self.frozen_tensors = frozenset(f"{prefix}.{name}" for prefix, each in custom for name in each.frozen_tensors)
         """The names of the parameters and buffers that are not trained, nor as a rule sent; see `FlatState`."""
         self.encoders = encoders
@@ -165,6 +170,8 @@ class ActorCritic(nn.Module):
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Also accept a policy that `torch.save` has stored in 0.5.0, which lacks the newer optional modules."""
+        if type(memory := state["_modules"].get("memory")) is nn.GRUCell:  # up to 0.6.0
+            memory.__class__ = Gru
         absent = {"encoders", "policy_layers", "value_layers"} - state["_modules"].keys()
         super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call] # untyped in torch
 
@@ -177,7 +184,7 @@ class ActorCritic(nn.Module):
     def forward(self, observations: Tensor, state: Tensor | None = None, starts: Tensor | None = None) -> PolicyOutput:
         """Run the policy for one step of every simulator.
 
-        Shapes: observations [B, ...]; state [B, H] and starts bool [B], which only recurrent policies use. Where
+        Shapes: observations [B, ...]; state [B, S] and starts bool [B], which only recurrent policies use. Where
         `starts` is true, the observation is the first of an episode and the recurrent state is reset.
         """
         inputs = self.prepare_inputs(observations)
@@ -195,12 +202,14 @@ class ActorCritic(nn.Module):
         *,
         trunk: Callable[[Tensor], Tensor] | None = None,
         with_value: bool = True,
+        sequences: Sequences | None = None,
     ) -> PolicyOutput:
         """Run the policy on N prepared rows: one step as in `forward`, or, with starts [T, B], T steps, time first.
 
         Args:
             compute_type: the precision of the trunks, float32 or bfloat16.
             trunk: returns the features [N, H] that the actor's trunk would, for example from a cache.
+            sequences: K sequences that the rows form instead. `state` [K, S] and `starts` [K] are their first steps'.
         """
         critic_trunk = self.critic_trunk if with_value else None
         with self._autocast(compute_type):
@@ -209,7 +218,9 @@ class ActorCritic(nn.Module):
         if compute_type != torch.float32 and self.is_convolutional:  # the rest is too small to gain from bfloat16
             features, compute_type = features.to(torch.float32), torch.float32
         with self._autocast(compute_type):
-            return self.apply_heads(features, critic_features, state, starts, inputs.mask, with_value=with_value)
+            return self.apply_heads(
+                features, critic_features, state, starts, inputs.mask, with_value=with_value, sequences=sequences
+            )
 
     def apply_heads(
         self,
@@ -220,10 +231,12 @@ class ActorCritic(nn.Module):
         mask: Tensor | None = None,
         *,
         with_value: bool = True,
+        sequences: Sequences | None = None,
     ) -> PolicyOutput:
         """Run the stages after the trunks on their features [N, H]. `critic_features` is None for a shared trunk."""
         if self.memory is not None:
-            features, state = self._apply_memory(features, state, starts)
+            with _disable_autocast(features.device.type):  # rounding errors would add up over the steps
+                features, state = self._apply_memory(features, state, starts, sequences)
         parameters = self.compute_action_parameters(features)
         if mask is not None:
             parameters = mask_logits(parameters, mask, self.actions.num_switches)
@@ -303,26 +316,41 @@ class ActorCritic(nn.Module):
         rows, shape = observations[:, : -self._masked.mask_size], self._masked.inner.shape
         return rows if len(shape) == 1 else rows.contiguous().view(-1, *shape)
 
-    def _apply_memory(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> tuple[Tensor, Tensor]:
-        """Return the heads' inputs [N, H] and the last state [B, H], for one step or a sequence; see `run`."""
-        if starts is None or starts.ndim < 2:
-            state = self.advance_state(features, state, starts)
-            return state, state
-        steps = zip(torch.unflatten(features, 0, starts.shape), starts, strict=True)
-        states = [state := self.advance_state(step, state, start) for step, start in steps]
-        return torch.cat(states), states[-1]
-
-    def advance_state(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> Tensor:
-        """Advance the GRU of a recurrent policy by one step, and return its float32 state [B, H]."""
-        assert self.memory is not None
-        if state is None:
-            state = features.new_zeros(features.shape, dtype=torch.float32)
-        if starts is not None:
-            state = torch.where(starts.unsqueeze(-1), 0.0, state)
+    def _apply_memory(
+        self, features: Tensor, state: Tensor | None, starts: Tensor | None, sequences: Sequences | None
+    ) -> tuple[Tensor, Tensor | None]:
+        """Return the heads' inputs [N, H], and the last state [B, S] if the rows are run step by step; see `run`."""
+        memory = self.memory
+        assert memory is not None
         # NaN features from a non-finite observation would stay in the recurrent state until the episode ends. The
         # trunk's gradient is NaN either way, so the update is still skipped.
-        result: Tensor = self.memory(features.nan_to_num(0.0), state).to(torch.float32)
-        return result
+        features, initial = features.to(torch.float32).nan_to_num(0.0), memory.initial_state().to(features.device)
+
+        def reset(state: Tensor | None, starts: Tensor | None) -> Tensor:
+            state = initial.expand((features if starts is None else starts).shape[0], -1) if state is None else state
+            return state if starts is None else torch.where(starts.unsqueeze(-1), initial, state)
+
+        if sequences is not None:
+            return run_sequences(memory, features, reset(state, starts), sequences), None
+        if starts is None or starts.ndim < 2:
+            return memory.step(features, reset(state, starts))
+        # Finding the sequences would make the host wait for a GPU, and change the rounding of a GRU's seeded runs.
+        if isinstance(memory, CustomMemory) or (isinstance(memory, Lstm) and features.device.type == "cpu"):
+            sequences = cut_at_starts(starts.cpu().numpy())
+            firsts = upload(sequences.firsts, features.device)
+            states = reset(None if state is None else state[firsts % sequences.stride], starts.flatten()[firsts])
+            return run_sequences(memory, features, states, sequences), None
+        outputs = []
+        for step, start in zip(torch.unflatten(features, 0, starts.shape), starts, strict=True):
+            output, state = memory.step(step, reset(state, start))
+            outputs.append(output)
+        return torch.cat(outputs), state
+
+    def advance_state(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> Tensor:
+        """Return the memory's state [B, S] after one step with features [B, F]. Unused; it is a released name."""
+        _, state = self._apply_memory(features, state, starts, None)
+        assert state is not None
+        return state
 
     def compute_action_parameters(self, features: Tensor) -> Tensor:
         """Return the action-distribution parameters [..., A'] for the actor's features [..., H].
@@ -354,10 +382,10 @@ class ActorCritic(nn.Module):
         return self.policy_head.weight.device
 
     def initial_state(self, batch_size: int) -> Tensor | None:
-        """Return the initial recurrent state, zeros [B, H], or None for a feed-forward policy."""
+        """Return the initial recurrent state [B, S], or None for a feed-forward policy."""
         if self.memory is None:
             return None
-        return torch.zeros(batch_size, self.memory.hidden_size, device=self.device)
+        return self.memory.initial_state().detach().to(self.device).repeat(batch_size, 1)
 
     def observe(self, observations: Tensor, valid: Tensor | None = None) -> None:
         """Add observations [N, ...], or their rows where `valid` (bool [N]) is true, to the observation statistics.
@@ -509,7 +537,7 @@ def make_policy(
             actions,
             critic_trunk=trunks[1] if len(trunks) > 1 else None,
             feeds=[plan.feed for plan in distinct],
-            recurrent=policy.recurrent,
+            recurrent=policy.chosen_memory,
             head_sizes=policy.head_sizes or (),
             value_head_sizes=value_head_sizes,
             activation=policy.activation,
@@ -535,7 +563,7 @@ def make_policy(
         sum(parameter.numel() for parameter in model.parameters()),
         actor.space if masked_space is None else MaskedSpace(actor.space, masked_space.mask_size),
         action_space,
-        recurrent=policy.recurrent,
+        memory=None if policy.chosen_memory is None else policy.chosen_memory.id,
         smallest=actor.smallest,
         conventions=conventions,
         further_notes=([f"{num_frozen:,} are frozen and not sent"] if num_frozen else [])
@@ -577,17 +605,8 @@ def _build_seeded(build: Callable[[], _Built], seed: int) -> _Built:
 
 def _reset_built_in_layers(module: nn.Module) -> None:
     """Give the layers torch's default initial weights, except those of a custom network."""
-    if isinstance(module, nn.Linear | nn.Conv2d | nn.GRUCell):
+    if isinstance(module, nn.Linear | nn.Conv2d | nn.RNNCellBase):
         module.reset_parameters()
-    elif not isinstance(module, CustomTrunk | Encoders):
+    elif not isinstance(module, CustomTrunk | CustomMemory | Encoders):
         for child in module.children():
             _reset_built_in_layers(child)
-
-
-def _make_gru(size: int) -> nn.GRUCell:
-    cell = nn.GRUCell(size, size)
-    for weight, bias in ((cell.weight_ih, cell.bias_ih), (cell.weight_hh, cell.bias_hh)):
-        for gate in weight.data.chunk(3):
-            nn.init.orthogonal_(gate)
-        nn.init.zeros_(bias)
-    return cell

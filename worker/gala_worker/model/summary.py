@@ -21,7 +21,7 @@ class NetworkSummary(NamedTuple):
     name: str
     """`mlp`, `small-cnn`, `nature-32`, or the name of a custom network."""
     parameters: int
-    """The number of parameters, including the GRU and the heads."""
+    """The number of parameters, including the memory and the heads."""
     text: str
     """One line with the name, the inputs, the number of parameters and notes on the treatment of the spaces."""
 
@@ -32,7 +32,7 @@ def summarise_network(
     observations: gymnasium.spaces.Box,
     actions: gymnasium.Space[Any],
     *,
-    recurrent: bool,
+    memory: str | None,
     smallest: float,
     conventions: int,
     further_notes: Sequence[str] = (),
@@ -40,7 +40,9 @@ def summarise_network(
     """Describe a network that flattens images with a side shorter than `smallest` pixels."""
     space = observations.inner if isinstance(observations, MaskedSpace) else observations
     images = [entry.space.shape for entry in list_entries(space).values() if len(entry.space.shape) == 3]
-    notes = [f"{name}{' with a GRU' if recurrent else ''} on {describe_shapes(space)}, {parameters:,} parameters"]
+    kinds = {None: "", "gru": " with a GRU", "lstm": " with an LSTM"}
+    subject = name + kinds.get(memory, f" with the memory {memory}")
+    notes = [f"{subject} on {describe_shapes(space)}, {parameters:,} parameters"]
     if any(min(shape[1:]) < smallest for shape in images):
         subject = "images" if smallest == math.inf else f"images under {smallest} pixels a side"
         notes.append(f"{subject} are flattened, without convolutions")

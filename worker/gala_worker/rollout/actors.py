@@ -29,6 +29,8 @@ class Choice(NamedTuple):
     parameters: Any
     values: Any
     """None if `Actor.compute_values` does not need them."""
+    states: Tensor | None = None
+    """The recurrent states before the step; None in a fixed segment, which needs only its first."""
 
 
 class Actor(Protocol):
@@ -40,7 +42,7 @@ class Actor(Protocol):
     def begin(self, *, is_fixed: bool) -> None:
         """Start a segment. It `is_fixed` if all simulators step together and the parameters do not change.
 
-        Its forward passes are then stored in the `ActivationCache`. A recurrent policy needs fixed segments.
+        Its forward passes are then stored in the `ActivationCache`.
         """
 
     def read(self, observations: Any, cleared: Flags | None) -> Any:
@@ -137,7 +139,7 @@ class TorchActor:
     def begin(self, *, is_fixed: bool) -> None:
         self._is_fixed = is_fixed
         if is_fixed:
-            self._cache.begin()
+            self._cache.begin(self.state)
 
     def read(self, observations: Any, cleared: Flags | None) -> Any:
         batch = to_device(observations, self._device, copy=False)
@@ -147,16 +149,23 @@ class TorchActor:
 
     @torch.no_grad()
     def act(self, observations: Any, starts: Flags, rows: Rows) -> tuple[Choice, Any]:
-        policy, values = self._policy, None
+        policy, values, before = self._policy, None, None
         if self._is_fixed:
             parameters, self.state = self._cache.act(observations, self._upload_starts(starts))
         else:
             inputs = policy.prepare_inputs(observations.clone())  # a user's network may change its input
             trunk, is_shared = self._run_padded if self._device.type == "cuda" else None, policy.critic_trunk is None
-            parameters, value, _ = policy.run(inputs, None, None, self._compute_type, trunk=trunk, with_value=is_shared)
+            if self.state is not None:
+                own = to_device(self._columns[rows], self._device)
+                before = self.state.index_select(0, own)
+            parameters, value, after = policy.run(
+                inputs, before, self._upload_starts(starts), self._compute_type, trunk=trunk, with_value=is_shared
+            )
+            if self.state is not None and after is not None:
+                self.state = self.state.index_copy(0, own, after)
             values = value if is_shared else None
         actions = policy.actions.sample_rows(parameters, self._columns[rows], len(self._columns), self._generator)
-        return Choice(actions, parameters, values), self._convert(actions)
+        return Choice(actions, parameters, values, before), self._convert(actions)
 
     @torch.no_grad()
     def compute_values(self, observations: Any, values: Any, last: Tensor, starts: Flags) -> Tensor:

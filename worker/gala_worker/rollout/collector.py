@@ -180,7 +180,7 @@ class Collector:
     def collect_segment(self, rows: int, meanwhile: Callable[[int, int], object], *, independent: bool) -> Segment:
         """Collect until the simulators have made `rows` steps in all, or one of them T. Update the statistics then.
 
-        The collector must record, and the policy be feed-forward.
+        The collector must record.
 
         Args:
             meanwhile: called whenever steps have ended and the next ones have begun, with the number of those that
@@ -276,7 +276,7 @@ class Collector:
             self._last_observations |= {int(positions[row]): each for row, each in last.items()}
         if self._bootstraps and step.resets_at_once and len(cut := np.flatnonzero(step.truncated & step.starts)):
             final = None if step.final_observations is None else self._upload(step.final_observations)
-            state = None if self._actor.state is None else self._actor.state[self._upload(cut)]
+            state = None if self._actor.state is None else self._actor.state[self._upload(self._columns[rows][cut])]
             self._time_limits.append(_TimeLimit((t * self._shape[1] + self._columns[rows])[cut], final, state))
 
     def _read_observations(self, step: Transition) -> Any:
@@ -350,8 +350,10 @@ class Collector:
         if self._records:
             parameters = self._upload(stored["parameters"][:-1])
             outcomes = Outcomes(self._rewards[:longest].copy(), self._last_observations)
+            if (states := stored.get("states")) is not None:
+                first_state = states[0]
             recording = Recording(
-                torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes
+                torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes, states
             )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
         if self._time_limits:
@@ -414,6 +416,10 @@ class Collector:
         if self._lengths is not None and self._pool is not None:
             step = self._encode(self._pool.receive_all())
             self._observations, self._starts = self._upload(self._read_observations(step)), step.starts.copy()
+        elif self._lengths is not None and (states := self._buffers.get("states")) is not None:
+            # The last observations are acted on again, and must not enter the state twice.
+            self._actor.state = states[self._index(states, self._lengths, self._columns)]
+        self._buffers.pop("states", None)
         self._lengths = self._pool = None
 
     def set_last(self, rollout: Rollout) -> None:

@@ -28,6 +28,10 @@ class Recording:
     parameters: Tensor
     state: Tensor | None
     outcomes: Outcomes | None = None
+    states: Tensor | None = None
+    """[T + 1, B, H], the recurrent state before each step of a segment or window. Whole rollouts have only `state`."""
+    firsts: npt.NDArray[np.intp] | None = None
+    """[T + 1, B], in a rolling window with memory: the flat position of the first step of each step's sequence."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,10 +58,10 @@ class Blueprint(NamedTuple):
 
     @property
     def custom_networks(self) -> list[str]:
-        """The custom networks of the actor and the critic, and the encoders, as `package.module:name`."""
+        """The custom networks of the actor and the critic, the encoders and the memory, as `package.module:name`."""
         policy = self.spec.policy
         names = policy.network, policy.critic and policy.critic.network, *(each.id for each in policy.encoders or ())
-        return [name for name in names if name and ":" in name]
+        return [name for name in (*names, policy.memory and policy.memory.id) if name and ":" in name]
 
 
 class FreshPolicy:

@@ -66,6 +66,7 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
     # SAC's critics have hidden layers behind any network, always with ReLU.
     own_head = policy.head_sizes if policy.value_head_sizes is None else policy.value_head_sizes
     sizes_critic = not critic.hidden_sizes if critic_is_mlp else is_sac and not own_head
+    is_custom_memory = policy.memory is not None and policy.memory.is_custom
     by_algorithm = f"with algorithm {spec.algorithm}; remove it"
     return [
         (
@@ -128,6 +129,8 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         ),
         (":" not in of_actor, "policy.kwargs", "on a built-in network; remove it, or name your own network"),
         (":" not in of_critic, "policy.critic.kwargs", "on a built-in network; remove it, or name your own network"),
+        (is_custom_memory, "policy.memory.size", "on a custom memory; give it its sizes in spec.policy.memory.kwargs"),
+        (not is_custom_memory, "policy.memory.kwargs", "on a gru or lstm; remove it, or set spec.policy.memory.size"),
         (not findings.has_box_actions, "policy.initialLogStd", "without Box actions; remove it"),
         (
             policy.pretrained and not policy.initial_log_std,

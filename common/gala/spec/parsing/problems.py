@@ -21,6 +21,7 @@ from gala.errors import MISSING, Problem
 from gala.spec.base import PATTERN_MESSAGES, Rule, Section, is_nullable
 from gala.spec.parsing.schema import Schema, at, plain
 from gala.spec.parsing.stable_baselines3 import suggest_setting
+from gala.support.arguments import spell_fields
 from gala.support.safe_json import mapping
 
 FORBIDDEN_POD_FIELDS: Final = {
@@ -62,6 +63,7 @@ _OFF_POLICY: Final = re.compile(
     r"DQN|RAINBOW|\b(SAC|TD3|DDPG|D4PG|TQC|CROSSQ|DROQ|REDQ|C51|IQN|R2D2|HER)\b", re.IGNORECASE
 )
 """Names of algorithms with a replay buffer, of which only GALA-SAC is built in."""
+_LSTM: Final = {"policy.memory.id": "lstm"}
 
 
 def translate_errors(model: type[Section], data: Any, error: ValidationError) -> list[Problem]:
@@ -105,12 +107,18 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
         remedy = _KIND_REMEDIES.get(str(value), "") if path == "kind" else ""
         if path == "spec.algorithm" and _OFF_POLICY.search(str(value).replace("_", "-")):
             remedy = "use GALA-SAC for continuous actions, or adapt the custom trainer that gala init sac writes"
+        elif path == "spec.algorithm" and re.search("recurrent|lstm", str(value), re.IGNORECASE):
+            remedy = f"use GALA-PPO, and write {spell_fields(_LSTM)}"
         remedy = remedy or did_you_mean(value, options)
     elif kind in _TYPE_MESSAGES:
         message = _TYPE_MESSAGES[kind]
         remedy = _suggest_quoting(value, kind) or remedy
         if str(value).startswith("lin_") and loc:
             remedy = suggest_setting(loc[:-1], str(loc[-1]), value, {}) or remedy
+        elif path == "spec.policy" and str(value).endswith("LstmPolicy"):
+            remedy = f"write {spell_fields(_LSTM)}; the network is chosen by the observations"
+        elif path == "spec.policy.memory" and isinstance(value, str):
+            remedy = f"write {spell_fields({'policy.memory.id': value[:80]})}"
         elif path == "spec.policy" and str(value).endswith("Policy"):
             remedy = "remove it: the network is chosen by the observations"
     elif kind in _BOUND_MESSAGES:

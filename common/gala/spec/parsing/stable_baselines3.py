@@ -46,6 +46,8 @@ _UNNEEDED: Final = {
     "verbose": "a run shows its progress",
     "progressbar": "a run shows its progress",
     "tensorboardlog": "every run writes TensorBoard's files into its folder",
+    "nlstmlayers": "the lstm has one layer; for more, name a module of your own in spec.policy.memory.id",
+    "lstmkwargs": "the lstm has only a size; for other options, name a module of your own in spec.policy.memory.id",
     "device": "a run uses a GPU if there is one, unless spec.worker.gpus is 0",
 }
 _FIXED_IN_SAC: Final = {
@@ -146,6 +148,14 @@ def _convert(name: str, value: Any, spec: Mapping[str, Any]) -> Iterator[tuple[s
         yield from _convert_layers(value, spec)
     elif name == "sharefeaturesextractor":
         yield "policy.critic", None if value else {}
+    elif name == "lstmhiddensize":
+        yield "policy.memory.id", "lstm"
+        yield "policy.memory.size", _show(value)
+    elif name in ("sharedlstm", "enablecriticlstm") or (name == "nlstmlayers" and value == 1):
+        yield "policy.memory.id", "lstm"  # the heads share it, unless the critic is to have none
+        given = _gather(spec)
+        if given.get("enablecriticlstm") is False and not given.get("sharedlstm"):
+            yield "policy.critic", {}
     elif name == "optimizerkwargs" and isinstance(value, Mapping) and set(value) == {"eps"}:
         field = "adamEpsilon" if is_sac or spec.get("algorithm") in (GALA_PPO, PPO) else "rmsPropEpsilon"
         yield f"hyperparameters.{field}", _show(value["eps"])

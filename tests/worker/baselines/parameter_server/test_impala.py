@@ -340,6 +340,17 @@ def test_rollouts_of_recurrent_policies_include_the_recurrent_state(
     assert ("state" in {field.name for field in learner.algorithm._layout._fields}) is recurrent
 
 
+def test_an_lstms_cell_may_exceed_the_bound_of_a_grus_state(make_run: Callable[..., ImpalaRun]) -> None:
+    run = make_run(policy={"memory": {"id": "lstm"}})
+    learner, actor = run.begin(0), run.begin(1)
+    learner.until(lambda: learner.counters.updates >= 2, actor)
+    assert learner.algorithm.stats().skips == 0
+    layout = learner.algorithm._layout
+    payload = bytearray(layout.num_bytes)
+    layout.decode(payload)["state"][:] = 50
+    assert layout.decode(payload)["state"].max() == 50
+
+
 def test_only_the_learner_has_optimiser_state(make_run: Callable[..., ImpalaRun]) -> None:
     run = make_run()
     assert list(run.rank(0).algorithm.optimizer_state)

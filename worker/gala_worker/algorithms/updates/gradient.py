@@ -50,7 +50,7 @@ class Gradient(Protocol):
             recompute_values: use the present critic's values instead of those from acting.
             gae_lambda: replaces that of the hyperparameters.
 
-        Returns: the number of samples: whole sequences for a recurrent policy, and otherwise transitions, time first.
+        Returns: the number of samples: transitions, time first; or columns, for a whole rollout with memory.
         """
 
     def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:

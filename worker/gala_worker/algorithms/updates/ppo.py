@@ -106,6 +106,11 @@ class PPO:
         """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
 
     @property
+    def policy(self) -> ActorCritic:
+        """The policy that it trains."""
+        return self._policy
+
+    @property
     def hyperparameters(self) -> Hyperparameters:
         """The run's, with this learner's part of the batch."""
         return self._hyper

@@ -29,7 +29,8 @@ from torch import Tensor
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import Update
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
-from gala_worker.algorithms.updates.scales import MIN_EPISODES, RunningScales
+from gala_worker.algorithms.updates.scales import RunningScales
+from gala_worker.algorithms.updates.sequences import draw_minibatches, mark_sequences
 from gala_worker.algorithms.updates.window import Contents, Window
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.rollout import Collector
@@ -119,13 +120,17 @@ class RollingUpdate:
     """Applies a `PPO` to a window of each simulator's last environment steps. `rolloutLength` is at least 2."""
 
     def __init__(self, ppo: PPO, hyperparameters: Hyperparameters, collector: Collector) -> None:
+        if ppo.policy.memory is not None:  # a smaller minibatch would still have to replay a whole sequence
+            most = len(collector.observations)
+            hyperparameters = hyperparameters.model_copy(update={"minibatches": min(most, hyperparameters.minibatches)})
         self._ppo, self._hyper, self._collector = ppo, hyperparameters, collector
         num_rows = self._num_rows = len(collector.observations)
         """B, the rows of one environment step in every simulator."""
         self._size = hyperparameters.rollout_length * num_rows
         """The rows of an update, and the samples of a full window."""
         self._window = Window(hyperparameters, num_rows, ppo.horizon)
-        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches, self._size)
+        parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
+        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches, self._size, parts)
         self._variance = math.nan
         """That of the loaded advantages; NaN with many simulators in lockstep, which have no use for it."""
         self._loaded: Contents | None = None
@@ -228,11 +233,17 @@ class RollingUpdate:
             self._window.clear()
             self._is_spoiled = False
         elif contents is not None:
-            self._loaded, self._minibatches = contents, self._draw(contents)
+            if (policy := self._ppo.policy).memory is None:
+                self._minibatches = self._draw(contents)
+            else:
+                # In a window that is longer than a rollout, the older steps would multiply the cost of convolutions.
+                contents = mark_sequences(contents, hyper.rollout_length if policy.trunk.sees_images else None)
+                self._minibatches = draw_minibatches(contents, self._size / hyper.minibatches, self._ppo.generator)
+            self._loaded = contents
             gradient, credit = self._ppo.gradient, self._window.credit
             recomputes = bool(hyper.recompute_advantages)
             gradient.load(contents.rollout, recompute_values=recomputes, gae_lambda=credit.gae_lambda)
-            if independent or self._num_rows < MIN_EPISODES:
+            if independent or self._num_rows < self._scales.least_episodes:
                 typical = None if credit.decay == 1 else self._resample(contents, self._size, 0.5)
                 mean, self._variance = gradient.measure_advantages(typical)
                 self._scales.add_window(mean)

@@ -31,8 +31,13 @@ MIN_EPISODES: Final = 8
 class RunningScales:
     """The means of the advantages, of their variance and of the gradient's norm, over the last updates."""
 
-    def __init__(self, steps_per_update: int, size: int) -> None:
-        """An update has `steps_per_update` optimiser steps, and `size` environment steps."""
+    def __init__(self, steps_per_update: int, size: int, parts: int = 1) -> None:
+        """An update has `steps_per_update` optimiser steps, and `size` environment steps.
+
+        A minibatch sees one of these `parts` of the window's episodes. A sample of single steps sees all of them.
+        """
+        self.least_episodes = MIN_EPISODES * parts
+        """With fewer episodes in the window, a minibatch's own mean is not used."""
         self._memory = MEMORY_UPDATES * steps_per_update
         self._steps = self._steps_left = 0
         self._means = np.zeros(2)
@@ -44,7 +49,7 @@ class RunningScales:
     @property
     def centre(self) -> float | None:
         """The number to subtract from the advantages; None if a minibatch's mean stems from enough episodes."""
-        return self._centre if self._episodes < MIN_EPISODES else None
+        return self._centre if self._episodes < self.least_episodes else None
 
     def add_segment(self, lengths: Counts, ended: Flags) -> None:
         """Note the steps [B] that the simulators have made in a segment, and its ends of episodes [S, B]."""

@@ -1,4 +1,4 @@
-"""The gradients of A2C and PPO by autograd, for every policy and device. Nothing here makes the host wait for a GPU."""
+"""The gradients of A2C and PPO by autograd, for every policy and device. Whole rollouts never wait for a GPU."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from gala_worker.algorithms.updates.losses import (
     ppo_loss,
 )
 from gala_worker.algorithms.updates.returns import Targets, compute_targets
+from gala_worker.algorithms.updates.sequences import replay_steps
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import Replay, forward_batch
 from gala_worker.model.flat import FlatState
@@ -56,24 +57,32 @@ class TorchGradient:
         self._rollout = rollout
         values = self._compute_values(rollout) if recompute_values else rollout.values
         self._targets = self._compute_targets(rollout, values, gae_lambda)
-        return rollout.valid.numel() if self._policy.memory is None else rollout.valid.shape[1]
+        return rollout.valid.shape[1] if self._takes_columns else rollout.valid.numel()
+
+    @property
+    def _takes_columns(self) -> bool:
+        recording = self._rollout.recording
+        return self._policy.memory is not None and recording is not None and recording.firsts is None
 
     def differentiate(self, chosen: Tensor, objective: Objective) -> Terms:
         hyper, distribution, rollout = self._hyper, self._policy.actions, self._rollout
-        recording, is_recurrent = rollout.recording, self._policy.memory is not None
+        recording, takes_columns = rollout.recording, self._takes_columns
         assert recording is not None
 
         def select(steps: Tensor) -> Tensor:
             """Return the minibatch's part of [T, B, ...]: whole sequences [T, b, ...], or transitions [1, b, ...]."""
-            return steps[:, chosen] if is_recurrent else steps.flatten(0, 1)[chosen].unsqueeze(0)
+            return steps[:, chosen] if takes_columns else steps.flatten(0, 1)[chosen].unsqueeze(0)
 
-        parameters, values = forward_batch(
-            self._policy,
-            select(recording.observations[:-1]),
-            select(recording.starts[:-1]) if is_recurrent else None,
-            None if recording.state is None else recording.state[chosen],
-            compute_type=self._compute_type,
-        )
+        if recording.firsts is not None:
+            parameters, values = replay_steps(self._policy, recording, chosen, self._compute_type)
+        else:
+            parameters, values = forward_batch(
+                self._policy,
+                select(recording.observations[:-1]),
+                select(recording.starts[:-1]) if takes_columns else None,
+                None if recording.state is None else recording.state[chosen],
+                compute_type=self._compute_type,
+            )
         actions, valid, advantages = select(rollout.actions), select(rollout.valid), select(self._targets.advantages)
         log_prob = distribution.log_prob(parameters, actions)
         behaviour_log_prob = distribution.log_prob(select(recording.parameters), actions)
@@ -137,6 +146,12 @@ def replay(policy: ActorCritic, rollout: Rollout, simulators: slice, compute_typ
     """Return the policy's present outputs [T + 1, b] for some simulators of a recorded rollout."""
     recording = rollout.recording
     assert recording is not None
+    if recording.firsts is not None:
+        positions = torch.arange(recording.starts.numel(), device=policy.device).view_as(recording.starts)[
+            :, simulators
+        ]
+        parameters, values = replay_steps(policy, recording, positions.flatten(), compute_type)
+        return Replay(parameters.view(*positions.shape, -1), values.view_as(positions))
     state = None if recording.state is None else recording.state[simulators]
     observations, starts = recording.observations[:, simulators], recording.starts[:, simulators]
     return forward_batch(policy, observations, starts, state, compute_type=compute_type)

@@ -67,7 +67,7 @@ class _Views(NamedTuple):
 
 
 class Window:
-    """A ring buffer of recorded steps with a column for each simulator, for a feed-forward policy."""
+    """A ring buffer of recorded steps with a column for each simulator."""
 
     def __init__(self, hyperparameters: Hyperparameters, num_simulators: int, horizon: int = 0) -> None:
         """`horizon` is the rollout that one learner would have, if that is longer. `append` allocates the memory."""
@@ -133,12 +133,13 @@ class Window:
     def _store(self, segment: Segment) -> None:
         new, lengths = segment.rollout, segment.lengths
         assert new.recording is not None
-        # The first three have a further row, for the state after the last step. The next steps overwrite it.
-        parts = [new.recording.observations, new.recording.starts, new.values, new.recording.parameters]
-        parts += [new.actions, new.rewards, new.terminated, new.truncated, new.valid]
+        # All but the first six have a further row, for the state after the last step. The next steps overwrite it.
+        parts = [new.recording.parameters, new.actions, new.rewards, new.terminated, new.truncated, new.valid]
+        parts += [new.recording.observations, new.recording.starts, new.values]
+        parts += [] if new.recording.states is None else [new.recording.states]
         if not self._buffers:
             self._buffers = [part.new_zeros(self._capacity * len(lengths), *part.shape[2:]) for part in parts]
-        for which, counts in ((slice(3), lengths + 1), (slice(3, None), lengths)):
+        for which, counts in ((slice(6, None), lengths + 1), (slice(6), lengths)):
             t, columns = np.nonzero(np.arange(len(new.values))[:, None] < counts)
             steps = self._end[columns] + t
             sources, targets = (
@@ -177,8 +178,8 @@ class Window:
         steps = views.end - height + np.arange(height + 1)[:, None]
         at = self._locate(np.maximum(steps, views.start), views.simulator)
         positions = self._upload(at.ravel())
-        observations, starts, values, parameters, actions, rewards, terminated, truncated, valid = (
-            torch.unflatten(buffer.index_select(0, positions if index < 3 else positions[:-width]), 0, (-1, width))
+        parameters, actions, rewards, terminated, truncated, valid, observations, starts, values, *states = (
+            torch.unflatten(buffer.index_select(0, positions[:-width] if index < 6 else positions), 0, (-1, width))
             for index, buffer in enumerate(self._buffers)
         )
         steps, at = steps[:-1], at[:-1]
@@ -194,7 +195,9 @@ class Window:
             terminated=terminated,
             truncated=truncated,
             valid=valid if is_held.all() else valid & self._upload(is_held),
-            recording=Recording(observations, starts, parameters, None, self._gather_outcomes(at)),
+            recording=Recording(
+                observations, starts, parameters, None, self._gather_outcomes(at), next(iter(states), None)
+            ),
             recent=None if is_recent.all() else self._upload(is_recent),
         )
         fractions = self._divide_uses(views, parts, steps)

@@ -24,17 +24,19 @@ from gala_worker.baselines.parameter_server.base import ParameterServer, Paramet
 from gala_worker.baselines.parameter_server.impala_rollouts import MAX_REWARD, Arrays, Batch, RolloutLayout
 from gala_worker.baselines.parameter_server.impala_update import Impala
 from gala_worker.checkpointing.state import Counters
+from gala_worker.model.networks.memory import Gru
 from gala_worker.system import time_shares
 
 
 def _make_layout(setup: Setup, acting: PolicySetup) -> RolloutLayout:
-    spec, gru = setup.plan.spec, acting.policy.memory
+    spec, state = setup.plan.spec, acting.policy.initial_state(1)
     return RolloutLayout(
         spec.hyperparameters.rollout_length,
         acting.num_rows or spec.environment.simulators,
         acting.observation_space,
         acting.policy.actions,
-        state_size=None if gru is None else gru.hidden_size,
+        state_size=None if state is None else state.shape[1],
+        is_gru=isinstance(acting.policy.memory, Gru),
     )
 
 

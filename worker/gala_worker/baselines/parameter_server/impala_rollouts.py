@@ -33,7 +33,7 @@ Octets = bytes | bytearray | memoryview
 MAX_REWARD: Final = 1e9
 _MAX_MAGNITUDES: Final = {"rewards": MAX_REWARD, "actions": 1e12, "state": 2.0}
 """Larger values from one actor could overflow the gradient or its norm, and so waste the rollouts of all actors in the
-batch. The recurrent state lies within [-1, 1] up to rounding.
+batch. A GRU's state lies within [-1, 1] up to rounding; that of another memory has the bound of the rewards.
 """
 _FLAGS: Final = ("terminated", "truncated", "valid", "starts")
 
@@ -104,15 +104,16 @@ class RolloutLayout:
         actions: ActionDistribution,
         *,
         state_size: int | None = None,
+        is_gru: bool = True,
     ) -> None:
-        """Compute the layout. `observation_space` is that of one simulator; `state_size` is H, or None without a GRU.
+        """Compute the layout. `observation_space` is that of one simulator; `state_size` is H, or None without memory.
 
         Raises:
             ValueError: the observations are neither uint8 nor float32, the only dtypes that simulators return.
         """
         if observation_space.dtype not in (np.uint8, np.float32) or observation_space.shape is None:
             raise ValueError(f"observations must be uint8 or float32, got {observation_space}")
-        self._actions = actions
+        self._actions, self._limits = actions, _MAX_MAGNITUDES | ({} if is_gru else {"state": MAX_REWARD})
         inner = observation_space.inner if isinstance(observation_space, MaskedSpace) else observation_space
         self._packed = inner if isinstance(inner, PackedSpace) else None
         over, after = (steps, simulators), (steps + 1, simulators)
@@ -192,7 +193,7 @@ class RolloutLayout:
                 array = array.view(np.bool_)
             elif field.dtype.kind == "f" and not np.isfinite(array).all():
                 raise NotFiniteError(f"{field.name} in the rollout must be finite")
-            elif field.dtype.kind == "f" and np.abs(array).max() > (limit := _MAX_MAGNITUDES.get(field.name, math.inf)):
+            elif field.dtype.kind == "f" and np.abs(array).max() > (limit := self._limits.get(field.name, math.inf)):
                 raise MessageError(f"{field.name} in the rollout must be at most {limit:g} in magnitude")
             elif field.name == "observations" and self._packed and not np.isfinite(self._packed.floats(array)).all():
                 raise NotFiniteError("observations in the rollout must be finite")

@@ -74,10 +74,10 @@ class ActivationCache:
         elif policy.is_convolutional and isinstance(policy.trunk, MultiInputTrunk):
             self._images = MultiInputCache(policy.trunk, self._num_slots * num_simulators, compute_type)
 
-    def begin(self) -> None:
-        """Start a rollout, picking up any change of the parameters since the last one."""
+    def begin(self, state: Tensor | None = None) -> None:
+        """Start a rollout, picking up any change of the parameters. A `state` [B, H] replaces the last step's."""
         self._step = 0
-        self._first_state = self._state
+        self._first_state = self._state = self._state if state is None else state
         self._vectors.clear()
         self._critic_inputs.clear()
         self._masks.clear()

@@ -103,7 +103,7 @@ def plan_trunks(space: spaces.Box, policy: Policy, conventions: int) -> list[Tru
         plans.append(
             TrunkPlan(space, seen, policy.model_copy(update=changes), conventions, "spec.policy.critic.network")
         )
-    elif plans[0].network == "mlp" and not policy.recurrent:
+    elif plans[0].network == "mlp" and policy.chosen_memory is None:
         plans *= 2
     _check_plans(plans, policy)
     return plans

@@ -42,7 +42,7 @@ def is_supported(policy: ActorCritic, compute_type: torch.dtype) -> bool:
 def find_obstacle(policy: ActorCritic, compute_type: torch.dtype) -> str:
     """Return the setting that keeps a policy whose actor is the built-in MLP in torch, or ""."""
     obstacles = {
-        "policy.recurrent": policy.memory is not None,
+        "its memory": policy.memory is not None,
         "policy.critic": type(policy.critic_trunk) is not Mlp or len(policy.feeds) > 1,  # other inputs
         "policy.headSizes": policy.policy_layers is not None,
         "policy.valueHeadSizes": policy.value_layers is not None,
