@@ -25,7 +25,7 @@ class Batch(NamedTuple):
     rate_weight: float = 1.0
     """The factor on the learning rate that makes up for the rounding of `minibatches`."""
     horizon: int = 0
-    """The rollout that one learner would have. A rolling window credits a step with as many later rewards."""
+    """The rollout that one learner would have. With a high `gaeLambda`, a rolling window looks as far."""
     is_split: bool = False
     """Whether a learner has only a part of each minibatch."""
 
@@ -49,6 +49,8 @@ class Mode:
     """Whether a late learner forwards the ring's messages."""
     batch: Batch | None = None
     """None if each learner has the spec's `rolloutLength` and `minibatches`."""
+    acting_share: float = 1.0
+    """The measured share of the batch that is filled with steps. Absent agents and resets leave the rest empty."""
     could_be_independent: bool = False
     """Whether `environment.independent` is unset, and would change the stepping."""
     could_relay: bool = False
@@ -61,11 +63,15 @@ class Mode:
         """Whether the learner makes optimiser steps and exchanges between the environment steps of an update."""
         return self.update in ("window", "replay")
 
+    @property
+    def _true_batch(self) -> Batch | None:
+        return self.batch and self.batch._replace(steps=round(self.batch.steps * self.acting_share))
+
     def to_json(self) -> dict[str, Any]:
         """Return the value of `mode` in /status."""
         fields: dict[str, Any] = {"update": self.update, "stepping": self.stepping, "mixing": self.mixing}
-        if self.batch:
-            fields |= zip(("rolloutLength", "minibatches", "stepsPerUpdate"), self.batch[:3], strict=True)
+        if batch := self._true_batch:
+            fields |= zip(("rolloutLength", "minibatches", "stepsPerUpdate"), batch[:3], strict=True)
         return {**fields, "relay": self.relay and self.mixing is not None, "description": str(self)}
 
     def __str__(self) -> str:
@@ -75,4 +81,4 @@ class Mode:
             self.mixing and f"mixing {self.mixing}, {'relay' if self.relay else 'no relay'}",
         ]
         reasons = f" ({'; '.join(self.reasons)})" if self.reasons else ""
-        return ", ".join(filter(None, parts)) + reasons + (f"; {self.batch}" if self.batch else "")
+        return ", ".join(filter(None, parts)) + reasons + (f"; {self._true_batch}" if self.batch else "")

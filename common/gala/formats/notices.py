@@ -49,6 +49,9 @@ class Kind(enum.StrEnum):
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
     FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
     FROZEN_TENSORS_DIFFER = "FrozenTensorsDiffer"
+    # The batch
+    SHORT_HORIZON = "RolloutsCutEpisodes"
+    BATCH_NOT_FILLED = "BatchNotFilled"
     # The ring
     TRAINED_APART = "LearnersTrainedApart"
     SLOW_LINK = "SlowLink"

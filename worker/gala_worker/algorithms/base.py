@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, ClassVar, Final, Protocol
 
@@ -123,6 +123,10 @@ class Algorithm(ABC):
     def decide_mode(self, began: Marks | None) -> None:
         """Decide the mode for the present plan, in a run that is new or `began` with these marks."""
         self._began, self.decision = began, choose_mode(self.plan.spec, self.setup.traits, began)
+
+    def set_acting_share(self, share: float) -> None:
+        """Show this `Mode.acting_share` until the mode is next decided."""
+        self.decision = self.decision._replace(mode=replace(self.mode, acting_share=share))
 
     @property
     def mode(self) -> Mode:

@@ -105,6 +105,8 @@ class Collector:
         """Called after that, for a learner that has work without new steps. It may change the parameters in place."""
         self.training_rewards: Callable[[Transitions, Tensor], Tensor] | None = None
         """Maps recorded transitions and their raw rewards [N] to the rewards [N] to learn from, on the CPU."""
+        self.on_steps: Callable[[npt.NDArray[np.float32], Flags, Flags, int], None] | None = None
+        """Gets each segment's raw rewards, ends of episodes and valid flags [S, B], and the number of its rows."""
         self.pending_steps = 0
         """The valid steps of the whole rollout in progress."""
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
@@ -356,6 +358,8 @@ class Collector:
                 torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes, states
             )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
+        if self.on_steps is not None:
+            self.on_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()))
         if self._time_limits:
             self._bootstrap_time_limits(rewards, values)
         if self._lost:  # their return is their state's value, so the steps before them end as a rollout's last one does

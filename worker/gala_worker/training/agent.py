@@ -51,6 +51,7 @@ from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.training.algorithm_factory import make_algorithm
+from gala_worker.training.batch_check import BatchCheck
 from gala_worker.training.checks import Check
 from gala_worker.training.endless_episodes import EndlessEpisodes
 from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
@@ -303,6 +304,8 @@ class Agent:
     def make_checks(self, algorithm: Algorithm, collector: Collector, counters: Counters) -> Iterator[Check]:
         """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
         yield NetworkChecks(self._acting.policy, self.flat, collector, self._fresh if self._checks_model else None)
+        if algorithm.mode.batch is not None:
+            yield BatchCheck(collector)
         if collector.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
         if isinstance(algorithm, Gala) and algorithm.replay:

@@ -47,10 +47,14 @@ class Credit(NamedTuple):
 
     @classmethod
     def plan(cls, hyperparameters: Hyperparameters, horizon: int) -> Credit:
-        """Return the credit that looks as far as whole rollouts of `horizon` steps do."""
+        """Return the credit that looks as far as whole rollouts of `horizon` steps do, if `gaeLambda` is high.
+
+        With a lower one, which relies on the critic within a rollout, the span stays T. A longer one slows learning
+        wherever the observations do announce later rewards; see benchmarks/results/defaults.md.
+        """
         length, gae_lambda = hyperparameters.rollout_length, hyperparameters.gae_lambda
         trace = hyperparameters.discount * (weight := 1.0 if gae_lambda is None else gae_lambda)
-        if (span := count_reach(trace, horizon)) <= length or trace**length < LONG_CREDIT:
+        if (span := count_reach(trace, horizon)) <= length or weight**length < LONG_CREDIT:
             return cls(length, 1.0, gae_lambda, trace)
         decay = max(trace, math.exp(-2 / length))  # the latter keeps the mean age of T / 2
         return cls(span, decay, weight / decay, trace)

@@ -1,0 +1,146 @@
+"""Learners that share `stepsPerUpdate` credit late rewards as one learner does, or say that they do not."""
+
+import re
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+from gala.formats.notices import Kind
+from gala.spec import Hyperparameters
+from gala_worker.algorithms.updates.credit import Credit
+from gala_worker.algorithms.updates.numpy_gradient import compute_targets
+from gala_worker.algorithms.updates.window import Window, split_rollout
+from gala_worker.system.notices import Channel
+from gala_worker.training.batch_check import BatchCheck
+from gala_worker.training.checks import Training
+from random_learner import VECTOR, Learner
+
+ROOT = Path(__file__).parents[3]
+SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epochs": 4}
+
+
+@pytest.mark.parametrize(("length", "horizon", "gae_lambda"), [(16, 64, 1.0), (16, 128, 0.97), (43, 128, None)])
+def test_over_its_uses_a_step_gets_the_later_rewards_that_one_learner_gives_it(length, horizon, gae_lambda):
+    settings = {"rollout_length": length, "discount": 0.98, "gae_lambda": gae_lambda, "epochs": 4}
+    learner = Learner("PPO", "continuous", 1, plain=False, inner=VECTOR, simulators=1, **settings)
+    learner.simulators.end_rate = 0.0
+    window, step = Window(learner.hyper, 1, horizon), 2 * horizon
+    credit, uses, end = np.zeros(horizon), 0.0, 0
+    while end < step + 2 * horizon:
+        segment = learner.collector.collect_segment(window.next_rows, lambda rows, steps: None, independent=False)
+        end += int(segment.lengths[0])
+        contents = window.append(segment)
+        rollout, row = contents.rollout, step - end + len(contents.rollout.valid)
+        for use in contents.uses[contents.samples.numpy() == row]:
+            uses += use
+            rollout.values.zero_()
+            for delay in range(min(horizon, end - step)):
+                rollout.rewards.zero_()[row + delay] = 1
+                credit[delay] += use / 4 * compute_targets(rollout, 0.98, window.credit.gae_lambda)[1][row, 0]
+    delays = np.arange(horizon)
+    in_full = (0.98 * (gae_lambda or 1)) ** delays
+    assert uses == pytest.approx(4, rel=0.02)
+    within_segment = 0.98 ** max(split_rollout(learner.hyper))  # the uses fall once in a segment
+    assert (credit >= within_segment * in_full * (1 - delays / horizon) - 0.01).all()
+    assert (credit <= 1.2 * in_full).all()
+
+
+@pytest.mark.parametrize(("discount", "gae_lambda", "horizon"), [(0.99, 0.95, 128), (0.5, 1.0, 128), (0.99, 1.0, 16)])
+def test_the_window_keeps_its_length_if_credit_is_short_or_the_batch_not_shared(discount, gae_lambda, horizon):
+    hyper = Hyperparameters(rollout_length=16, discount=discount, gae_lambda=gae_lambda)
+    assert Credit.plan(hyper, horizon)[:3] == (16, 1, gae_lambda)
+
+
+@pytest.fixture
+def train(monkeypatch):
+    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    monkeypatch.syspath_prepend(ROOT / "tests/support/environments")
+    from virtual_run import VirtualRun
+
+    def train(task="late_rewards:Sow", *, simulators=4, kwargs=(), independent=False, hyper=(), **changes):
+        """Return the notices by kind, rank 0's mode, and the final policy."""
+        environment = {"id": task, "simulators": simulators, "kwargs": dict(kwargs), "independent": independent}
+        spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": 4, "totalSteps": 12_288, "seed": 1}
+        with VirtualRun(spec | {"hyperparameters": SETTINGS | dict(hyper)} | changes) as run, Channel() as channel:
+            agent, algorithm, counters = run.learners[0]
+            training, step = Training(run.plan, counters, algorithm, algorithm._collector), algorithm.step
+            check = BatchCheck(algorithm._collector)
+            algorithm.step = lambda *args, **options: check.on_update(training, step(*args, **options))
+            run.train()
+            check.on_end(training, bool)
+            agent.flat.vector.copy_(run.average())
+            return {each.kind: each.message for each in channel.pending}, algorithm.mode, agent._acting.policy
+
+    return train
+
+
+@torch.no_grad()
+def find_probability(policy):
+    """Return that of `Sow`'s better action."""
+    parameters = policy(torch.tensor([[1.0, 0.0]])).parameters.expand(10_000, -1)
+    actions = policy.actions.sample_independently(parameters, torch.Generator().manual_seed(0))
+    return float((actions > 0).float().mean())
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({}, id="four learners"),
+        pytest.param({"simulators": 1}, id="one simulator each"),
+        pytest.param({"learners": 8, "simulators": 2, "kwargs": {"length": 24, "continuous": True}}, id="eight"),
+        pytest.param({"learners": 3, "independent": True, "kwargs": {"length": 40}}, id="independent"),
+    ],
+)
+def test_a_ring_takes_the_action_with_the_late_reward(train, options):
+    notices, _, policy = train(**options)
+    assert find_probability(policy) > 0.7
+    assert not notices
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({"algorithm": "PPO"}, id="synchronous"),
+        pytest.param({"hyper": {"rollingWindow": False}}, id="whole rollouts"),
+        pytest.param({"hyper": {"gaeLambda": 0.95, "discount": 1.0}, "kwargs": {"length": 18}}, id="low lambda"),
+    ],
+)
+def test_a_run_that_cuts_off_the_reward_is_told_a_remedy_that_works(train, options):
+    notices, _, _ = train(totalSteps=2048, **options)
+    (simulators,) = re.findall(r"16 steps instead of 64.*simulators to (\d+)", notices[Kind.SHORT_HORIZON])
+    notices, _, policy = train(simulators=int(simulators), **options)
+    assert find_probability(policy) > 0.7
+    assert not notices
+
+
+@pytest.mark.parametrize(
+    ("options", "is_told"),
+    [
+        pytest.param({"algorithm": "PPO"}, True, id="episodes outlast rollouts"),
+        pytest.param({"algorithm": "PPO", "kwargs": {"length": 10**6}}, True, id="they never end"),
+        pytest.param({"algorithm": "PPO", "kwargs": {"length": 15}}, True, id="they are out of phase"),
+        pytest.param({"algorithm": "PPO", "kwargs": {"length": 16}}, False, id="they fit"),
+        pytest.param({"algorithm": "PPO", "hyper": {"discount": 0.5}}, False, id="late rewards do not count"),
+        pytest.param({"algorithm": "PPO", "learners": 1}, False, id="one learner"),
+        pytest.param({"hyper": {"gaeLambda": 0.95}}, True, id="a short window and rare rewards"),
+        pytest.param({"hyper": {"gaeLambda": 0.95}, "task": "Pendulum-v1"}, False, id="dense rewards"),
+    ],
+)
+def test_only_a_run_that_may_lose_late_rewards_is_told(train, options, is_told):
+    assert list(train(totalSteps=1024, **options)[0]) == [Kind.SHORT_HORIZON] * is_told
+
+
+@pytest.mark.parametrize(("possible", "steps"), [(16, 256), (2, 2048)])
+def test_the_mode_has_the_steps_of_the_agents_that_play(train, possible, steps):
+    options = {"kwargs": {"possible": possible, "alive": 2}, "hyper": {"stepsPerUpdate": 2048, "epochs": 1}}
+    notices, mode, _ = train("late_rewards:Crowd", learners=1, totalSteps=2 * steps, **options)
+    assert mode.to_json()["stepsPerUpdate"] == steps
+    assert f"{steps:,} steps per update" in str(mode)
+    assert list(notices) == [Kind.BATCH_NOT_FILLED] * (possible > 2)
+    assert all("about 256 steps" in each and each.endswith("set it to 16,384") for each in notices.values())
