@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from gymnasium import spaces
 
 from gala import names
 from gala.formats.notices import Kind
@@ -49,6 +50,15 @@ def test_every_learner_makes_the_gradient_steps_of_the_whole_run(learners, simul
         assert (count_gradient_steps(run) >= int(ratio * (steps - FIRST_STEPS))).all()
         assert (count_gradient_steps(run) <= ratio * (run.steps - FIRST_STEPS)).all()
         assert not any(each.dropped_steps for each in list_learners(run))
+
+
+@pytest.mark.parametrize(("total", "first"), [(100_000, 768), (4096, 512), (1000, 256)])
+def test_larger_actions_are_explored_for_longer_unless_the_run_is_short(monkeypatch, total, first):
+    monkeypatch.setattr(Tape, "action_space", spaces.Box(2.0, 6.0, (3,)))
+    with make_run("Tape", total, simulators=16) as run:
+        replace_gradients(run)
+        run.train(800)
+        assert count_gradient_steps(run) == run.steps - first
 
 
 @pytest.mark.parametrize(("independent", "seconds"), [(True, 1.0), (False, 1.8)])

@@ -39,7 +39,8 @@ from gala_worker.system.notices import notify
 log = logging.getLogger(__name__)
 
 FIRST_STEPS: Final = 256
-"""The run's steps before its first gradient step. A new policy's actions are spread over their whole range."""
+MAX_FIRST_STEPS: Final = 2048
+"""See `count_first_steps`."""
 MIN_BUFFER_STEPS: Final = 16
 REFILL_STEPS: Final = 5000
 """The most steps that a learner collects before it trains parameters that others' steps have trained. With fewer, its
@@ -62,6 +63,15 @@ DUE_EXCHANGE_STEPS: Final = 64
 """The gradient steps between two exchanges if they are affordable, and otherwise."""
 MAX_RATE_FACTOR: Final = 2.0
 """The largest correction for the share of the gradient steps that mixing undoes; see `Ring.retention`."""
+
+
+def count_first_steps(action_size: int, total_steps: int) -> int:
+    """Return the run's steps before a new policy's first gradient step, during which it tries all actions.
+
+    They are `FIRST_STEPS` for each dimension of an action, but a short run spends little more than an eighth on them.
+    With fewer, the actor exploits the critics' errors at once, and fills the buffer with the dead ends that it reaches.
+    """
+    return max(FIRST_STEPS, min(FIRST_STEPS * action_size, MAX_FIRST_STEPS, total_steps // 8))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +108,7 @@ class ReplayLearner:
         """The gradient steps that this process has made, and those that it was too slow for."""
         self.recorded: Steps | None = None
         """The steps of `spec.experience`. Set them before `begin`."""
+        self._first_steps = FIRST_STEPS
         self._owed, self._has_mixed, self._turn_ended_at = 0.0, False, math.inf
         self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
         self._losses: Losses | None = None
@@ -131,6 +142,8 @@ class ReplayLearner:
         self._await_steps()
         if setup.plan.spec.policy.pretrained is not None:
             self._await_steps(setup.plan.spec.total_steps // 5)
+        elif self.recorded is None:
+            self._first_steps = count_first_steps(self._policy.actions.num_outputs, setup.plan.spec.total_steps)
 
     def _convert_rewards(self, steps: Steps) -> Steps:
         """Return stored steps with the rewards of the present settings, which a resume may have changed."""
@@ -202,7 +215,8 @@ class ReplayLearner:
                 self._owed = 0.0
                 self._exchange(ring, is_due=False)
             return
-        most = max(self._count_earned(FIRST_STEPS + MAX_OWED_ROUNDS * self.learners * self._num_rows), EXCHANGE_STEPS)
+        rounds = MAX_OWED_ROUNDS * self.learners * self._num_rows
+        most = max(self._count_earned(self._first_steps + rounds), EXCHANGE_STEPS)
         if self._owed > most + EXCHANGE_STEPS:
             if self._has_mixed:  # else they are for the steps that the ring has made without this process
                 self.dropped_steps += int(self._owed - most)
@@ -232,7 +246,7 @@ class ReplayLearner:
     def _count_earned(self, steps: int) -> float:
         """Return the gradient steps that a learner owes for the run's first `steps`."""
         recorded = 0 if self.sampler.recorded is None else self.sampler.recorded.size
-        steps = max(0, steps - FIRST_STEPS)
+        steps = max(0, steps - self._first_steps)
         return self._ratio * (steps + min(recorded, RECORDED_PER_STEP * steps))
 
     def _exchange(self, ring: Ring, *, is_due: bool) -> None:
