@@ -21,7 +21,8 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -71,26 +72,33 @@ def start_contender(folder: Path, name: str, task: str, condition: str, seed: in
     return Contender(folder, LaunchPlan([command], []))
 
 
-def race(names: list[str], task: str, condition: str, seed: int) -> Iterator[dict[str, Any]]:
+def race(
+    names: list[str],
+    start: Callable[[Path, str], Contender],
+    goal: float,
+    groups: int = 1,
+    limit: float = LIMIT_SECONDS,
+) -> Iterator[dict[str, Any]]:
     """Run the contenders side by side, and yield each one's result when it has reached the goal or the limit.
 
+    Each has `groups` x `SIMULATORS` simulators, and `start` launches it in a new folder. The limit is in seconds.
     A result's `seconds` are None for a miss. `cores` is its CPU time per second, `queued` the time per second that
     its busiest thread waited for a core, and `load` the machine's load average.
     """
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         running: dict[str, Contender] = {}
         for name in names:
-            running[name] = start_contender(Path(folder, str(len(running))), name, task, condition, seed)
+            running[name] = start(Path(folder, str(len(running))), name)
             stack.callback(running[name].kill)
-        began, loads = start_together(list(running.values()), 1), []
+        began, loads = start_together(list(running.values()), groups), []
         before = {name: (each.count_cpu_seconds(), each.read_thread_seconds()) for name, each in running.items()}
         while running:
             time.sleep(2.0)  # episodes carry their own times, so the interval does not affect the result
             loads.append(os.getloadavg()[0])
             for name, contender in list(running.items()):
                 contender.check_running()
-                elapsed, (crossing, steps) = time.time() - began, find_crossing(contender, GOALS[task], 1)
-                if crossing is None and elapsed < LIMIT_SECONDS:
+                elapsed, (crossing, steps) = time.time() - began, find_crossing(contender, goal, groups)
+                if crossing is None and elapsed < limit:
                     continue
                 (cpu_before, old), new = before[name], contender.read_thread_seconds()
                 _, queued = max((new[key][0] - old[key][0], new[key][1] - old[key][1]) for key in new.keys() & old)
@@ -99,7 +107,7 @@ def race(names: list[str], task: str, condition: str, seed: int) -> Iterator[dic
                 yield {
                     "contender": name,
                     "seconds": round(crossing - began, 1) if crossing else None,
-                    "steps": steps,
+                    "steps": steps * groups,
                     "crashes": sum(crossing is None or each < crossing for each in times),
                     "cores": round((contender.count_cpu_seconds() - cpu_before) / elapsed, 2),
                     "queued": round(queued / elapsed, 3),
@@ -118,7 +126,8 @@ def main() -> None:
     parser.add_argument("--rows", type=Path, default=ROWS, help="file to which each run is appended")
     options = parser.parse_args()
     for seed, condition, task in itertools.product(options.seeds, options.conditions, options.tasks):
-        for result in race(options.only, task, condition, seed):
+        start = partial(start_contender, task=task, condition=condition, seed=seed)
+        for result in race(options.only, start, GOALS[task]):
             print_result({"task": task, "condition": condition, "seed": seed, **result}, options.rows)
 
 

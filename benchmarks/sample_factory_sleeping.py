@@ -35,6 +35,7 @@ def make_simulator(name: str, cfg: Any = None, env_config: Any = None, render_mo
 def main() -> None:
     """Train until interrupted."""
     hyper, workers = RUN["hyperparameters"], RUN["learners"] * SIMULATORS
+    is_recurrent = RUN["policy"].get("recurrent", False)
     settings = {
         "env": "sleeping",
         "train_dir": Path(RUN["environment"]["kwargs"]["folder"], "sample-factory"),
@@ -48,18 +49,19 @@ def main() -> None:
         "decorrelate_experience_max_seconds": 0,
         "decorrelate_envs_on_one_worker": False,
         "heartbeat_reporting_interval": 10**6,  # the simulators wait for the other contenders
-        "use_rnn": False,
-        "recurrence": 1,
+        "use_rnn": is_recurrent,
+        "rnn_size": 64,
         "nonlinearity": "tanh",
         "adaptive_stddev": False,
-        "actor_critic_share_weights": False,
+        "actor_critic_share_weights": is_recurrent,
         "rollout": hyper["rolloutLength"],
         "batch_size": workers * hyper["rolloutLength"] // hyper["minibatches"],
         "num_batches_per_epoch": hyper["minibatches"],
-        "num_epochs": 10,
+        "num_epochs": hyper.get("epochs", 10),
         "shuffle_minibatches": True,
         "learning_rate": hyper["learningRate"],
         "gamma": hyper["discount"],
+        "gae_lambda": hyper.get("gaeLambda", 0.95),
         "ppo_clip_ratio": 0.2,
         "ppo_clip_value": 1e3,
         "max_grad_norm": 0.5,

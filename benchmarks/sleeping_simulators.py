@@ -26,7 +26,7 @@ SIMULATORS: Final = 8
 """Simulators per learner."""
 STEP_SECONDS: Final = 0.15
 
-Times = Literal["even", "uneven", "resets", "slow", "costly", "brief", "none"]
+Times = Literal["even", "uneven", "resets", "slow", "costly", "brief", "long", "none"]
 
 
 class Timing(NamedTuple):
@@ -54,6 +54,7 @@ TIMINGS: Final[dict[Times, Timing]] = {
     "slow": Timing(slow_factor=10.0),
     "costly": Timing(reset_seconds=1.0, sigma=0.7, slow_factor=2.0, sample_seconds=5e-4),
     "brief": Timing(step_seconds=0.1, reset_seconds=0.1, sigma=0.7),
+    "long": Timing(step_seconds=0.5, reset_seconds=0.5, sigma=0.7),
     "none": Timing(step_seconds=0.0),
 }
 
@@ -67,7 +68,8 @@ class TimedSimulator(gym.Wrapper):
         if isinstance(simulator.action_space, gym.spaces.Box):
             simulator = gym.wrappers.RescaleAction(simulator, np.float32(-1), np.float32(1))
         super().__init__(simulator)
-        self._episode_steps = gym.spec(task).max_episode_steps or 0
+        own_limit = getattr(simulator, "max_episode_length", 0)  # POPGym's tasks end their episodes themselves
+        self._episode_steps: int = own_limit or gym.spec(task).max_episode_steps or 0
         self.owed_seconds = 0.0
         self._record = record
         self._timing = TIMINGS[times]
@@ -196,7 +198,7 @@ def _wait_for_start(folder: Path, simulators: int) -> None:
 
 
 def _record_episode(folder: Path, steps: int, score: float) -> None:
-    _append(folder / "episodes", f"{time.time():.3f} {steps} {score:.1f}\n")
+    _append(folder / "episodes", f"{time.time():.3f} {steps} {score:.3f}\n")
 
 
 def _append(file: Path, text: str) -> None:

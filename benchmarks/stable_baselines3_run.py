@@ -9,6 +9,7 @@ line of JSON: the greedy policy's mean score, the mean return of the last 100 tr
 from __future__ import annotations
 
 import argparse
+import importlib
 import json
 import time
 from collections.abc import Callable
@@ -51,7 +52,7 @@ def make_schedule(value: float, *, decays: bool) -> Callable[[float], float]:
 
 
 def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
-    """Create Stable-Baselines3's A2C or PPO with the run's hyperparameters."""
+    """Create Stable-Baselines3's A2C or PPO with the run's hyperparameters, or sb3-contrib's RecurrentPPO."""
     hyper, exploration = run.hyperparameters, run.policy.state_dependent_exploration
     length = round(hyper.rollout_length / run.learners) if run.derives_rollout else hyper.rollout_length
     shared: dict[str, Any] = {
@@ -77,8 +78,12 @@ def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
     }
     if run.algorithm == GALA_A2C:
         return A2C("MlpPolicy", envs, rms_prop_eps=hyper.rms_prop_epsilon, **shared)
-    return PPO(
-        "MlpPolicy",
+    make, policy = PPO, "MlpPolicy"
+    if run.policy.recurrent:
+        make, policy = importlib.import_module("sb3_contrib").RecurrentPPO, "MlpLstmPolicy"
+        shared["policy_kwargs"]["lstm_hidden_size"] = run.policy.hidden_sizes[-1]
+    return make(
+        policy,
         envs,
         batch_size=length * envs.num_envs // hyper.minibatches,
         n_epochs=hyper.epochs,
