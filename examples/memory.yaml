@@ -11,7 +11,7 @@ spec:
       id: "examples.attention:Attention"    # or gru or lstm, without kwargs
       kwargs: {span: 8}                     # for the constructor
   learners: 2                 # processes; at most one for each core
-  totalSteps: 100000          # environment steps, summed over all learners
+  totalSteps: 50000           # environment steps, summed over all learners
   seed: 1
   hyperparameters:
     stepsPerUpdate: 2048      # summed over all learners, whatever their number

@@ -17,6 +17,8 @@ class Answer(NamedTuple):
     observation: list
     best: int
     mask: list | None = None
+    before: tuple[list, ...] = ()
+    """The episode's earlier observations, for a policy with memory."""
 
 
 class Task(gymnasium.Env):
@@ -184,7 +186,7 @@ class SlowLosses(Task):
 class SlowReset(Task):
     """Choice 1 earns 1 four steps before the end, and costs 2 at the last step. It also makes the next reset slow."""
 
-    answers = (Answer([1, 0.25], 0),)
+    answers = (Answer([1, 0.25], 0, before=tuple([0, left / 16] for left in range(12, 4, -1))),)
     is_owing = False
 
     def begin(self):
@@ -204,7 +206,7 @@ class SlowReset(Task):
 class TaskByIndex(Task):
     """The last quarter of the `simulators` is slow, and has a task of its own, which pays for the other choice."""
 
-    answers = (Answer([0, 0], 0), Answer([1, 0], 1))
+    answers = tuple(Answer([task, 0], task, before=([task, 0],) * 7) for task in (0, 1))
 
     def __init__(self, dense_simulator_index, simulators, **options):
         super().__init__(**options)
@@ -237,10 +239,36 @@ class Pause(Task):
         return choice == self.shown
 
 
+class Cue(Task):
+    """The first observation shows the choice that pays at the last of 4 steps. Only a memory can know it then."""
+
+    answers = tuple(Answer([0, 1], cue, before=([2 * cue - 1, 0], [0, 0], [0, 0])) for cue in (0, 1))
+    length, share = 4, 0.5
+
+    def begin(self):
+        self.cue = int(self.happens(self.share))
+
+    def observe(self):
+        return [(2 * self.cue - 1) * (self.age == 0), self.age == self.length - 1]
+
+    def play(self, choice):
+        return self.age == self.length - 1 and choice == self.cue
+
+
+class SlowCue(Cue):
+    """Cue 1 is the rarer one, and its steps are slow, so other simulators play whole episodes meanwhile."""
+
+    share = 0.35
+
+    def play(self, choice):
+        self.take(SLOW * self.cue)
+        return super().play(choice)
+
+
 class BrokenReset(Task):
     """At the last step, choice 0 earns 1. Choice 1 earns 2, or half of the time costs 4 and breaks the next reset."""
 
-    answers, length = (Answer([1, 0], 0),), 8
+    answers, length = (Answer([1, 0], 0, before=([0, 0],) * 7),), 8
     is_wrecked = False
 
     def begin(self):

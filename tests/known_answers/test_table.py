@@ -51,6 +51,7 @@ ONE_BATCH = tune(stepsPerUpdate=256, minibatches=4, rolloutLength=None)
 INDEPENDENT = {"environment": {"independent": True}}
 # The ranks average their steps, which a ring with the window adds up.
 SYNCHRONOUS = {"algorithm": "PPO", **scale_steps(2), **tune(learningRate=0.015)}
+GRU = {"policy": {"recurrent": True}}
 SAC = {
     "algorithm": "GALA-SAC",
     "environment": {"independent": True, "kwargs": {"continuous": True}},
@@ -72,6 +73,7 @@ COLUMNS = {
     "synchronous-one-batch": ONE_BATCH | {"algorithm": "PPO"},
     "restarted": {"environment": {"processes": 2, "kwargs": {"crash_rate": 0.01}}},
     "resumed": scale_steps(4 / 3),  # the window fills twice
+    "memory": INDEPENDENT | GRU | scale_steps(4 / 3),
     "gala-a2c": {"algorithm": "GALA-A2C", **scale_steps(3), **tune(learningRate=0.01)},
     "gala-sac": SAC,
 }
@@ -101,6 +103,8 @@ ROWS = {
     "SlowReset": LONG_CREDIT,
     "TaskByIndex": EASY | {"environment": {"kwargs": {"simulators": count_simulators}}},
     "Pause": EASY | tune(targetKl=0.03),
+    "Cue": {"policy": {"memory": {"id": "lstm"}}},
+    "SlowCue": GRU,
     "BrokenReset": IN_PROCESSES,
     "BrokenStep": IN_PROCESSES | {"supervision": {"failurePenalty": 4}},
 }
@@ -110,6 +114,7 @@ SHOWN_DEBT = {"environment": {"kwargs": {"shows_debt": True}}, **tune(gaeLambda=
 ADJUSTED = {
     # Sixteen simulators would play only six episodes each, and the clip range limits what one episode teaches.
     **{("LateReward", column): scale_steps(2) for column in ("four", "four-independent", "one-batch", "resumed")},
+    ("LateReward", "memory"): scale_steps(1.5),
     # At the column's rate, crashes take half of the late rewards, and with them nearly all of the better choice's lead.
     ("LateReward", "restarted"): scale_steps(2) | {"environment": {"kwargs": {"crash_rate": 0.002}}},
     ("RarePenalty", "synchronous-one-batch"): scale_steps(2),
@@ -118,12 +123,15 @@ ADJUSTED = {
     ("LateReward", "gala-sac"): SHOWN_DEBT | {"learners": 1} | tune(gaeLambda=None, gradientStepsPerStep=2),
     ("Pause", "gala-a2c"): tune(targetKl=None),
     ("Pause", "gala-sac"): tune(targetKl=None),
+    ("RichScene", "memory"): scale_steps(1.5),
     ("RichScene", "synchronous-one-batch"): scale_steps(2),
     ("SlowReset", "gala-sac"): SHOWN_DEBT,
+    ("TaskByIndex", "memory"): scale_steps(1.5),
     ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
+IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue")}
 SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
 FAILING = {("LateReward", "synchronous-one-batch"): SHORT_ROLLOUTS}
 """The cells in which the product learns a wrong policy, and why. Remove a cell when it passes."""
@@ -201,9 +209,11 @@ def train(spec, folder, *, resumes):
 def sample_actions(agent, answer):
     """Return so many of the environment's actions for one state that their shares are the probabilities, to 0.01."""
     policy, adapter = agent._acting.policy, agent.simulators.adapter
-    rows, _ = adapter.convert_input(np.float32(answer.observation), answer.mask and np.bool_(answer.mask))
-    parameters = policy(torch.from_numpy(rows)).parameters.expand(10_000, -1)
-    actions = policy.actions.sample_independently(parameters, torch.Generator().manual_seed(0))
+    state = None
+    for observation in (*answer.before, answer.observation):
+        rows, _ = adapter.convert_input(np.float32(observation), answer.mask and np.bool_(answer.mask))
+        parameters, _, state = policy(torch.from_numpy(rows), state)
+    actions = policy.actions.sample_independently(parameters.expand(10_000, -1), torch.Generator().manual_seed(0))
     return adapter.convert_actions(policy.actions.to_environment(actions))
 
 

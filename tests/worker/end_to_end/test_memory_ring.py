@@ -23,7 +23,7 @@ LEARNED = 70
 def test_a_ring_with_its_own_memory_trains_with_independent_simulators_resumes_and_exports(live_run, monkeypatch):
     document = yaml.safe_load((ROOT / "examples/memory.yaml").read_text())
     document["spec"]["environment"] |= {"independent": True, "processes": 2}
-    document["spec"] |= {"totalSteps": 10**7, "evaluation": {"everySteps": 10**7, "episodes": 4}}
+    document["spec"] |= {"totalSteps": 10**7, "evaluation": {"everySteps": 10**7, "episodes": 2}}
     env = {"PYTHONPATH": str(ROOT)}
     run = live_run(document, env=env)
     run.until(lambda: all((run.status(rank).get("meanReturn") or 0) > LEARNED for rank in range(2)), "it learns", 1500)
@@ -40,7 +40,8 @@ def test_a_ring_with_its_own_memory_trains_with_independent_simulators_resumes_a
         assert again.process.wait() == 0, again.log.read_text()
     finally:
         again.kill()
-    assert all(again.events(rank, "resumed") for rank in range(2))
+    for rank in range(2):  # a learner may take its neighbour's newer state
+        assert again.events(rank, "resumed", "joined")[-1]["globalSteps"] > steps / 2
     assert again.card()["evaluation"]["greedy"]["meanReturn"] > LEARNED
 
     monkeypatch.syspath_prepend(ROOT)
