@@ -117,6 +117,8 @@ ADJUSTED = {
     ("LateReward", "memory"): scale_steps(1.5),
     # At the column's rate, crashes take half of the late rewards, and with them nearly all of the better choice's lead.
     ("LateReward", "restarted"): scale_steps(2) | {"environment": {"kwargs": {"crash_rate": 0.002}}},
+    # The remedy of the notice that the rollouts cut the episodes; worker/algorithms/test_shared_batch.py checks it.
+    ("LateReward", "synchronous-one-batch"): {"environment": {"simulators": 1}},
     ("RarePenalty", "synchronous-one-batch"): scale_steps(2),
     # A reset takes one of A2C's steps, and a return ends with its rollout.
     ("LateReward", "gala-a2c"): tune(rolloutLength=33),
@@ -132,13 +134,6 @@ ADJUSTED = {
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue")}
-SHORT_ROLLOUTS = "A shared batch cuts the rollouts to 16 steps, and an advantage has only its rollout's rewards."
-FAILING = {("LateReward", "synchronous-one-batch"): SHORT_ROLLOUTS}
-"""The cells in which the product learns a wrong policy, and why. Remove a cell when it passes."""
-
-
-class WrongPolicy(AssertionError):
-    """The only failure that a cell of `FAILING` may have."""
 
 
 def merge(earlier, changes, spec=None):
@@ -158,8 +153,8 @@ def make_spec(row, column):
 
 
 def draw_sample():
-    """Return few cells that pass, and that have every row and every column."""
-    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in FAILING | IMPOSSIBLE]
+    """Return few possible cells that have every row and every column."""
+    cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE]
     random.Random(0).shuffle(cells)
     sample, missing = [], {*ROWS, *COLUMNS}
     while missing.intersection(best := max(cells, key=lambda cell: len(missing.intersection(cell)))):
@@ -173,8 +168,6 @@ SAMPLE = draw_sample()
 
 def parametrize(cells):
     def mark(cell):
-        if cell in FAILING:
-            return pytest.mark.xfail(reason=FAILING[cell], raises=WrongPolicy, strict=True)
         return pytest.mark.skip(reason=IMPOSSIBLE[cell]) if cell in IMPOSSIBLE else ()
 
     return pytest.mark.parametrize(("row", "column"), [pytest.param(*cell, marks=mark(cell)) for cell in cells])
@@ -224,8 +217,7 @@ def check_cell(monkeypatch, tmp_path):
 
     def check(row, column):
         probabilities = train(make_spec(row, column), tmp_path, resumes=column == "resumed")
-        if min(probabilities) < LEAST_PROBABILITY:
-            raise WrongPolicy(f"the best choices have the probabilities {np.round(probabilities, 2)}")
+        assert min(probabilities) >= LEAST_PROBABILITY, f"the best choices have {np.round(probabilities, 2)}"
 
     return check
 
@@ -246,7 +238,7 @@ def test_the_best_policy_is_learned_in_all_other_cells(check_cell, row, column):
 
 def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():
     assert set(itertools.chain(*SAMPLE)) == {*ROWS, *COLUMNS}
-    assert {*ADJUSTED, *IMPOSSIBLE, *FAILING} <= set(itertools.product(ROWS, COLUMNS))
+    assert {*ADJUSTED, *IMPOSSIBLE} <= set(itertools.product(ROWS, COLUMNS))
 
 
 def test_every_algorithm_and_mode_has_either_a_column_or_a_reason():
