@@ -40,6 +40,16 @@ class Lottery(gymnasium.Env):
         return self.server.random()
 
 
+class Unlucky(Lottery):
+    """Fails in place of paying less than 0.3, so one seed in three fails in its first episode."""
+
+    def step(self, action):
+        step = super().step(action)
+        if step[1] < 0.3:
+            raise RuntimeError("the server has died")
+        return step
+
+
 class Repeatable(Lottery):
     """Takes its numbers from the seed of `reset`, as it should."""
 

@@ -69,6 +69,13 @@ def test_the_successor_of_a_failed_simulator_plays_other_episodes(name, processe
     assert (len(set(result.returns)), len(result.failures)) == (6, 2)
 
 
+def test_a_simulator_that_fails_in_its_first_episode_is_not_created_with_that_seed_again():
+    with make_evaluator(describe("Unlucky"), 40) as player:
+        result = player.evaluate(mode="greedy", seed=100)
+    assert len(set(result.returns)) == 40
+    assert len(result.failures) >= 5
+
+
 @pytest.mark.processes
 def test_the_successor_of_a_dead_process_plays_other_episodes():
     spec = describe("Lottery", lasts=2, dies=True)

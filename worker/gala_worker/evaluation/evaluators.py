@@ -251,9 +251,14 @@ class Player(Evaluator):
             for episode in sorted(batch, key=lambda each: each.job):
                 (jobs[episode.job] if is_vector else job).outcomes.append(episode)
 
+        def on_failure(outcome: Outcome) -> None:
+            for task in _list_played_tasks([outcome], self._tasks):
+                self._local.count_episode(task)
+            on_outcome(outcome)
+
         left_out: dict[int, str] = {}
         with contextlib.suppress(_Endless):
-            self._scheduler.run(jobs, play, stop, on_outcome)
+            self._scheduler.run(jobs, play, stop, on_failure)
             left_out = {job.task: job.error for job in jobs if job.task is not None and job.missing}
         outcomes = [outcome for job in jobs for outcome in job.outcomes]
         require_score(outcomes or [FailedEpisode(job.seed, job.error, False) for job in jobs])
@@ -281,8 +286,8 @@ class Player(Evaluator):
 
 
 def _list_played_tasks(outcomes: Sequence[Outcome], tasks: range) -> list[int | None]:
-    """Return the task of each episode that has ended; None in an evaluation without tasks."""
-    return [tasks[each.job] if tasks else None for each in outcomes if isinstance(each, PlayedEpisode)]
+    """Return the task of each episode that has ended or failed; None in an evaluation without tasks."""
+    return [tasks[each.job] if tasks else None for each in outcomes]
 
 
 def _continue_episode(episode: Episode | None, before: EvaluationProgress, after: EvaluationProgress) -> Episode | None:
