@@ -87,10 +87,11 @@ def test_a_run_that_declares_nothing_else_gets_the_whole_model_under_any_seed(st
     assert not caplog.text
 
 
-def test_random_weights_give_way_to_the_models_with_a_notice(start, caplog, monkeypatch):
+@pytest.mark.parametrize("first", [{}, {"version": 0}], ids=["same kwargs", "other kwargs"])
+def test_random_weights_give_way_to_the_models_with_a_notice(start, caplog, monkeypatch, first):
     """A constructor builds only the architecture where it has no model hub."""
     monkeypatch.setenv("VERSION", "0")
-    model = start(encoder())[2]
+    model = start(encoder(**first))[2]
     monkeypatch.delenv("VERSION")
     assert not list_changed(start(encoder())[2], model)
     assert "draws its weights from the run's seed, so it takes those of" in caplog.text

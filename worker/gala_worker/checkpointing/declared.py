@@ -62,7 +62,8 @@ def _combine(
         if not (names := frozen.list_changed(name for name in own if name.startswith(prefix))):
             continue
         subject = f"{_FIELD}.encoders[{index}]: {encoder['id']}"
-        if _differ(encoder, before.get(encoder.get("key"), {}), "id", "kwargs") or not frozen.are_random(names):
+        # Other kwargs alone do not count: they may only switch off a download, since the model has the weights.
+        if _differ(encoder, before.get(encoder.get("key"), {}), "id") or not frozen.are_random(names):
             result |= {name: own[name] for name in names}
             notify(
                 f"{subject} keeps its own weights, which differ from those of {_FIELD}.pretrained ({names[0]}), so the "
