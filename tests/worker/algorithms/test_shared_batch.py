@@ -11,6 +11,7 @@ from gala.formats.notices import Kind
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.credit import Credit
 from gala_worker.algorithms.updates.numpy_gradient import compute_targets
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.window import Window, split_rollout
 from gala_worker.system.notices import Channel
 from gala_worker.training.batch_check import BatchCheck
@@ -51,6 +52,18 @@ def test_over_its_uses_a_step_gets_the_later_rewards_that_one_learner_gives_it(l
 def test_the_window_keeps_its_length_if_credit_is_short_or_the_batch_not_shared(discount, gae_lambda, horizon):
     hyper = Hyperparameters(rollout_length=16, discount=discount, gae_lambda=gae_lambda)
     assert Credit.plan(hyper, horizon)[:3] == (16, 1, gae_lambda)
+
+
+@pytest.mark.parametrize(
+    ("simulators", "episode", "trace", "centre"),
+    [(1, 32, 0.94, 3), (1, 200, 0.99, 3), (1, 200, 0.94, None), (1, 4, 0.99, None), (8, 32, 0.99, None)],
+)
+def test_the_centre_is_a_running_mean_only_for_few_episodes_that_credit_spans(simulators, episode, trace, centre):
+    scales = RunningScales(10, 64 * simulators, trace)
+    for steps in np.arange(1, 1025).reshape(-1, 16, 1):
+        scales.add_segment(np.full(simulators, 16), np.tile(steps % episode == 0, simulators))
+        scales.add_window(3.0)
+    assert scales.centre == centre
 
 
 @pytest.fixture

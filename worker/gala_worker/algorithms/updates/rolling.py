@@ -130,7 +130,8 @@ class RollingUpdate:
         """The rows of an update, and the samples of a full window."""
         self._window = Window(hyperparameters, num_rows, ppo.horizon)
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
-        self._scales = RunningScales(hyperparameters.epochs * hyperparameters.minibatches, self._size, parts)
+        steps = hyperparameters.epochs * hyperparameters.minibatches
+        self._scales = RunningScales(steps, self._size, self._window.credit.trace, parts)
         self._variance = math.nan
         """That of the loaded advantages; NaN with many simulators in lockstep, which have no use for it."""
         self._loaded: Contents | None = None

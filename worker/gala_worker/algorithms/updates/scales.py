@@ -26,15 +26,19 @@ OUTLIER_RATIO: Final = 4.0
 """A gradient is still clipped at this multiple of the mean norm."""
 MIN_EPISODES: Final = 8
 """Advantages are centred on at least this many episodes, or parts of them."""
+LONG_EPISODE: Final = 64
+"""One reward shifts few advantages of an episode that has this many steps and four times the mean reach of credit. A
+minibatch's own mean is then sound, and a running one, which lags behind the episode's phases, slows learning."""
 
 
 class RunningScales:
     """The means of the advantages, of their variance and of the gradient's norm, over the last updates."""
 
-    def __init__(self, steps_per_update: int, size: int, parts: int = 1) -> None:
+    def __init__(self, steps_per_update: int, size: int, trace: float, parts: int = 1) -> None:
         """An update has `steps_per_update` optimiser steps, and `size` environment steps.
 
         A minibatch sees one of these `parts` of the window's episodes. A sample of single steps sees all of them.
+        `trace` is `discount` x `gaeLambda`.
         """
         self.least_episodes = MIN_EPISODES * parts
         """With fewer episodes in the window, a minibatch's own mean is not used."""
@@ -45,11 +49,14 @@ class RunningScales:
         """The ends of episodes, and the updates in which they were counted. Both fade within `MIN_EPISODES` updates."""
         self._episodes = self._new_episodes = self._centred_episodes = self._centre = 0.0
         """The episodes in a rollout, in the last segment and in the centre; and the mean advantage of those."""
+        self._all_steps = self._all_ends = 0
+        self._long_episode = max(LONG_EPISODE, 4 / (1 - trace)) if trace < 1 and parts == 1 else math.inf
+        self._are_long = False
 
     @property
     def centre(self) -> float | None:
         """The number to subtract from the advantages; None if a minibatch's mean stems from enough episodes."""
-        return self._centre if self._episodes < self.least_episodes else None
+        return self._centre if self._episodes < self.least_episodes and not self._are_long else None
 
     def add_segment(self, lengths: Counts, ended: Flags) -> None:
         """Note the steps [B] that the simulators have made in a segment, and its ends of episodes [S, B]."""
@@ -57,6 +64,8 @@ class RunningScales:
         self._recent = (1 - updates / MIN_EPISODES) * self._recent + (np.count_nonzero(ended), updates)
         self._episodes = max(len(lengths), float(self._recent[0] / self._recent[1]))
         self._new_episodes = updates * self._episodes
+        self._all_steps, self._all_ends = self._all_steps + int(lengths.sum()), self._all_ends + int(ended.sum())
+        self._are_long = self._all_steps > self._long_episode * (self._all_ends + len(lengths))
         if BURST_RATIO * np.sort(lengths)[(len(lengths) - 1) // 2] <= lengths.mean():
             self._steps_left = self._memory
 
