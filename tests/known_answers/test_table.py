@@ -215,8 +215,8 @@ def check_cell(monkeypatch, tmp_path):
     monkeypatch.syspath_prepend(HERE)
     monkeypatch.syspath_prepend(HERE.parents[1] / "benchmarks")
 
-    def check(row, column):
-        probabilities = train(make_spec(row, column), tmp_path, resumes=column == "resumed")
+    def check(row, column, changes=None):
+        probabilities = train(merge(make_spec(row, column), changes or {}), tmp_path, resumes=column == "resumed")
         assert min(probabilities) >= LEAST_PROBABILITY, f"the best choices have {np.round(probabilities, 2)}"
 
     return check
@@ -234,6 +234,12 @@ def test_the_best_policy_is_learned_in_a_sample_of_the_cells(check_cell, row, co
 @parametrize(cell for cell in itertools.product(ROWS, COLUMNS) if cell not in SAMPLE)
 def test_the_best_policy_is_learned_in_all_other_cells(check_cell, row, column):
     check_cell(row, column)
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+def test_one_learner_with_memory_waits_for_a_late_reward_although_a_minibatch_has_one_episode(check_cell):
+    check_cell("LateReward", "one", GRU | tune(minibatches=4))
 
 
 def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():

@@ -53,16 +53,17 @@ def test_the_host_waits_once_per_step_and_once_per_update(algorithm: str, enviro
     for measures in (False, False, True):  # the first rollout updates the observation statistics at every step
         start = fake_cuda.count_host_waits()
         update = rule.update(collector.collect(), 0.0, measure_update=measures)
-        assert fake_cuda.count_host_waits() - start == T + 1 + measures
+        assert fake_cuda.count_host_waits() - start == T + 1 + measures + recurrent  # that for few columns' statistics
         assert not update.is_skipped
     simulators.close()
 
 
-@pytest.mark.parametrize("environment", ["CartPole-v1", "Pendulum-v1"])
+# With few simulators, it also reads the advantages' statistics after each of the four segments.
+@pytest.mark.parametrize(("environment", "count", "more"), [("CartPole-v1", 8, 0), ("Pendulum-v1", 4, 4)])
 @on_fake_gpu
-def test_a_rolling_update_waits_once_more_per_step(environment: str) -> None:
+def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int, more: int) -> None:
     device = torch.device("cuda")
-    simulators = make_simulators(Environment(id=environment), 4)
+    simulators = make_simulators(Environment(id=environment), count)
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
     flat = FlatState(policy, policy.gossiped_buffers())
     hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True)
@@ -73,7 +74,7 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str) -> None:
     rolling.update(NO_RING, 0.0, independent=False)
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
     assert not rolling.update(NO_RING, 0.0, independent=False).is_skipped
-    assert fake_cuda.count_host_waits() - start == 2 * T + 1  # the last is for the update's KL
+    assert fake_cuda.count_host_waits() - start == 2 * T + more + 1  # the last is for the update's KL
     assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
     simulators.close()
 

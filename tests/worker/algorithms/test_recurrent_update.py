@@ -87,10 +87,10 @@ class OracleSimulator:
             self.history.insert(0, OracleStep(observation, is_first, action, log_prob, advantage + value, advantage))
 
 
-def loss_of(oracles: list[OracleSimulator], net: dict[str, Tensor], *, normalises: bool) -> Tensor:
+def loss_of(oracles: list[OracleSimulator], net: dict[str, Tensor], *, normalise_by: list[OracleSimulator]) -> Tensor:
     """Return PPO's loss, which has A2C's gradient while the policy equals the behaviour policy."""
-    advantages = torch.stack([step.advantage for oracle in oracles for step in oracle.history])
-    mean, deviation = (advantages.mean(), advantages.std()) if normalises else (0.0, 1.0)
+    advantages = torch.tensor([float(step.advantage) for oracle in normalise_by for step in oracle.history])
+    mean, deviation = (advantages.mean(), advantages.std(correction=0)) if normalise_by else (0.0, 1.0)
     losses = []
     for oracle in oracles:
         state = oracle.state_before
@@ -168,7 +168,7 @@ def test_updates_are_those_of_one_episode_after_another(make: Make, algorithm: s
             batches = [part for _ in range(2) for part in torch.randperm(B, generator=order).tensor_split(2)]
         for batch in batches:
             optimizer.zero_grad()
-            loss_of([oracles[i] for i in batch], net, normalises=is_ppo).backward()
+            loss_of([oracles[i] for i in batch], net, normalise_by=oracles if is_ppo else []).backward()
             torch.nn.utils.clip_grad_norm_(net.values(), hyper.max_gradient_norm)
             optimizer.step()
         expected = torch.cat([tensor.detach().flatten() for tensor in net.values()]).float()

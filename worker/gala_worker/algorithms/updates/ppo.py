@@ -28,6 +28,7 @@ from gala_worker.algorithms.updates.a2c import (
 from gala_worker.algorithms.updates.gradient import Gradient, Objective, Terms
 from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
+from gala_worker.algorithms.updates.scales import MIN_EPISODES
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
@@ -136,7 +137,7 @@ class PPO:
         """Make `epochs` passes over the rollout with one gradient step per minibatch, updating `flat.trainable`.
 
         The returned losses, KL and gradient norm are means over the minibatches; the update norm is that of the total
-        change. Without a target KL or `average`, the host waits for a GPU only once.
+        change. Without a target KL or `average`, the host waits for a GPU once, and for statistics of the rollout.
 
         Args:
             progress: the fraction of the run's total steps in [0, 1], which drives the schedules.
@@ -152,14 +153,17 @@ class PPO:
         state = self.begin_update(progress, keep_parameters=measure_update or momentum is not None)
         samples = self.gradient.load(rollout, recompute_values=False)
         state.details["explainedVariance"] = self.gradient.explain_variance()
-        if self._batch is not None and self._batch.is_split:
-            # A small part of a minibatch often lacks a rare penalty, and would be scaled up as if there were none.
-            centre, variance = self.gradient.measure_advantages()
-            state.objective = state.objective._replace(advantage_scale=variance**0.5, advantage_centre=centre)
+        # A small part of a minibatch often lacks a rare penalty, and would be scaled up as if there were none. With
+        # memory a minibatch has whole columns, and centring on few of them takes the better action's lead away.
+        has_few_columns = self._policy.memory is not None and hyper.minibatches > max(1, samples / MIN_EPISODES)
+        is_part = has_few_columns or (self._batch is not None and self._batch.is_split)
         try:
             for epoch in range(hyper.epochs):
                 if epoch and hyper.recompute_advantages:
                     self.gradient.load(rollout, recompute_values=True)
+                if is_part and (not epoch or hyper.recompute_advantages):
+                    centre, variance = self.gradient.measure_advantages()
+                    state.objective = state.objective._replace(advantage_scale=variance**0.5, advantage_centre=centre)
                 if not self.descend(self.shuffle(samples, hyper.minibatches), state, average):
                     break
         finally:  # also if a rank is lost between two steps

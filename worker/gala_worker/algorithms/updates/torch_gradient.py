@@ -122,8 +122,12 @@ class TorchGradient:
 
     def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
         at = slice(None) if chosen is None else chosen
-        advantages = self._targets.advantages.flatten()[at][self._rollout.valid.flatten()[at]]
-        return (float(advantages.mean()), float(advantages.var(correction=0))) if len(advantages) else (0.0, 0.0)
+        advantages, valid = self._targets.advantages.flatten()[at], self._rollout.valid.flatten()[at]
+        count = valid.sum().clamp(min=1)  # with masked sums, the host waits for a GPU only once
+        centre = torch.where(valid, advantages, 0.0).sum() / count
+        squares = torch.where(valid, advantages - centre, 0.0).square().sum()
+        mean, variance = torch.stack((centre, squares / count)).tolist()
+        return mean, variance
 
     def average(self, terms: list[Terms]) -> Terms:
         rows = [torch.stack([torch.as_tensor(each) for each in row]) for row in terms]
