@@ -120,6 +120,7 @@ def test_a_ring_takes_the_action_with_the_late_reward(train, options):
     "options",
     [
         pytest.param({"algorithm": "PPO"}, id="synchronous"),
+        pytest.param({"algorithm": "PPO", "kwargs": {"length": 25}, "seed": 2}, id="out of phase"),
         pytest.param({"hyper": {"rollingWindow": False}}, id="whole rollouts"),
         pytest.param({"hyper": {"gaeLambda": 0.95, "discount": 1.0}, "kwargs": {"length": 18}}, id="low lambda"),
     ],
@@ -142,7 +143,8 @@ def test_a_run_that_cuts_off_the_reward_is_told_a_remedy_that_works(train, optio
         pytest.param({"algorithm": "PPO", "hyper": {"discount": 0.5}}, False, id="late rewards do not count"),
         pytest.param({"algorithm": "PPO", "learners": 1}, False, id="one learner"),
         pytest.param({"hyper": {"gaeLambda": 0.95}}, True, id="a short window and rare rewards"),
-        pytest.param({"hyper": {"gaeLambda": 0.95}, "task": "Pendulum-v1"}, False, id="dense rewards"),
+        pytest.param({"hyper": {"gaeLambda": 0.9}, "task": "Pendulum-v1"}, False, id="dense rewards"),
+        pytest.param({"hyper": {"gaeLambda": 0.95}, "task": "Pendulum-v1"}, True, id="and much lost credit"),
     ],
 )
 def test_only_a_run_that_may_lose_late_rewards_is_told(train, options, is_told):

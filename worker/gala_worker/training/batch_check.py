@@ -22,7 +22,9 @@ SHARE_TOLERANCE: Final = 0.1
 """The relative error of the mode's steps per update, beyond which they are corrected."""
 MIN_ACTING_SHARE: Final = 0.7
 MIN_LOST_CREDIT: Final = 0.1
-"""A rolling window is reported only if a reward just beyond it has this weight in one learner's advantage."""
+MUCH_LOST_CREDIT: Final = 0.25
+"""The weight that a reward just beyond a rolling window has in one learner's advantage, from which the window is
+reported if large rewards are rare, and from which it always is. Dense rewards can hide a late one."""
 
 
 class BatchCheck(Check):
@@ -60,7 +62,7 @@ class BatchCheck(Check):
             notify(
                 f"{FIELD}: an update has about {round(batch.steps * share):,} steps instead of {batch.steps:,}, because"
                 f" the batch has room for all possible agents and for resets, and only {share:.0%} of it are actions;"
-                f" for {batch.steps:,} steps, set it to {round(batch.steps / share):,}",
+                f" unless you have allowed for that, set it to {round(batch.steps / share):,}",
                 Kind.BATCH_NOT_FILLED,
             )
 
@@ -76,10 +78,10 @@ class BatchCheck(Check):
         is_cut = 2 * steps > ends * length and (ends == 0 or ends * length % steps != 0)
         if not is_cut or count_reach(credit.trace, batch.horizon) <= length:
             return
-        if mode.update == "window" and not (
-            credit.span == length and credit.trace**length >= MIN_LOST_CREDIT and _has_rare_rewards(parts, length)
-        ):
-            return
+        if mode.update == "window":
+            least = MIN_LOST_CREDIT if _has_rare_rewards(parts, length) else MUCH_LOST_CREDIT
+            if credit.span > length or credit.trace**length < least:
+                return
         remedy = f"set {FIELD} to {batch.horizon * self._rows * spec.learners:,} and raise spec.totalSteps likewise"
         if simulators := spec.environment.simulators // spec.learners:
             remedy = f"lower spec.environment.simulators to {simulators}"

@@ -7,6 +7,7 @@ needs a `Recording` instead of cached activations. `PPO.update` learns from a wh
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, SupportsFloat
@@ -103,6 +104,7 @@ class PPO:
         self.optimizer = Adam(flat.trainable, epsilon=hyperparameters.adam_epsilon)
         self.learning_rate = hyperparameters.learning_rate
         """The rate of the next step. An adaptive one is not stored, since it finds its level within a few updates."""
+        self._moments: tuple[float, float] | None = None
         self.momentum: OuterMomentum | None = None
         """Extends every `update`, if it is set. Its owner prepares it before an update, and stores its state."""
 
@@ -162,8 +164,8 @@ class PPO:
                 if epoch and hyper.recompute_advantages:
                     self.gradient.load(rollout, recompute_values=True)
                 if is_part and (not epoch or hyper.recompute_advantages):
-                    centre, variance = self.gradient.measure_advantages()
-                    state.objective = state.objective._replace(advantage_scale=variance**0.5, advantage_centre=centre)
+                    centre, scale = self._measure_advantages(rollout.valid.shape[1])
+                    state.objective = state.objective._replace(advantage_scale=scale, advantage_centre=centre)
                 if not self.descend(self.shuffle(samples, hyper.minibatches), state, average):
                     break
         finally:  # also if a rank is lost between two steps
@@ -172,6 +174,17 @@ class PPO:
             momentum.extend_(self._flat.trainable, state.before)
             state.details["updateKl"] = self._limit_divergence(rollout, state.before)
         return self.end_update(state, measure_update=measure_update)
+
+    def _measure_advantages(self, columns: int) -> tuple[float, float]:
+        """Return the mean and the deviation of the loaded advantages, which have this many simulators.
+
+        A part of a batch with fewer than `MIN_EPISODES` of them takes running means, which span as many.
+        """
+        moments = self.gradient.measure_advantages()
+        if self._batch is not None and self._batch.is_split and math.isfinite(sum(moments)):
+            weight, (mean, variance) = min(1.0, columns / MIN_EPISODES), self._moments or moments
+            moments = self._moments = mean + weight * (moments[0] - mean), variance + weight * (moments[1] - variance)
+        return moments[0], moments[1] ** 0.5
 
     def begin_update(self, progress: float, *, keep_parameters: bool) -> UpdateState:
         """Apply the schedules at `progress` in [0, 1], and return the state of a new update."""
