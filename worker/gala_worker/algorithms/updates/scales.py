@@ -61,7 +61,7 @@ class RunningScales:
     def add_segment(self, lengths: Counts, ended: Flags) -> None:
         """Note the steps [B] that the simulators have made in a segment, and its ends of episodes [S, B]."""
         updates = int(lengths.sum()) / self._size
-        self._recent = (1 - updates / MIN_EPISODES) * self._recent + (np.count_nonzero(ended), updates)
+        self._recent = (1 - updates / MIN_EPISODES) * self._recent + np.array([np.count_nonzero(ended), updates])
         self._episodes = max(len(lengths), float(self._recent[0] / self._recent[1]))
         self._new_episodes = updates * self._episodes
         self._all_steps, self._all_ends = self._all_steps + int(lengths.sum()), self._all_ends + int(ended.sum())
