@@ -86,7 +86,7 @@ def stop(learner):
 def test_it_is_the_default_for_several_learners(start, spec, tmp_path):
     learner = start(**spec)
     assert rolls(learner)
-    assert (learner.counters.updates, learner.counters.steps) == (1, 16)
+    assert (learner.counters.updates, learner.counters.steps) == (1, 20)  # the first steps wait for their rewards
     assert "updateKl" in learner.step().record()
     record = json.loads((checkpoint.save(tmp_path, stop(learner)) / "state.json").read_text())
     assert (record["format"], record["features"]) == ("gala-checkpoint/7", [ROLLING_WINDOW])

@@ -175,13 +175,15 @@ class PPO:
             state.details["updateKl"] = self._limit_divergence(rollout, state.before)
         return self.end_update(state, measure_update=measure_update)
 
-    def _measure_advantages(self, columns: int) -> tuple[float, float]:
+    def _measure_advantages(self, columns: int) -> tuple[float, float] | tuple[None, None]:
         """Return the mean and the deviation of the loaded advantages, which have this many simulators.
 
-        A part of a batch with fewer than `MIN_EPISODES` of them takes running means, which span as many.
+        A part of a batch with fewer than `MIN_EPISODES` of them takes running means, which span as many. They are
+        None if they are not finite, so that only the minibatches with bad data are skipped.
         """
-        moments = self.gradient.measure_advantages()
-        if self._batch is not None and self._batch.is_split and math.isfinite(sum(moments)):
+        if not math.isfinite(sum(moments := self.gradient.measure_advantages())):
+            return None, None
+        if self._batch is not None and self._batch.is_split:
             weight, (mean, variance) = min(1.0, columns / MIN_EPISODES), self._moments or moments
             moments = self._moments = mean + weight * (moments[0] - mean), variance + weight * (moments[1] - variance)
         return moments[0], moments[1] ** 0.5

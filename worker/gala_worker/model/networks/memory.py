@@ -7,7 +7,7 @@ Shapes: F features, a state of S numbers and H outputs for each of B simulators,
 from __future__ import annotations
 
 import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import torch
 from torch import Tensor, nn
@@ -114,7 +114,7 @@ class CustomMemory(UserModule, Memory):
         if missing := [name for name in ("initial_state", "step") if not callable(getattr(body, name, None))]:
             raise TypeError(f"it needs the methods initial_state() and step(features, state), but lacks {missing[0]}")
         fix_batch_statistics(body)
-        self.body: Any = body
+        self.body = cast(Any, body)
         self._shape = _check("initial_state()", self.body.initial_state()).shape
         result = self.body.step(torch.zeros(2, num_features), self.body.initial_state().expand(2, *self._shape).clone())
         if not isinstance(result, tuple | list) or len(result) != 2:
@@ -205,7 +205,7 @@ def make_memory(settings: Settings, num_features: int) -> Memory:
     size = settings.size or num_features
     cell = Gru(num_features, size) if settings.id == "gru" else Lstm(num_features, size)
     for weight, bias in ((cell.weight_ih, cell.bias_ih), (cell.weight_hh, cell.bias_hh)):
-        for gate in weight.data.split(size):
+        for gate in torch.split(weight.data, size):
             nn.init.orthogonal_(gate)
         nn.init.zeros_(bias)
     return cell
