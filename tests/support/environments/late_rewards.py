@@ -11,7 +11,8 @@ class Sow(gymnasium.Env):
 
     observation_space = spaces.Box(0, 1, (2,))
 
-    def __init__(self, length=32, continuous=False):
+    def __init__(self, length=32, continuous=False, cost=0.0):
+        self.cost = cost
         self.length, self.action_space = length, spaces.Box(-1, 1, (1,)) if continuous else spaces.Discrete(2)
 
     def reset(self, *, seed=None, options=None):
@@ -25,7 +26,7 @@ class Sow(gymnasium.Env):
             self.waits = np.ravel(action)[0] > 0
         is_over = self.age == self.length
         reward = float(is_over) if self.waits else 0.3 * (self.age == 1)
-        return np.float32([0, self.age / self.length]), reward, is_over, False, {}
+        return np.float32([0, self.age / self.length]), reward - self.cost, is_over, False, {}
 
 
 class Crowd(ParallelEnv):

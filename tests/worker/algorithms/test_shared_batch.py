@@ -104,6 +104,7 @@ def find_probability(policy):
     [
         pytest.param({}, id="four learners"),
         pytest.param({"simulators": 1}, id="one simulator each"),
+        pytest.param({"kwargs": {"cost": 0.01}}, id="every step has a cost"),
         pytest.param({"learners": 8, "simulators": 2, "kwargs": {"length": 24, "continuous": True}}, id="eight"),
         pytest.param({"learners": 3, "independent": True, "kwargs": {"length": 40}}, id="independent"),
     ],
@@ -143,6 +144,8 @@ def test_a_run_that_cuts_off_the_reward_is_told_a_remedy_that_works(train, optio
         pytest.param({"algorithm": "PPO", "hyper": {"discount": 0.5}}, False, id="late rewards do not count"),
         pytest.param({"algorithm": "PPO", "learners": 1}, False, id="one learner"),
         pytest.param({"hyper": {"gaeLambda": 0.95}}, True, id="a short window and rare rewards"),
+        pytest.param({}, False, id="rare rewards get a long window"),
+        pytest.param({"task": "CartPole-v1"}, True, id="dense ones keep the short one"),
         pytest.param({"hyper": {"gaeLambda": 0.9}, "task": "Pendulum-v1"}, False, id="dense rewards"),
         pytest.param({"hyper": {"gaeLambda": 0.95}, "task": "Pendulum-v1"}, True, id="and much lost credit"),
     ],

@@ -38,5 +38,4 @@ def test_the_documented_state_dependent_exploration_beats_the_zoo_on_the_mountai
     run = live_run(yaml.safe_load(page.partition("# car.yaml\n")[2].partition("```")[0]))
     assert run.process.wait(500) == 0, run.log.read_text()
     assert run.card()["evaluation"]["greedy"]["meanReturn"] > 88.3
-    (notice,) = [text for text in run.card()["notices"] if "environment.independent" not in text]  # that one is timed
-    assert "policy.stateDependentExploration" in notice  # it needs torch
+    assert not [text for text in run.card()["notices"] if "environment.independent" not in text]  # that one is timed

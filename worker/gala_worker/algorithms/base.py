@@ -124,6 +124,9 @@ class Algorithm(ABC):
         """Decide the mode for the present plan, in a run that is new or `began` with these marks."""
         self._began, self.decision = began, choose_mode(self.plan.spec, self.setup.traits, began)
 
+    keeps_horizon = False
+    """Whether its rolling window credits a step with as many later rewards as one learner would."""
+
     def set_acting_share(self, share: float) -> None:
         """Show this `Mode.acting_share` until the mode is next decided."""
         self.decision = self.decision._replace(mode=replace(self.mode, acting_share=share))

@@ -52,7 +52,9 @@ class Gala(GossipAlgorithm):
         if isinstance(learner, PPO) and self.mode.update == "window":  # likewise
             self._rolling = self._rolling or RollingUpdate(learner, learner.hyperparameters, self._collector)
             independent = self.mode.stepping == "independent"
-            return self._rolling.update(ring, progress, independent=independent, measure_update=measure)
+            update = self._rolling.update(ring, progress, independent=independent, measure_update=measure)
+            self.keeps_horizon = self._rolling.keeps_horizon
+            return update
         self._rolling = None
         if learner.momentum is not None:
             learner.momentum.prepare(self.plan.spec, counters.updates)

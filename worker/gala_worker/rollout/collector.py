@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -107,6 +108,8 @@ class Collector:
         """Maps recorded transitions and their raw rewards [N] to the rewards [N] to learn from, on the CPU."""
         self.on_steps: Callable[[npt.NDArray[np.float32], Flags, Flags, int], None] | None = None
         """Gets each segment's raw rewards, ends of episodes and valid flags [S, B], and the number of its rows."""
+        self.read_rewards: Callable[[], npt.NDArray[np.float32]] = lambda: np.zeros(0, np.float32)
+        """Returns the raw rewards [N] of the last segment's valid steps, until the next one begins."""
         self.pending_steps = 0
         """The valid steps of the whole rollout in progress."""
         self._cache = ActivationCache(policy, *shape, compute_type, replays=not record)
@@ -358,6 +361,7 @@ class Collector:
                 torch.as_tensor(observations), self._upload(starts), parameters, first_state, outcomes, states
             )
         rewards = self._upload(self._compute_rewards(actions, recording, ended, present))
+        self.read_rewards = partial(self._rewards[:longest].__getitem__, flags[2])
         if self.on_steps is not None:
             self.on_steps(self._rewards[:longest], ended, flags[2], int(lengths.sum()))
         if self._time_limits:

@@ -12,7 +12,7 @@ from gala.formats.mode import Batch
 from gala.formats.notices import Kind
 from gala.spec.batch import FIELD
 from gala_worker.algorithms.base import UpdateResult
-from gala_worker.algorithms.updates.credit import Credit, count_reach
+from gala_worker.algorithms.updates.credit import Credit, are_rewards_rare, count_reach
 from gala_worker.environments.base import Flags
 from gala_worker.rollout import Collector
 from gala_worker.system.notices import notify
@@ -79,8 +79,8 @@ class BatchCheck(Check):
         if not is_cut or count_reach(credit.trace, batch.horizon) <= length:
             return
         if mode.update == "window":
-            least = MIN_LOST_CREDIT if _has_rare_rewards(parts, length) else MUCH_LOST_CREDIT
-            if credit.span > length or credit.trace**length < least:
+            least = MIN_LOST_CREDIT if are_rewards_rare(np.concatenate(parts), length) else MUCH_LOST_CREDIT
+            if training.algorithm.keeps_horizon or credit.trace**length < least:
                 return
         remedy = f"set {FIELD} to {batch.horizon * self._rows * spec.learners:,} and raise spec.totalSteps likewise"
         if simulators := spec.environment.simulators // spec.learners:
@@ -91,11 +91,3 @@ class BatchCheck(Check):
             f" announce; if the task has such rewards, {remedy}",
             Kind.SHORT_HORIZON,
         )
-
-
-def _has_rare_rewards(parts: list[npt.NDArray[np.float32]], length: int) -> bool:
-    """Return whether few rewards stand out from the rest. One in every k steps has a kurtosis of about k."""
-    with np.errstate(all="ignore"):
-        rewards = np.concatenate(parts, dtype=np.float64)
-        squares = np.square(rewards - rewards.mean())
-        return bool(np.square(squares).mean() > length / 2 * squares.mean() ** 2)

@@ -25,6 +25,18 @@ def count_reach(trace: float, most: int) -> int:
     return math.ceil(min(most, math.log(LEAST_CREDIT, trace) if 0 < trace < 1 else math.inf if trace else 0))
 
 
+def are_rewards_rare(rewards: npt.NDArray[np.float32], length: int) -> bool:
+    """Return whether most of these raw rewards [N] are 0, or few in a rollout of this `length` stand out.
+
+    One in every k steps has a kurtosis of about k.
+    """
+    if 2 * np.count_nonzero(rewards) <= len(rewards):
+        return True
+    with np.errstate(all="ignore"):
+        squares = np.square(rewards - rewards.mean(dtype=np.float64), dtype=np.float64)
+        return bool(np.square(squares).mean() > length / 2 * squares.mean() ** 2)
+
+
 class Credit(NamedTuple):
     """The span of a window, and the spread of a step's uses over it.
 

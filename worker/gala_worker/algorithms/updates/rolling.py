@@ -28,6 +28,7 @@ from torch import Tensor
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import Update
+from gala_worker.algorithms.updates.credit import Credit, are_rewards_rare
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
 from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.sequences import draw_minibatches, mark_sequences
@@ -128,7 +129,9 @@ class RollingUpdate:
         """B, the rows of one environment step in every simulator."""
         self._size = hyperparameters.rollout_length * num_rows
         """The rows of an update, and the samples of a full window."""
-        self._window = Window(hyperparameters, num_rows, ppo.horizon)
+        self._window = Window(hyperparameters, num_rows)
+        self._rewards = None if Credit.plan(hyperparameters, ppo.horizon).decay == 1 else list[np.ndarray]()
+        """The latest raw rewards, while a longer window is possible and not yet chosen."""
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
         steps = hyperparameters.epochs * hyperparameters.minibatches
         self._scales = RunningScales(steps, self._size, self._window.credit.trace, parts)
@@ -167,6 +170,7 @@ class RollingUpdate:
             if not ring.is_complete:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
             self._scales.add_segment(segment.lengths, segment.ended)
+            self._choose_horizon()
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, measure_update=measure_update)
@@ -180,6 +184,21 @@ class RollingUpdate:
         collector.after_rollout()
         ring.end_update()
         return update
+
+    @property
+    def keeps_horizon(self) -> bool:
+        """Whether the window spans one learner's rollout, and not only this learner's."""
+        return self._window.credit.decay < 1
+
+    def _choose_horizon(self) -> None:
+        """Change to a window with one learner's horizon for good if rewards are rare. With dense ones it is slower."""
+        if (parts := self._rewards) is None:
+            return
+        parts.append(self._collector.read_rewards())
+        if self._loaded is None or sum(map(len, parts)) >= self._ppo.horizon * self._num_rows:
+            rewards, self._rewards = np.concatenate(parts), []
+            if len(rewards) and are_rewards_rare(rewards, self._hyper.rollout_length):
+                self._window, self._rewards = Window(self._hyper, self._num_rows, self._ppo.horizon), None
 
     def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> bool:
         """Make the optimiser steps that `rows` new rows have earned, and then exchange.
