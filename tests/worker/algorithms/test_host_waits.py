@@ -66,7 +66,8 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int,
     simulators = make_simulators(Environment(id=environment), count)
     policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1).to(device)
     flat = FlatState(policy, policy.gossiped_buffers())
-    hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True)
+    # With this discount, no step waits for a later reward.
+    hyper = Hyperparameters(rollout_length=T, epochs=4, minibatches=6, recompute_advantages=True, discount=0.5)
     ppo = PPO(policy, flat, hyper, compute_type=torch.float32)
     options = {"rollout_length": T, "clip_rewards": False, "compute_type": torch.float32, "seed": 1}
     collector = Collector(simulators, policy, device=device, record=True, **options)
@@ -74,7 +75,8 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int,
     rolling.update(NO_RING, 0.0, independent=False)
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
     assert not rolling.update(NO_RING, 0.0, independent=False).is_skipped
-    assert fake_cuda.count_host_waits() - start == 2 * T + more + 1  # the last is for the update's KL
+    waits = fake_cuda.count_host_waits() - start
+    assert waits == 2 * T + more + 1, waits  # the last is for the update's KL
     assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
     simulators.close()
 
