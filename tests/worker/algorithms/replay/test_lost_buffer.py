@@ -12,7 +12,8 @@ from replay_runs import Aim, act_greedily, list_learners, make_run
 pytestmark = [pytest.mark.slow, pytest.mark.learning]
 
 PROBES = np.random.default_rng(0).uniform(-1, 1, (256, 2))
-TRAINED_STEPS = 2000
+TRAINED_STEPS = 2256
+"""The first 512 are without gradient steps."""
 MAX_ERROR = 0.025
 """The mean square; that of an untrained policy is 0.16."""
 LOST = {
