@@ -143,6 +143,16 @@ def test_a_file_of_own_weights_says_what_it_replaces(start, caplog, tmp_path):
     assert "1 of them replace the weights of spec.policy.encoders" in caplog.text
 
 
+@pytest.mark.parametrize("version", [0, 1], ids=["same encoder", "other kwargs"])
+def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplog, tmp_path, version):
+    given, policy = {WEIGHT: torch.ones(4, 1)}, {"pretrained": "model.safetensors", "normalizeObservations": False}
+    safetensors.torch.save_file(given, tmp_path / "model.safetensors")
+    start(policy | encoder(version=0))
+    _, own, loaded = start(policy | encoder(version=version))
+    assert torch.equal(loaded[WEIGHT], (own if version else given)[WEIGHT])
+    assert ("keeps its own weights" if version else "takes the weights of spec.policy.pretrained") in caplog.text
+
+
 @pytest.mark.slow
 def test_a_learner_trains_with_the_declared_encoder_and_records_the_notice(tmp_path, monkeypatch):
     monkeypatch.setattr(FreshPolicy, "start", lambda self: None)

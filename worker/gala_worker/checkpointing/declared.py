@@ -1,6 +1,6 @@
 """The tensors that a new run declares itself, although it starts from a model (`spec.policy.pretrained`).
 
-    a frozen encoder with weights of its own     keeps them
+    a frozen encoder with weights of its own     keeps them, unless the model's run may have loaded others into it
     another `initialLogStd` than the model's     replaces the learned standard deviations
     anything else                                comes from the model
 
@@ -62,8 +62,15 @@ def _combine(
         if not (names := frozen.list_changed(name for name in own if name.startswith(prefix))):
             continue
         subject = f"{_FIELD}.encoders[{index}]: {encoder['id']}"
+        earlier = before.get(encoder.get("key"), {})
+        if there.get("pretrained") and not _differ(encoder, earlier, "id", "kwargs"):
+            # That run may have loaded them from a file, so the difference does not show that their source has changed.
+            notify(
+                f"{subject} takes the weights of {_FIELD}.pretrained ({names[0]}), whose run declared the same encoder "
+                "and began with loaded weights too; to keep its own, give it another id or other kwargs"
+            )
         # Other kwargs alone do not count: they may only switch off a download, since the model has the weights.
-        if _differ(encoder, before.get(encoder.get("key"), {}), "id") or not frozen.are_random(names):
+        elif _differ(encoder, earlier, "id") or not frozen.are_random(names):
             result |= {name: own[name] for name in names}
             notify(
                 f"{subject} keeps its own weights, which differ from those of {_FIELD}.pretrained ({names[0]}), so the "
