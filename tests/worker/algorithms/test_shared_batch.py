@@ -123,13 +123,22 @@ def test_a_ring_takes_the_action_with_the_late_reward(train, options):
         pytest.param({"algorithm": "PPO"}, id="synchronous"),
         pytest.param({"algorithm": "PPO", "kwargs": {"length": 25}, "seed": 2}, id="out of phase"),
         pytest.param({"hyper": {"rollingWindow": False}}, id="whole rollouts"),
-        pytest.param({"hyper": {"gaeLambda": 0.95, "discount": 1.0}, "kwargs": {"length": 18}}, id="low lambda"),
     ],
 )
 def test_a_run_that_cuts_off_the_reward_is_told_a_remedy_that_works(train, options):
     notices, _, _ = train(totalSteps=2048, **options)
     (simulators,) = re.findall(r"16 steps instead of 64.*simulators to (\d+)", notices[Kind.SHORT_HORIZON])
     notices, _, policy = train(simulators=int(simulators), **options)
+    assert find_probability(policy) > 0.7
+    assert not notices
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+def test_a_ring_with_rare_rewards_and_a_low_lambda_is_told_to_raise_it(train):
+    notices, _, _ = train(totalSteps=2048, hyper={"gaeLambda": 0.95})
+    (value,) = re.findall(r"16 steps instead of 64.*gaeLambda to (\d+)", notices[Kind.SHORT_HORIZON])
+    notices, _, policy = train(hyper={"gaeLambda": float(value)})
     assert find_probability(policy) > 0.7
     assert not notices
 
@@ -144,6 +153,7 @@ def test_a_run_that_cuts_off_the_reward_is_told_a_remedy_that_works(train, optio
         pytest.param({"algorithm": "PPO", "hyper": {"discount": 0.5}}, False, id="late rewards do not count"),
         pytest.param({"algorithm": "PPO", "learners": 1}, False, id="one learner"),
         pytest.param({"hyper": {"gaeLambda": 0.95}}, True, id="a short window and rare rewards"),
+        pytest.param({"hyper": {"gaeLambda": 0.8}}, True, id="however little credit they lose"),
         pytest.param({}, False, id="rare rewards get a long window"),
         pytest.param({"task": "CartPole-v1"}, True, id="dense ones keep the short one"),
         pytest.param({"hyper": {"gaeLambda": 0.9}, "task": "Pendulum-v1"}, False, id="dense rewards"),

@@ -21,10 +21,9 @@ from gala_worker.training.checks import Check, Training
 SHARE_TOLERANCE: Final = 0.1
 """The relative error of the mode's steps per update, beyond which they are corrected."""
 MIN_ACTING_SHARE: Final = 0.7
-MIN_LOST_CREDIT: Final = 0.1
 MUCH_LOST_CREDIT: Final = 0.25
 """The weight that a reward just beyond a rolling window has in one learner's advantage, from which the window is
-reported if large rewards are rare, and from which it always is. Dense rewards can hide a late one."""
+reported although rewards are dense, since they can hide a late one. A rare one may be large enough at any weight."""
 
 
 class BatchCheck(Check):
@@ -78,13 +77,18 @@ class BatchCheck(Check):
         is_cut = 2 * steps > ends * length and (ends == 0 or ends * length % steps != 0)
         if not is_cut or count_reach(credit.trace, batch.horizon) <= length:
             return
-        if mode.update == "window":
-            least = MIN_LOST_CREDIT if are_rewards_rare(np.concatenate(parts), length) else MUCH_LOST_CREDIT
-            if training.algorithm.keeps_horizon or credit.trace**length < least:
-                return
-        remedy = f"set {FIELD} to {batch.horizon * self._rows * spec.learners:,} and raise spec.totalSteps likewise"
-        if simulators := spec.environment.simulators // spec.learners:
+        is_window = mode.update == "window"
+        is_rare = is_window and are_rewards_rare(np.concatenate(parts), length)
+        if is_window and (
+            training.algorithm.keeps_horizon or not (is_rare or credit.trace**length >= MUCH_LOST_CREDIT)
+        ):
+            return
+        if is_rare and credit.decay == 1:
+            remedy = "set spec.hyperparameters.gaeLambda to 1"
+        elif simulators := spec.environment.simulators // spec.learners:
             remedy = f"lower spec.environment.simulators to {simulators}"
+        else:
+            remedy = f"set {FIELD} to {batch.horizon * self._rows * spec.learners:,} and raise spec.totalSteps likewise"
         notify(
             f"{FIELD}: with {spec.learners} learners a rollout has {length:,} steps instead of {batch.horizon:,} and"
             f" cuts the episodes, so an action may not be credited with a later reward that the observations do not"
