@@ -80,7 +80,7 @@ def describe_custom_inputs(space: gymnasium.spaces.Box, *, normalises: bool) -> 
 
     if isinstance(space, RawSpace):
         listed = (f"{name} {each.space.dtype} {describe(each.space)}".strip() for name, each in entries.items())
-        return f"the observation as the environment gives it: {', '.join(listed)}"
+        return f"the observation's numbers as the environment gives them: {', '.join(listed)}"
     remedy = "(for the environment's own keys, shapes and dtypes, set policy.rawObservations: true)"
     if len(space.shape) == 1 and not isinstance(space, PackedSpace):
         columns = space.slices if isinstance(space, EntrySpace) else {"": slice(0, space.shape[0])}
