@@ -36,6 +36,7 @@ TASKS: Final = (
 )
 HELD_OUT: Final = ("InvertedPendulum-v5", "minatar_breakout:MinAtar-Breakout-v0")
 """Further tasks for `more_learners.py`, which had no part in any tuning. The second has images."""
+LATE_REWARD: Final = "late_reward:LateReward-v0"
 ROWS: Final = Path(__file__).parent / "results/defaults.jsonl"
 STEPS: Final = 100_000
 STABLE_BASELINES3, RANDOM = "Stable-Baselines3", "random"
@@ -133,7 +134,7 @@ def main() -> None:
     """Make the missing runs, and print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
-    parser.add_argument("--tasks", nargs="+", choices=TASKS + HELD_OUT, default=TASKS)
+    parser.add_argument("--tasks", nargs="+", choices=(*TASKS, *HELD_OUT, LATE_REWARD), default=TASKS)
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS)
     parser.add_argument("--seeds", nargs="*", type=int, default=[1, 2, 3])
     parser.add_argument("--steps", type=int, default=STEPS)
