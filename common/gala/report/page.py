@@ -234,7 +234,7 @@ def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | No
     )  # fmt: skip
     yield plots.plot_learners(
         run, "Entropy and gradients", [plots.ENTROPY, plots.GRADIENT_NORM], "globalSteps",
-        "Entropy is 0 for a deterministic policy. The gradient norm is measured before clipping. "
+        "Lower entropy means less random actions. The gradient norm is measured before clipping. "
         f"{plots.describe_lines(run, plots.ENTROPY.path)} {frames}",
     )  # fmt: skip
     yield from plots.plot_ppo(run)
@@ -286,7 +286,7 @@ def _draw_comparison_plots(runs: Sequence[Run], labels: Sequence[str]) -> Iterat
     )  # fmt: skip
     yield compare.plot_quantity(
         runs, labels, "Entropy", plots.ENTROPY, "globalSteps",
-        f"Entropy is 0 for a deterministic policy. {lines} {frames}",
+        f"Lower entropy means less random actions. {lines} {frames}",
     )  # fmt: skip
 
 
@@ -299,7 +299,7 @@ _GLOSSARY = """<footer><h2>Reading this page</h2><dl>
 A custom trainer counts its own steps.</dd>
 <dt>Greedy, sampled</dt><dd>scores of episodes in which the policy takes the most likely action, or samples one. A
 custom trainer has a single score, listed as greedy.</dd>
-<dt>Update</dt><dd>one gradient step of one learner.</dd>
+<dt>Update</dt><dd>the learning from one rollout of one learner.</dd>
 <dt>Mixing</dt><dd>a learner replaces its parameters x by the mean of x and its neighbours' latest messages.</dd>
 <dt>Disagreement</dt><dd>‖x − m‖: the distance between a learner's parameters and its neighbours' messages when it
 mixes.</dd>
