@@ -142,7 +142,7 @@ def draw_speedups(rows: list[dict[str, Any]]) -> Figure:
         axes.set_xlabel("learners")
         axes.label_outer()
     figure.axes[1].legend(frameon=False, fontsize=9, reverse=True, loc="upper left")
-    title = "How much sooner more learners reach a score, in steps per learner, with no setting changed"
+    title = "How much sooner more learners reach a score, in steps per learner, with stepsPerUpdate set"
     figure.suptitle(title, x=0.01, ha="left", fontweight="bold")
     note = "Medians of three seeds, in virtual time. A cross: not reached. * No part in any tuning."
     figure.supxlabel(note, x=0.01, ha="left", fontsize=9, color=MUTED)

@@ -1,6 +1,6 @@
 """Train the examples of a release on several releases, at a small size, and print their scores.
 
-    python benchmarks/releases/compare.py [--commits f0dba93f dbe1425a HEAD] [--seeds 1] [--only CASE ...] [--rows FILE]
+    python benchmarks/releases/compare.py [--commits 8664c22d HEAD] [--seeds 1] [--only CASE ...] [--rows FILE]
 
 The examples are those of `--examples`, as a user of that release has them. Every release runs from its source, with
 this interpreter's libraries. Runs that have a row are not repeated. Requires `make install-integrations`.
@@ -116,8 +116,8 @@ def format_table(path: Path, commits: list[str]) -> str:
 def main() -> None:
     """Make the missing runs, and print the table."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--commits", nargs="+", default=["f0dba93f", "dbe1425a", "HEAD"])
-    parser.add_argument("--examples", default="dbe1425a", metavar="COMMIT")
+    parser.add_argument("--commits", nargs="+", default=["8664c22d", "HEAD"])
+    parser.add_argument("--examples", default="8664c22d", metavar="COMMIT")
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--only", nargs="+", default=list(CASES), choices=list(CASES), metavar="CASE")
     parser.add_argument("--rows", type=Path, default=ROWS)
