@@ -36,7 +36,7 @@ def start(tmp_path):
         )
         adapter = SpaceAdapter(BIT, spaces.Box(-1, 1, (2,)), raw=spec.policy.needs_raw_rows)
 
-        def build(seed):
+        def build(seed, spec=spec):
             return make_policy(
                 adapter.observation_space, adapter.action_space, spec.policy, seed=seed, algorithm=algorithm
             )
@@ -45,7 +45,7 @@ def start(tmp_path):
         flat = FlatState(made, made.gossiped_buffers())
         before = flat.tensors()
         if file.exists():
-            start_from(str(file), flat, spec, lambda seed: read_tensors(build(seed)))
+            start_from(str(file), flat, spec, lambda seed, spec: read_tensors(build(seed, spec)))
         else:
             flat.trainable += 0.25  # its training
         save_model(file, flat.tensors(), flat.schema.hash, spec, {}, description=flat.schema.description)
@@ -143,12 +143,14 @@ def test_a_file_of_own_weights_says_what_it_replaces(start, caplog, tmp_path):
     assert "1 of them replace the weights of spec.policy.encoders" in caplog.text
 
 
-@pytest.mark.parametrize("version", [0, 1], ids=["same encoder", "other kwargs"])
-def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplog, tmp_path, version):
+@pytest.mark.parametrize(
+    ("version", "more"), [(0, {}), (0, {"is_frozen": True}), (1, {})], ids=["same", "harmless kwarg", "other weights"]
+)
+def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplog, tmp_path, version, more):
     given, policy = {WEIGHT: torch.ones(4, 1)}, {"pretrained": "model.safetensors", "normalizeObservations": False}
     safetensors.torch.save_file(given, tmp_path / "model.safetensors")
     start(policy | encoder(version=0))
-    _, own, loaded = start(policy | encoder(version=version))
+    _, own, loaded = start(policy | encoder(version=version, **more))
     assert torch.equal(loaded[WEIGHT], (own if version else given)[WEIGHT])
     assert ("keeps its own weights" if version else "takes the weights of spec.policy.pretrained") in caplog.text
 

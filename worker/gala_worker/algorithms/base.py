@@ -62,8 +62,8 @@ class Setup:
     """Restores all of a neighbour's `make_state()` except the parameters, during training."""
     on_superseded: Callable[[str], object] = lambda evidence: None
     """Ends the process because a newer one of its rank exists. Called on any thread."""
-    build_tensors: Callable[[int], Mapping[str, Tensor]] = lambda seed: {}
-    """Returns the tensors of a new policy with that seed."""
+    build_tensors: Callable[[int, RunSpec], Mapping[str, Tensor]] = lambda seed, spec: {}
+    """Returns the tensors of a new policy with that seed and spec."""
     on_work: Callable[[], None] = lambda: None
     """Records a sign of life during long work. Raises `RolloutInterrupted` if a stop was requested."""
 

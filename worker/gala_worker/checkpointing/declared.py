@@ -18,6 +18,7 @@ import torch
 from torch import Tensor
 
 from gala.algorithms import GALA_SAC
+from gala.errors import GalaError
 from gala.formats import model_card
 from gala.spec import RunSpec
 from gala.support import safe_json
@@ -28,34 +29,41 @@ from gala_worker.model.networks import encoders
 from gala_worker.system.notices import notify
 
 Tensors = Mapping[str, Tensor]
+Build = Callable[[int, RunSpec], Tensors]
+"""Returns a new policy's tensors for a seed and a spec."""
 
 _FIELD: Final = "spec.policy"
 
 
-def start_from(path: str, flat: FlatState, spec: RunSpec, build: Callable[[int], Tensors]) -> None:
+def start_from(path: str, flat: FlatState, spec: RunSpec, build: Build) -> None:
     """Load a pretrained model into a newly built `flat`, except for what `spec` declares, and publish the notices.
 
     Args:
-        build: returns a new policy's tensors for a seed. It is called only if frozen tensors differ.
+        build: it is called only if frozen tensors differ.
     Raises:
         UsageError: as `load_pretrained`.
     """
-    metadata, build = model_card.read_metadata(Path(path)) or {}, functools.cache(build)
+    metadata, reseed = model_card.read_metadata(Path(path)) or {}, functools.cache(lambda seed: build(seed, spec))
     # A file of the user's own weights is a declaration itself.
     is_model = spec.trainer is None and str(metadata.get("format")).startswith("gala-model/")
     own = flat.tensors() if is_model else {}
-    load_pretrained(path, flat, spec.policy.activation, spec=spec, build=build)
+    load_pretrained(path, flat, spec.policy.activation, spec=spec, build=reseed)
     if is_model:
-        flat.load(_combine(own, flat, safe_json.json_object(metadata.get("spec", "")) or {}, spec, build))
+        flat.load(_combine(own, flat, safe_json.json_object(metadata.get("spec", "")) or {}, spec, build, reseed))
 
 
 def _combine(
-    own: Tensors, flat: FlatState, trained: Mapping[str, Any], spec: RunSpec, build: Callable[[int], Tensors]
+    own: Tensors,
+    flat: FlatState,
+    trained: Mapping[str, Any],
+    spec: RunSpec,
+    build: Build,
+    reseed: Callable[[int], Tensors],
 ) -> dict[str, Tensor]:
     """Choose between the constructors' `own` tensors and those in `flat`, whose model has the spec `trained`."""
     tensors, seed = flat.tensors(), safe_json.count(trained, "seed") or 0
     there, here = safe_json.mapping(trained, "policy"), spec.policy.model_dump(mode="json", by_alias=True)
-    frozen = _FrozenTensors(tensors, own, lambda: build(seed + (seed == spec.seed)))
+    frozen = _FrozenTensors(tensors, own, lambda: reseed(seed + (seed == spec.seed)))
     result, before = dict(tensors), {each.get("key"): each for each in safe_json.items(there, "encoders")}
     for index, encoder in enumerate(here.get("encoders") or ()):
         prefix = f"{encoders.PREFIX}{encoders.name_module(encoder.get('key'))}."
@@ -63,13 +71,14 @@ def _combine(
             continue
         subject = f"{_FIELD}.encoders[{index}]: {encoder['id']}"
         earlier = before.get(encoder.get("key"), {})
-        if there.get("pretrained") and not _differ(encoder, earlier, "id", "kwargs"):
+        is_same = there.get("pretrained") and not _differ(encoder, earlier, "id")
+        if is_same and not _do_kwargs_choose({name: own[name] for name in names}, spec, index, earlier, build):
             # That run may have loaded them from a file, so the difference does not show that their source has changed.
             notify(
                 f"{subject} takes the weights of {_FIELD}.pretrained ({names[0]}), whose run declared the same encoder "
-                "and began with loaded weights too; to keep its own, give it another id or other kwargs"
+                "and began with loaded weights too; to keep its own, give it another id, or a kwarg that selects them"
             )
-        # Other kwargs alone do not count: they may only switch off a download, since the model has the weights.
+        # Other kwargs may only switch off a download, since the model has the weights. Its own are then random.
         elif _differ(encoder, earlier, "id") or not frozen.are_random(names):
             result |= {name: own[name] for name in names}
             notify(
@@ -92,6 +101,24 @@ def _combine(
     if spec.policy.initialization and _differ(here, there, "initialization"):
         notify(f"{_FIELD}.initialization: has no effect, since the weights are those of {_FIELD}.pretrained; remove it")
     return result | _choose_log_std(tensors, own, spec, safe_json.number(there, "initialLogStd") or 0.0)
+
+
+def _do_kwargs_choose(own: Tensors, spec: RunSpec, index: int, earlier: Mapping[str, Any], build: Build) -> bool:
+    """Return whether an encoder has its `own` weights only because of kwargs that its `earlier` declaration lacks.
+
+    It is built without them, and not with the earlier ones, since a model file must not pass arguments to code.
+    """
+    declared, before = list(spec.policy.encoders or ()), safe_json.mapping(earlier, "kwargs")
+    kwargs = declared[index].kwargs
+    if (shared := {key: value for key, value in kwargs.items() if (key, value) in before.items()}) == kwargs:
+        return False
+    declared[index] = declared[index].model_copy(update={"kwargs": shared})
+    policy = spec.policy.model_copy(update={"encoders": declared})
+    try:
+        other = build(spec.seed, spec.model_copy(update={"policy": policy}))
+    except GalaError:  # it needs them, as it would the path of its weights
+        return True
+    return not all(_is_close(tensor, other.get(name)) for name, tensor in own.items())
 
 
 def _choose_log_std(tensors: Tensors, own: Tensors, spec: RunSpec, trained: float) -> dict[str, Tensor]:
@@ -133,7 +160,9 @@ class _FrozenTensors:
 
 
 def _is_close(one: Tensor, other: Tensor | None) -> bool:
-    return other is not None and bool((one - other.detach().to("cpu", torch.float32)).norm() <= ROUNDING * one.norm())
+    if other is None or other.shape != one.shape:
+        return False
+    return bool((one - other.detach().to("cpu", torch.float32)).norm() <= ROUNDING * one.norm())
 
 
 def _differ(one: Mapping[str, Any], other: Mapping[str, Any], *paths: str) -> bool:

@@ -125,7 +125,7 @@ class Learner:
                 on_superseded=partial(exit_superseded, config.rank),
                 traits=agent.traits,
                 tls=tls,
-                build_tensors=agent.build_tensors if isinstance(agent, Agent) else lambda seed: {},
+                build_tensors=agent.build_tensors if isinstance(agent, Agent) else lambda seed, spec: {},
                 on_work=self._between_steps,
             )
         )

@@ -212,9 +212,9 @@ class Agent:
     def _measure_gpu_memory(self) -> int:
         return torch.cuda.memory_allocated(self._device) if self._device.type == "cuda" else 0
 
-    def build_tensors(self, seed: int) -> dict[str, Tensor]:
-        """Build the policy again with another seed, and return its tensors by name."""
-        return read_tensors(self._fresh.blueprint._replace(seed=seed).build())
+    def build_tensors(self, seed: int, spec: RunSpec) -> dict[str, Tensor]:
+        """Build the policy again with another seed or spec, and return its tensors by name."""
+        return read_tensors(self._fresh.blueprint._replace(seed=seed, spec=spec).build())
 
     def make_algorithm(self, setup: Setup) -> Algorithm:
         """Create this rank's part of the run's algorithm."""

@@ -23,7 +23,7 @@ SHARE_TOLERANCE: Final = 0.1
 MIN_ACTING_SHARE: Final = 0.7
 MUCH_LOST_CREDIT: Final = 0.25
 """The weight that a reward just beyond a rolling window has in one learner's advantage, from which the window is
-reported although rewards are dense, since they can hide a late one. A rare one may be large enough at any weight."""
+reported although rewards are dense, since they can hide a late one. Rare ones count from `LEAST_CREDIT` on."""
 
 
 class BatchCheck(Check):
