@@ -92,7 +92,7 @@ def test_atari_frames_are_raw_already():
         (spaces.Discrete(3), {"normalize_observations": False}, ["one unnormalised float32 vector", "one-hot"]),
         (IMAGE, {}, ["one float32 image", "[B, 3, 12, 10] channels first and scaled to 0 to 1"]),
         (spaces.Dict(eye=IMAGE, way=spaces.Discrete(3)), {}, ["a dictionary", "way [B, 3] one-hot and normalised"]),
-        (Items.observation_space, {"raw_observations": True}, ["gives it: kinds int64 [B, 4], present int8 [B, 4]"]),
+        (Items.observation_space, {"raw_observations": True}, ["them: kinds int64 [B, 4], present int8 [B, 4]"]),
     ],
 )
 def test_the_description_says_what_a_custom_network_receives(space, options, words):
