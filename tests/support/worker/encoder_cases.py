@@ -164,6 +164,18 @@ class Versioned(nn.Sequential):
         self.requires_grad_(not is_frozen)
 
 
+class Batched(Versioned):
+    """Has a required kwarg that selects no weights, and a layer that begins at 0.25."""
+
+    def __init__(self, space, batch_size, version=None):
+        super().__init__(space, version)
+        self.append(nn.PReLU(init=0.25 if version is None else 0.5))
+
+
+class Renamed(Batched):
+    pass
+
+
 class OnGpu(nn.Module):
     """Goes to the GPU, except for its last layer. With a `habit`, it also takes its inputs there, or keeps a tensor."""
 

@@ -21,8 +21,8 @@ VERSIONED, WEIGHT = "encoder_cases:Versioned", "encoders.of_observation.body.0.w
 ALGORITHMS = pytest.mark.parametrize("algorithm", ["GALA-PPO", "GALA-SAC"])
 
 
-def encoder(**kwargs):
-    return {"encoders": [{"id": VERSIONED, "kwargs": kwargs}]}
+def encoder(name="Versioned", **kwargs):
+    return {"encoders": [{"id": f"encoder_cases:{name}", "kwargs": kwargs}]}
 
 
 @pytest.fixture
@@ -97,6 +97,23 @@ def test_random_weights_give_way_to_the_models_with_a_notice(start, caplog, monk
     assert "draws its weights from the run's seed, so it takes those of" in caplog.text
 
 
+@pytest.mark.parametrize("name", ["Batched", "Renamed"])
+def test_an_encoder_whose_download_is_switched_off_gets_the_models_weights(start, caplog, name):
+    model = start(encoder("Batched", batch_size=8, version=0))[2]
+    assert not list_changed(start(encoder(name, batch_size=8))[2], model)
+    assert "draws its weights from the run's seed" in caplog.text
+
+
+def test_another_class_keeps_its_random_weights(start, caplog, monkeypatch):
+    monkeypatch.setenv("VERSION", "0")
+    model = start(encoder("Batched", batch_size=8))[2]
+    monkeypatch.delenv("VERSION")
+    _, own, loaded = start(encoder("Renamed", batch_size=8))
+    assert torch.equal(loaded[WEIGHT], own[WEIGHT])
+    assert WEIGHT in list_changed(loaded, model)
+    assert "keeps its own weights" in caplog.text
+
+
 @pytest.mark.parametrize(
     ("second", "notice"),
     [
@@ -144,15 +161,22 @@ def test_a_file_of_own_weights_says_what_it_replaces(start, caplog, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("version", "more"), [(0, {}), (0, {"is_frozen": True}), (1, {})], ids=["same", "harmless kwarg", "other weights"]
+    ("first", "second", "is_own"),
+    [
+        pytest.param(encoder(version=0), encoder(version=0), False, id="same"),
+        pytest.param(encoder(version=0), encoder(version=0, is_frozen=True), False, id="harmless kwarg"),
+        pytest.param(*(encoder("Batched", version=0, batch_size=n) for n in (8, 64)), False, id="required kwarg"),
+        pytest.param(encoder(version=0), encoder(version=1), True, id="other number"),
+        pytest.param(encoder(version="0"), encoder(version="1"), True, id="other text"),
+    ],
 )
-def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplog, tmp_path, version, more):
+def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplog, tmp_path, first, second, is_own):
     given, policy = {WEIGHT: torch.ones(4, 1)}, {"pretrained": "model.safetensors", "normalizeObservations": False}
     safetensors.torch.save_file(given, tmp_path / "model.safetensors")
-    start(policy | encoder(version=0))
-    _, own, loaded = start(policy | encoder(version=version, **more))
-    assert torch.equal(loaded[WEIGHT], (own if version else given)[WEIGHT])
-    assert ("keeps its own weights" if version else "takes the weights of spec.policy.pretrained") in caplog.text
+    start(policy | first)
+    _, own, loaded = start(policy | second)
+    assert torch.equal(loaded[WEIGHT], (own if is_own else given)[WEIGHT])
+    assert ("keeps its own weights" if is_own else "takes the weights of spec.policy.pretrained") in caplog.text
 
 
 @pytest.mark.slow

@@ -71,15 +71,16 @@ def _combine(
             continue
         subject = f"{_FIELD}.encoders[{index}]: {encoder['id']}"
         earlier = before.get(encoder.get("key"), {})
-        is_same = there.get("pretrained") and not _differ(encoder, earlier, "id")
+        is_other_id = _differ(encoder, earlier, "id")
+        is_same = there.get("pretrained") and not is_other_id
         if is_same and not _do_kwargs_choose({name: own[name] for name in names}, spec, index, earlier, build):
             # That run may have loaded them from a file, so the difference does not show that their source has changed.
             notify(
-                f"{subject} takes the weights of {_FIELD}.pretrained ({names[0]}), whose run declared the same encoder "
-                "and began with loaded weights too; to keep its own, give it another id, or a kwarg that selects them"
+                f"{subject} takes the weights of {_FIELD}.pretrained ({names[0]}), whose run declared the same id and "
+                "began with loaded weights too; to keep its own, declare it under another id, such as a subclass's"
             )
         # Other kwargs may only switch off a download, since the model has the weights. Its own are then random.
-        elif _differ(encoder, earlier, "id") or not frozen.are_random(names):
+        elif (is_other_id and not _differ(encoder, earlier, "kwargs")) or not frozen.are_random(names):
             result |= {name: own[name] for name in names}
             notify(
                 f"{subject} keeps its own weights, which differ from those of {_FIELD}.pretrained ({names[0]}), so the "
@@ -106,11 +107,14 @@ def _combine(
 def _do_kwargs_choose(own: Tensors, spec: RunSpec, index: int, earlier: Mapping[str, Any], build: Build) -> bool:
     """Return whether an encoder has its `own` weights only because of kwargs that its `earlier` declaration lacks.
 
-    It is built without them, and not with the earlier ones, since a model file must not pass arguments to code.
+    It is built without them. Of the earlier values it gets only numbers, since a model file must not choose the files
+    that code opens, or switch off its checks.
     """
     declared, before = list(spec.policy.encoders or ()), safe_json.mapping(earlier, "kwargs")
     kwargs = declared[index].kwargs
-    if (shared := {key: value for key, value in kwargs.items() if (key, value) in before.items()}) == kwargs:
+    shared = {key: value for key, value in kwargs.items() if (key, value) in before.items()}
+    shared |= {key: before[key] for key in kwargs if {type(kwargs[key]), type(before.get(key))} <= {int, float}}
+    if shared == kwargs:
         return False
     declared[index] = declared[index].model_copy(update={"kwargs": shared})
     policy = spec.policy.model_copy(update={"encoders": declared})
@@ -154,9 +158,12 @@ class _FrozenTensors:
         return [] if all(_is_close(self._model[name], self._reseeded().get(name)) for name in changed) else changed
 
     def are_random(self, names: list[str]) -> bool:
-        """Return whether they are newly initialised: drawn from the seed, beside zeros and ones as in a LayerNorm."""
+        """Return whether they are newly initialised: drawn from the seed, beside constants as in a LayerNorm."""
         fixed = [self._own[name] for name in names if _is_close(self._own[name], self._reseeded().get(name))]
-        return len(fixed) < len(names) and all((each == 0).all() or (each == 1).all() for each in fixed)
+        drawn = sum(self._own[name].numel() for name in names) - sum(each.numel() for each in fixed)
+        # A PReLU or a layer scale begins at another constant, but is a small part of its network.
+        others = [each for each in fixed if not ((each == 0).all() or (each == 1).all())]
+        return all(each.min() == each.max() for each in others) and sum(each.numel() for each in others) < drawn
 
 
 def _is_close(one: Tensor, other: Tensor | None) -> bool:
