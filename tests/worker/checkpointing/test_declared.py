@@ -1,5 +1,7 @@
 """`policy.pretrained` replaces nothing that the new run declares, unless a notice says so."""
 
+import re
+
 import pytest
 import safetensors.torch
 import torch
@@ -166,6 +168,9 @@ def test_a_file_of_own_weights_says_what_it_replaces(start, caplog, tmp_path):
         pytest.param(encoder(version=0), encoder(version=0), False, id="same"),
         pytest.param(encoder(version=0), encoder(version=0, is_frozen=True), False, id="harmless kwarg"),
         pytest.param(*(encoder("Batched", version=0, batch_size=n) for n in (8, 64)), False, id="required kwarg"),
+        pytest.param(*(encoder("Batched", version=0, batch_size=n) for n in "ab"), False, id="required text"),
+        pytest.param(*(encoder(name, batch_size=8) for name in ("Batched", "Renamed")), False, id="renamed and random"),
+        pytest.param(*(encoder(name, batch_size=8, version=0) for name in ("Batched", "Renamed")), True, id="subclass"),
         pytest.param(encoder(version=0), encoder(version=1), True, id="other number"),
         pytest.param(encoder(version="0"), encoder(version="1"), True, id="other text"),
     ],
@@ -176,7 +181,7 @@ def test_an_encoder_that_got_its_weights_from_a_file_passes_them_on(start, caplo
     start(policy | first)
     _, own, loaded = start(policy | second)
     assert torch.equal(loaded[WEIGHT], (own if is_own else given)[WEIGHT])
-    assert ("keeps its own weights" if is_own else "takes the weights of spec.policy.pretrained") in caplog.text
+    assert re.search("keeps its own weights" if is_own else "takes (the weights|those) of spec.policy", caplog.text)
 
 
 @pytest.mark.slow

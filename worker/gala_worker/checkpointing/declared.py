@@ -71,25 +71,25 @@ def _combine(
             continue
         subject = f"{_FIELD}.encoders[{index}]: {encoder['id']}"
         earlier = before.get(encoder.get("key"), {})
-        is_other_id = _differ(encoder, earlier, "id")
-        is_same = there.get("pretrained") and not is_other_id
-        if is_same and not _do_kwargs_choose({name: own[name] for name in names}, spec, index, earlier, build):
-            # That run may have loaded them from a file, so the difference does not show that their source has changed.
+        is_chain, is_other_id = there.get("pretrained"), _differ(encoder, earlier, "id")
+        its_own = {name: own[name] for name in names}
+        # Its kwargs may only switch off a download, since the model has the weights. Its own are then random.
+        if (is_chain or not is_other_id or _differ(encoder, earlier, "kwargs")) and frozen.are_random(names):
+            notify(
+                f"{subject} draws its weights from the run's seed, so it takes those of {_FIELD}.pretrained; to keep "
+                "its own, load them from a file or draw them with a fixed seed"
+            )
+        # That run may have loaded them from a file, so the difference does not show that their source has changed.
+        elif is_chain and not is_other_id and not _do_kwargs_choose(its_own, spec, index, earlier, build):
             notify(
                 f"{subject} takes the weights of {_FIELD}.pretrained ({names[0]}), whose run declared the same id and "
                 "began with loaded weights too; to keep its own, declare it under another id, such as a subclass's"
             )
-        # Other kwargs may only switch off a download, since the model has the weights. Its own are then random.
-        elif (is_other_id and not _differ(encoder, earlier, "kwargs")) or not frozen.are_random(names):
-            result |= {name: own[name] for name in names}
+        else:
+            result |= its_own
             notify(
                 f"{subject} keeps its own weights, which differ from those of {_FIELD}.pretrained ({names[0]}), so the "
                 "model must adapt to other features; to continue with the model's, declare the encoder that it had"
-            )
-        else:
-            notify(
-                f"{subject} draws its weights from the run's seed, so it takes those of {_FIELD}.pretrained; to keep "
-                "its own, load them from a file or draw them with a fixed seed"
             )
     names = frozen.list_changed(name for name in flat.list_frozen() if not name.startswith(encoders.PREFIX))
     is_other = any(_differ(here, there, key) for key in ("kwargs", "critic.kwargs"))
@@ -105,7 +105,7 @@ def _combine(
 
 
 def _do_kwargs_choose(own: Tensors, spec: RunSpec, index: int, earlier: Mapping[str, Any], build: Build) -> bool:
-    """Return whether an encoder has its `own` weights only because of kwargs that its `earlier` declaration lacks.
+    """Return whether a build shows that an encoder has its `own` weights because of kwargs that `earlier` lacks.
 
     It is built without them. Of the earlier values it gets only numbers, since a model file must not choose the files
     that code opens, or switch off its checks.
@@ -120,8 +120,8 @@ def _do_kwargs_choose(own: Tensors, spec: RunSpec, index: int, earlier: Mapping[
     policy = spec.policy.model_copy(update={"encoders": declared})
     try:
         other = build(spec.seed, spec.model_copy(update={"policy": policy}))
-    except GalaError:  # it needs them, as it would the path of its weights
-        return True
+    except GalaError:  # nothing is shown: a required path may name other weights, or the same ones in a new place
+        return False
     return not all(_is_close(tensor, other.get(name)) for name, tensor in own.items())
 
 
