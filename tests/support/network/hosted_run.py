@@ -94,7 +94,9 @@ class HostedRun:
         ]
 
     def read_log(self, rank):
-        return (self.directory.learner(rank) / "log.txt").read_text()
+        """Return the leader's copy of a learner's log, which is empty until its host has sent the first part."""
+        log = self.directory.learner(rank) / "log.txt"
+        return log.read_text() if log.exists() else ""
 
     def read_card(self):
         return json.loads(self.directory.card_file.read_text())
