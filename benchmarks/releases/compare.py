@@ -41,9 +41,11 @@ STEPS: Final = {
     "sac": 16_000,
     "self-play": 30_000,
     "spirals": 300_000,
+    "instructions": 30_000,
+    "traffic": 20_000,
 }
-WITHOUT_ASYNC: Final = ("batched", "multi-agent", "reviews", "sac", "self-play", "spirals")
-"""Batched simulators, games of several agents, and custom trainers."""
+WITHOUT_ASYNC: Final = ("batched", "multi-agent", "reviews", "sac", "self-play", "spirals", "instructions", "traffic")
+"""Batched or independent simulators, wrapped text, games of several agents, and custom trainers."""
 # So few steps show no score. With synchronous gossip, equal computations give equal parameters.
 ATARI: Final = ("totalSteps=3200", "gossip.maxStaleness=0", "evaluation.episodes=1", "evaluation.stopAtReturn=null")
 SHORT_EPISODES: Final = "environment.kwargs.max_num_frames_per_episode=2000"
