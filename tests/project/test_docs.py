@@ -23,7 +23,7 @@ from gala.cli import app
 from gala.formats.notices import Kind
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = ["README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "RELEASING.md", "tests/README.md"]
+DOCUMENTS = ["README.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "RELEASING.md", "SECURITY.md", "tests/README.md"]
 DOCUMENTS += ["charts/gala-operator/README.md", "tests/cluster/node/README.md"]
 DOCUMENTS += sorted(
     str(path.relative_to(ROOT))
