@@ -133,7 +133,7 @@ lock: | $(BIN)/python ## write the images' lock files in locks/; LOCK_OPTIONS=--
 	PATH="$(abspath $(VENV)/uv/bin):$$PATH" TORCH="$(TORCH)" locks/update.sh $(LOCK_OPTIONS)
 
 # In a separate environment: it needs NumPy 1 and Gymnasium 0.29.
-sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/throughput.py
+sample-factory: | $(BIN)/python ## install Sample Factory for benchmarks/speed/throughput.py
 	$(BIN)/python -m venv $(VENV)/sample-factory
 	$(VENV)/sample-factory/bin/python -m pip install --quiet "$(TORCH)" sample-factory==2.1.1 envpool==0.8.4 'shimmy<2'
 

@@ -14,18 +14,22 @@ import argparse
 import copy
 import itertools
 import os
+import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
+import gala
+from gala_worker.inference.corrected import CorrectedPredictor
+
+sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("sac", "shared"))
+
 from ppo_contenders import print_result
 from sac_rivals import RIVALS, TUNED_SBX
 
-import gala
 from control.table import CONTENDERS, CONTROLLER, CORRECTING, NORMALISED_SBX, ROWS, SBX, format_table, read_rows
 from control.tasks import TASKS, Env, Training, make_controller, play
-from gala_worker.inference.corrected import CorrectedPredictor
 
 CHECKS: Final = (0.1, 0.25, 0.5, 0.75)
 """The shares of a training's steps after which the policy is checked."""

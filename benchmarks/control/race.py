@@ -20,6 +20,8 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final
 
+sys.path.extend(str(Path(__file__).parents[1] / folder) for folder in ("sac", "shared"))
+
 from contenders import BENCHMARKS, START_SECONDS, Contender, LaunchPlan
 from ppo_contenders import SETTLING_SECONDS, print_result
 from sac_rivals import TUNED_SBX
@@ -92,7 +94,7 @@ def start_contender(folder: Path, name: str, seed: int) -> Contender:
     run = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "race"}, "spec": spec}
     (file := folder / "run.yaml").write_text(json.dumps(run))
     if name == SBX:
-        command = [sys.executable, str(BENCHMARKS / "sac_rivals.py"), TUNED_SBX, str(file)]
+        command = [sys.executable, str(BENCHMARKS / "sac/sac_rivals.py"), TUNED_SBX, str(file)]
     else:
         command = [sys.executable, "-P", "-m", "gala", "run", str(file), "--output", str(folder / "runs")]
     return Contender(folder, LaunchPlan([command], []))

@@ -20,7 +20,7 @@ spec:
         set: {hyperparameters.learningRate: 1.0e-3}
       - label: normalised
         set: {hyperparameters.learningRate: 1.0e-3, policy.normalizeImages: true}
-      - label: short-pong        # benchmarks/short-pong.yaml
+      - label: short-pong        # benchmarks/atari/short-pong.yaml
         set:
           policy.normalizeImages: true
           hyperparameters: {learningRate: 1.4e-3, rolloutLength: 10, discount: 0.98, gaeLambda: 0.8}

@@ -93,5 +93,5 @@ def choose_job(rows: Sequence[Row]) -> Job | None:
 
 
 if __name__ == "__main__":
-    sys.path.append(str(ROOT / "benchmarks"))  # the learners import minatar_breakout from there
+    sys.path.append(str(ROOT / "benchmarks/simulators"))  # the learners import minatar_breakout from there
     run_study(__doc__, choose_job, ROWS)

@@ -41,7 +41,7 @@ spec:
     - {when: {environment: Pendulum-v1, rule: synchronous, learners: 1}, set: {hyperparameters.learningRate: 7.0e-4}}
     - {when: {environment: Pendulum-v1, rule: synchronous, learners: 4}, set: {hyperparameters.learningRate: 1.4e-3}}
     - {when: {environment: Pendulum-v1, rule: synchronous, learners: 8}, set: {hyperparameters.learningRate: 5.6e-3}}
-    # The settings of benchmarks/short-pong.yaml
+    # The settings of benchmarks/atari/short-pong.yaml
     - when: {environment: ALE/Pong-v5}
       set:
         policy: {normalizeImages: true}

@@ -226,8 +226,8 @@ def list_notices(spec, folder):
     from virtual_run import VirtualRun, agents
 
     from gala_worker.system.notices import Channel
-    from gala_worker.training.batch_check import BatchCheck
-    from gala_worker.training.checks import Training
+    from gala_worker.training.checks.base import Training
+    from gala_worker.training.checks.batch_check import BatchCheck
     from gala_worker.training.simulator_watch import SimulatorWatch
 
     run = VirtualRun(spec)
@@ -256,7 +256,7 @@ def sample_actions(agent, answer):
 @pytest.fixture
 def check_cell(monkeypatch, tmp_path):
     monkeypatch.syspath_prepend(HERE)
-    monkeypatch.syspath_prepend(HERE.parents[1] / "benchmarks")
+    monkeypatch.syspath_prepend(HERE.parents[1] / "benchmarks/shared")
 
     def check(row, column, changes=None):
         if changes is None and (row, column) in TOLD:

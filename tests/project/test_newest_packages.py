@@ -85,7 +85,7 @@ GROUPS = {
     ),
     "benchmark": (
         "[benchmark]",
-        ["benchmarks/stable_baselines3_run.py", "benchmarks/zoo/lunarlander-a2c.yaml", "--set=spec.totalSteps=200"],
+        ["benchmarks/zoo/stable_baselines3_run.py", "benchmarks/zoo/lunarlander-a2c.yaml", "--set=spec.totalSteps=200"],
     ),
     "control": ("[control-benchmark] gym-anm", ["-c", CONTROLLERS]),
 }

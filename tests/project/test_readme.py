@@ -8,7 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
-CHARTS = runpy.run_path(str(ROOT / "benchmarks/score_charts.py"))
+CHARTS = runpy.run_path(str(ROOT / "benchmarks/figures/score_charts.py"))
 
 
 def test_the_readme_is_short():
@@ -28,14 +28,16 @@ def test_the_readmes_example_learns(tmp_path, monkeypatch):
 @pytest.mark.parametrize("suite", CHARTS["SUITES"])
 def test_the_chart_is_drawn_from_the_present_scores(suite):
     chart = (ROOT / f"benchmarks/results/scores-{suite}.svg").read_text()
-    assert chart == CHARTS["draw_chart"](suite), "run benchmarks/score_charts.py"
+    assert chart == CHARTS["draw_chart"](suite), "run benchmarks/figures/score_charts.py"
 
 
 def test_the_first_chart_is_drawn_from_the_present_race(monkeypatch):
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    race = runpy.run_path(str(ROOT / "benchmarks/sac_race_chart.py"))
+    monkeypatch.syspath_prepend(ROOT / "benchmarks/figures")
+    race = runpy.run_path(str(ROOT / "benchmarks/figures/sac_race_chart.py"))
     first = re.search(r"\]\((\S+\.svg)\)", README)[1]
-    assert (ROOT / first).read_text() == race["draw_chart"](race["read_times"]()), "run benchmarks/sac_race_chart.py"
+    assert (ROOT / first).read_text() == race["draw_chart"](race["read_times"]()), (
+        "run benchmarks/figures/sac_race_chart.py"
+    )
 
 
 @pytest.mark.parametrize(("suite", "page"), [("atari", "atari.md"), ("mujoco", "ppo.md")])

@@ -14,7 +14,7 @@ from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import read_live_snapshot
 from waiting import eventually
 
-Hosts = runpy.run_path(str(Path(__file__).parents[3] / "benchmarks/namespace_hosts.py"))["Hosts"]
+Hosts = runpy.run_path(str(Path(__file__).parents[3] / "benchmarks/shared/namespace_hosts.py"))["Hosts"]
 ENDLESS = 10**12
 PATIENCE_SECONDS = 300
 WORLD = """

@@ -14,7 +14,7 @@ from gymnasium.vector import AutoresetMode, SyncVectorEnv
 
 from gala_worker.algorithms.replay.minibatch import Losses
 
-with mock.patch.object(sys, "path", [str(Path(__file__).parents[3] / "benchmarks"), *sys.path]):
+with mock.patch.object(sys, "path", [str(Path(__file__).parents[3] / "benchmarks/shared"), *sys.path]):
     from virtual_run import VirtualRun
 
 

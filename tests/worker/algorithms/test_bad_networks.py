@@ -9,8 +9,8 @@ from gala.formats import conventions
 from gala_worker.checkpointing.model_file import export_model
 from gala_worker.finalize import finalize
 from gala_worker.system.notices import Channel
-from gala_worker.training.checks import Training
-from gala_worker.training.traffic import TrafficCheck
+from gala_worker.training.checks.base import Training
+from gala_worker.training.checks.traffic import TrafficCheck
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
 
@@ -26,7 +26,7 @@ SPEC = {
 
 @pytest.fixture
 def make_run(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "benchmarks")
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "benchmarks/shared")
     from virtual_run import VirtualRun
 
     return lambda slowness=None, **spec: VirtualRun(SPEC | spec, slowness=slowness)

@@ -22,8 +22,8 @@ from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from gala_worker.system.notices import Channel
-from gala_worker.training.batch_check import BatchCheck
-from gala_worker.training.checks import Training
+from gala_worker.training.checks.base import Training
+from gala_worker.training.checks.batch_check import BatchCheck
 from random_learner import NO_RING
 
 EPOCHS, ROUNDING = 4, 1e-3

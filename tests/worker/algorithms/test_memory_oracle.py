@@ -30,7 +30,7 @@ from gpu_process import on_fake_gpu
 from random_learner import NO_RING
 
 ROOT = Path(__file__).parents[3]
-PATHS = [str(ROOT / folder) for folder in ("", "benchmarks", "tests/support/environments")]
+PATHS = [str(ROOT / folder) for folder in ("", "benchmarks/shared", "tests/support/environments")]
 MEMORIES = {
     "gru": {"id": "gru"},
     "lstm": {"id": "lstm", "size": 6},

@@ -12,8 +12,8 @@ from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.credit import Credit
 from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.system.notices import Channel
-from gala_worker.training.batch_check import BatchCheck
-from gala_worker.training.checks import Training
+from gala_worker.training.checks.base import Training
+from gala_worker.training.checks.batch_check import BatchCheck
 
 ROOT = Path(__file__).parents[3]
 SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epochs": 4}
@@ -39,7 +39,7 @@ def test_the_centre_is_a_running_mean_only_for_few_episodes_that_credit_spans(si
 
 @pytest.fixture
 def train(monkeypatch):
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    monkeypatch.syspath_prepend(ROOT / "benchmarks/shared")
     monkeypatch.syspath_prepend(ROOT / "tests/support/environments")
     from virtual_run import VirtualRun
 

@@ -39,7 +39,7 @@ class Clock(gymnasium.Env):
 
 @pytest.fixture
 def make_run(monkeypatch):
-    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "benchmarks")
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "benchmarks/shared")
     from virtual_run import VirtualRun
 
     def make(environments, hyper, *, latency=0.001, independent=False, policy=(), **spec):

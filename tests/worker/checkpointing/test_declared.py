@@ -16,7 +16,7 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.flat import FlatState
-from gala_worker.training.fresh_policy import FreshPolicy
+from gala_worker.training.policy.fresh_policy import FreshPolicy
 from network_cases import BIT, model_of, train
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -12,8 +12,8 @@ from gala_worker import finalize
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode, make_simulators
 from gala_worker.system.notices import Channel
-from gala_worker.training.checks import Training
-from gala_worker.training.evaluation_cost import EvaluationCost
+from gala_worker.training.checks.base import Training
+from gala_worker.training.checks.evaluation_cost import EvaluationCost
 
 KIND = "EvaluationCostsMoreThanTraining"
 LIMITED = {"kwargs": {"max_episode_steps": 100}}

@@ -20,8 +20,8 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
-from gala_worker.training import frozen_tensors
-from gala_worker.training.fresh_policy import FreshPolicy
+from gala_worker.training.policy import frozen_tensors
+from gala_worker.training.policy.fresh_policy import FreshPolicy
 from network_cases import Bit, model_of, play, train
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

@@ -18,7 +18,7 @@ from gala_worker.learner import loop
 from gala_worker.learner.worker import Worker
 from gala_worker.storage import learner as stored_learner
 from gala_worker.system.config import WorkerConfig
-from gala_worker.training import memory_check
+from gala_worker.training.checks import memory_check
 from replay_parts import DIAL, count_steps, read_parts
 from waiting import eventually
 from worker_harness import WorkerHarness

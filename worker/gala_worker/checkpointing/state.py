@@ -40,7 +40,7 @@ class Counters:
     steps: int = 0
     """Environment steps of this rank, across restarts."""
     skipped_updates: int = 0
-    """Updates in which a non-finite gradient was discarded; see `training.skipped_updates`."""
+    """Updates in which a non-finite gradient was discarded; see `training.checks.skipped_updates`."""
     episodes: int = 0
     returns: deque[float] = field(default_factory=lambda: deque(maxlen=EPISODES_IN_MEAN))
     """Undiscounted returns of this rank's last complete episodes; with many simulators, only their mean."""

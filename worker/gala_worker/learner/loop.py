@@ -49,15 +49,15 @@ from gala_worker.system.lifecycle.succession import exit_superseded
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.notices import Channel, notify
 from gala_worker.training.agent import Agent
-from gala_worker.training.avoided_success import AvoidedSuccess
 from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, CheckpointManager
-from gala_worker.training.checks import Check, Training
+from gala_worker.training.checks.avoided_success import AvoidedSuccess
+from gala_worker.training.checks.base import Check, Training
+from gala_worker.training.checks.skipped_updates import SkippedUpdates
+from gala_worker.training.checks.slow_learners import SlowLearnerCheck
+from gala_worker.training.checks.traffic import TrafficCheck
 from gala_worker.training.custom import CustomAgent
-from gala_worker.training.fresh_policy import TIMEOUT_SECONDS
-from gala_worker.training.skipped_updates import SkippedUpdates
-from gala_worker.training.slow_learners import SlowLearnerCheck
-from gala_worker.training.traffic import TrafficCheck
+from gala_worker.training.policy.fresh_policy import TIMEOUT_SECONDS
 from gala_worker.transport.grpc.tls import MutualTls
 
 log = logging.getLogger(__name__)

@@ -52,17 +52,17 @@ from gala_worker.system.user_code import debugging
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.algorithm_factory import make_algorithm
-from gala_worker.training.batch_check import BatchCheck
-from gala_worker.training.checks import Check
-from gala_worker.training.endless_episodes import EndlessEpisodes
-from gala_worker.training.evaluation_cost import EvaluationCost
-from gala_worker.training.fresh_policy import Blueprint, FreshPolicy
-from gala_worker.training.frozen_tensors import classify_frozen_tensors
-from gala_worker.training.memory_check import MemoryCheck
-from gala_worker.training.network_checks import NetworkChecks
-from gala_worker.training.replay_pace import ReplayPace
+from gala_worker.training.checks.base import Check
+from gala_worker.training.checks.batch_check import BatchCheck
+from gala_worker.training.checks.endless_episodes import EndlessEpisodes
+from gala_worker.training.checks.evaluation_cost import EvaluationCost
+from gala_worker.training.checks.memory_check import MemoryCheck
+from gala_worker.training.checks.replay_pace import ReplayPace
+from gala_worker.training.checks.waiting import WaitingCheck
+from gala_worker.training.policy.fresh_policy import Blueprint, FreshPolicy
+from gala_worker.training.policy.frozen_tensors import classify_frozen_tensors
+from gala_worker.training.policy.network_checks import NetworkChecks
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
-from gala_worker.training.waiting import WaitingCheck
 
 RANDOM_STEPS: Final = 256
 """Random steps per simulator from which the image statistics are measured."""

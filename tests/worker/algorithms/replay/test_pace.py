@@ -14,7 +14,7 @@ from gala_worker.algorithms.replay.learner import EXCHANGE_STEPS, FIRST_STEPS, M
 from gala_worker.system import time_shares
 from gala_worker.system.notices import Channel
 from gala_worker.testing.simulators import VirtualSimulators
-from gala_worker.training.replay_pace import FIELD, MEASURED_SECONDS, ReplayPace
+from gala_worker.training.checks.replay_pace import FIELD, MEASURED_SECONDS, ReplayPace
 from replay_runs import Tape, list_learners, make_run, replace_gradients
 
 pytestmark = pytest.mark.slow

@@ -25,7 +25,8 @@ from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import adapt_observations
 from gala_worker.model import make_policy
 from gala_worker.system.notices import Channel
-from gala_worker.training import agent, memory_check
+from gala_worker.training import agent
+from gala_worker.training.checks import memory_check
 
 pytestmark = pytest.mark.slow
 
@@ -93,7 +94,7 @@ def encode(factor):
 
 @pytest.fixture(autouse=True)
 def surroundings(monkeypatch, tmp_path):
-    monkeypatch.syspath_prepend(Path(__file__).parents[4] / "benchmarks")
+    monkeypatch.syspath_prepend(Path(__file__).parents[4] / "benchmarks/shared")
     monkeypatch.setitem(sys.modules, "recorded_tasks", sys.modules[__name__])
     monkeypatch.setitem(gymnasium.registry, SCRIPT, EnvSpec(SCRIPT, "recorded_tasks:Script"))
     monkeypatch.setattr(agent.FreshPolicy, "start", lambda self: None)  # encoders are not built again in a process

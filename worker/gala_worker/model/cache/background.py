@@ -16,7 +16,7 @@ from gala_worker.system.hardware import processor
 MAX_CHANGED_SHARE: Final = 0.6
 """Sparse convolution is faster while less than this share of the second layer's positions change.
 
-`benchmarks/background.py` measures the break-even point.
+`benchmarks/atari/background.py` measures the break-even point.
 """
 
 

@@ -1,0 +1,92 @@
+"""A run checks that its network learns with the probabilities that it acted with, and that its model is complete."""
+
+import math
+
+import pytest
+import torch
+from gymnasium import spaces
+
+import gala
+from gala.errors import SimulatorError
+from gala.formats.notices import Kind
+from gala.spec import Policy
+from gala_worker.evaluation.differences import compare_outputs
+from gala_worker.model import make_policy
+from gala_worker.model.distributions import MASKED_LOGIT, make_distribution
+from gala_worker.model.flat import FlatState
+from gala_worker.training.policy import fresh_policy
+from network_cases import BIT, events, last_mean_return, play, train
+from unruly_networks import Offset
+
+pytestmark = [pytest.mark.usefixtures("one_compute_thread"), pytest.mark.timeout(600)]
+
+
+def run(folder, network, game="network_cases:Bit", steps=2000, kwargs=None, **spec):
+    policy = {"network": f"unruly_networks:{network}", "rawObservations": True, "kwargs": kwargs or {}}
+    train(folder, "", steps, environment={"id": game, "simulators": 8}, policy=policy, seed=1, **spec)
+    return {event["noticeKind"]: event["text"] for event in events(folder, "notice") if "noticeKind" in event}
+
+
+@pytest.mark.learning
+def test_a_buffer_that_is_assigned_through_data_is_stored(tmp_path, caplog):
+    assert run(tmp_path, "Assigned", "unruly_networks:Offset", 4000) == {}
+    assert "skipped" not in caplog.text
+    assert play(gala.load(tmp_path, Offset()), Offset()) == 10
+
+
+def test_assigning_data_of_another_shape_is_refused():
+    policy = make_policy(BIT, spaces.Discrete(2), Policy(network="unruly_networks:Assigned"), seed=1)
+    FlatState(policy, policy.gossiped_buffers())
+    policy.trunk.body.centre.data = torch.zeros(1, 1)
+    with pytest.raises(SimulatorError, match=r"trunk\.body\.centre .*\[1, 1\].*\[1\]"):
+        policy(torch.ones(2, 1))
+
+
+@pytest.mark.learning
+@pytest.mark.parametrize("precision", ["float32", "bfloat16"])
+def test_dropout_in_a_frozen_part_is_off(tmp_path, precision):
+    assert run(tmp_path, "dropout", kwargs={"frozen": True}, precision=precision) == {}
+    assert last_mean_return(tmp_path) > 8
+
+
+@pytest.mark.learning
+@pytest.mark.parametrize("network", ["dropout", "BatchCentred"])
+def test_other_probabilities_when_learning_are_a_notice(tmp_path, network):
+    notice = run(tmp_path, network, steps=1100)[Kind.PROBABILITIES_DIFFER]
+    assert all(part in notice for part in ("spec.policy.network", "KL divergence of", "Dropout", "eval()"))
+
+
+@pytest.mark.learning
+@pytest.mark.parametrize(
+    ("network", "game"), [("Unregistered", "unruly_networks:Offset"), ("Global", "network_cases:Bit")]
+)
+def test_state_that_the_model_lacks_is_a_notice(tmp_path, network, game):
+    notices = run(tmp_path, network, game, 3000)
+    assert all(part in notices[Kind.STORED_MODEL_DIFFERS] for part in ("KL divergence of", "register_buffer"))
+
+
+@pytest.mark.learning
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_the_model_of_a_built_in_network_is_checked_too(tmp_path, monkeypatch, is_complete):
+    if not is_complete:
+        monkeypatch.setattr(fresh_policy.FlatState, "load", lambda flat, tensors: None)
+    train(tmp_path, "Reach", 1000, policy={"initialLogStd": -3}, seed=1)
+    assert [event.get("noticeKind") for event in events(tmp_path, "notice")] == [Kind.STORED_MODEL_DIFFERS] * (
+        not is_complete
+    )
+
+
+def test_rounding_is_no_difference_even_for_a_narrow_gaussian():
+    actions = make_distribution(spaces.Box(-1, 1, (1,)))
+    exact = torch.tensor([[0.3, -12.0], [-0.7, -12.0]])
+    rounded = compare_outputs(actions, exact, exact.bfloat16().float())
+    assert rounded.kl > 1
+    assert not rounded.is_significant
+    assert compare_outputs(actions, exact, exact * torch.tensor([1.1, 1.0])).is_significant
+
+
+def test_masked_actions_and_rows_without_numbers_hide_no_difference():
+    one = torch.tensor([[1.0, 0.0, MASKED_LOGIT]] * 64 + [[math.nan] * 3])
+    difference = compare_outputs(make_distribution(spaces.Discrete(3)), one, one[:, [1, 0, 2]])
+    assert difference.is_significant
+    assert difference.kl == pytest.approx(math.tanh(0.5), rel=0.2)
