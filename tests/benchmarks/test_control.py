@@ -32,6 +32,12 @@ def test_the_controller_is_reached_once_no_check_is_worse_on_its_own_episodes(lo
     assert load("table").find_crossing(make_run(returns=returns, checks=checks), [-10, -90]) == steps
 
 
+def test_the_results_page_has_the_table_of_all_runs(load):
+    table = load("table")
+    page = (table.ROWS.parents[1] / "control.md").read_text()
+    assert table.format_table(table.read_rows(table.ROWS)) in page, "paste the output of python -m control.table"
+
+
 def test_the_table_averages_the_seeds_and_keeps_other_settings_and_tasks_apart(load):
     rows = [
         make_run(2, [-60, -80], [(1000, [-50])], failures=1200),
