@@ -11,11 +11,10 @@ from __future__ import annotations
 import json
 import math
 import statistics
+from pathlib import Path
 from typing import Final
 
-from score_charts import RESULTS, STYLE, draw_bar
-
-ROWS: Final = RESULTS / "sac/race.jsonl"
+ROWS: Final = Path(__file__).parents[1] / "results/sac/race.jsonl"
 OURS: Final = "GALA-SAC"
 CONTENDERS: Final = (OURS, "SBX SAC, tuned", "SBX CrossQ", "Stable-Baselines3 SAC", "GALA-PPO, tuned", "GALA-PPO")
 PANELS: Final = {
@@ -26,6 +25,16 @@ PANELS: Final = {
 }
 WIDTH, LEFT, PANEL, LONGEST, TOP, ROW, BOTTOM = 860, 176, 170, 124, 74, 24, 38
 """In pixels: the width, where the bars begin, a panel's width, the longest bar, the first row, a row and the note."""
+
+STYLE: Final = """<style>
+:root { --page: #f6f6f3; --ink: #1b1d21; --muted: #5f646d; --gala: #2f5fd0; --baseline: #a9adb4; }
+@media (prefers-color-scheme: dark) {
+  :root { --page: #1c1e22; --ink: #eceded; --muted: #9da3ad; --gala: #85a8ff; --baseline: #666b75; }
+}
+text { font: 13px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: var(--ink); }
+rect { fill: var(--page); } rect.gala { fill: var(--gala); } rect.baseline { fill: var(--baseline); }
+text.title { font-size: 16px; font-weight: 650; } text.baseline { fill: var(--muted); }
+</style>"""
 
 Times = dict[tuple[str, str, str], list[float]]
 """Each seed's seconds by task, condition and contender; infinite for a miss."""
@@ -51,6 +60,14 @@ def describe_seeds(times: Times) -> str:
     if first == second:
         return f"Medians of {first} seeds."
     return f"Medians. Seeds: {first} of {OURS}, {second} of the others."
+
+
+def draw_bar(kind: str, x: float, y: float, length: float, label: str) -> str:
+    """Return a bar with a label at its end. `kind` is `gala` or `baseline`."""
+    return (
+        f'<rect class="{kind}" x="{x}" y="{y:.0f}" width="{length:.0f}" height="12" rx="2"/>'
+        f'<text class="{kind}" x="{x + length + 6:.0f}" y="{y + 11:.0f}">{label}</text>'
+    )
 
 
 def draw_chart(times: Times) -> str:

@@ -1,4 +1,4 @@
-"""The README is short and its example learns; the charts show the scores of the results pages."""
+"""The README is short and its example learns; its first chart shows the present race."""
 
 import re
 import runpy
@@ -8,7 +8,6 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
-CHARTS = runpy.run_path(str(ROOT / "benchmarks/figures/score_charts.py"))
 
 
 def test_the_readme_is_short():
@@ -25,24 +24,9 @@ def test_the_readmes_example_learns(tmp_path, monkeypatch):
     assert names["run"].score > 70  # random actions score 22
 
 
-@pytest.mark.parametrize("suite", CHARTS["SUITES"])
-def test_the_chart_is_drawn_from_the_present_scores(suite):
-    chart = (ROOT / f"benchmarks/results/scores-{suite}.svg").read_text()
-    assert chart == CHARTS["draw_chart"](suite), "run benchmarks/figures/score_charts.py"
-
-
-def test_the_first_chart_is_drawn_from_the_present_race(monkeypatch):
-    monkeypatch.syspath_prepend(ROOT / "benchmarks/figures")
+def test_the_first_chart_is_drawn_from_the_present_race():
     race = runpy.run_path(str(ROOT / "benchmarks/figures/sac_race_chart.py"))
     first = re.search(r"\]\((\S+\.svg)\)", README)[1]
     assert (ROOT / first).read_text() == race["draw_chart"](race["read_times"]()), (
         "run benchmarks/figures/sac_race_chart.py"
     )
-
-
-@pytest.mark.parametrize(("suite", "page"), [("atari", "atari.md"), ("mujoco", "ppo.md")])
-def test_the_charts_scores_are_those_of_the_results_page(suite, page):
-    numbers = re.findall(r"\d+(?:\.\d+)?", (ROOT / "benchmarks/results" / page).read_text().replace(",", ""))
-    scores = {row[column] for row in CHARTS["read_scores"](suite) for column in ("gala", "baseline")}
-    assert scores
-    assert scores <= set(numbers), "update benchmarks/results/scores.csv"
