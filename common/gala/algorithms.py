@@ -1,7 +1,8 @@
 """Static properties of the algorithms: roles, stateful and essential ranks, and published defaults.
 
-`gala.plan` takes roles and peers from the table `ALGORITHMS`, and `gala.spec` the hyperparameter defaults. The
-implementations are in `gala_worker.algorithms`, and the sources in docs/reference/algorithms.md.
+`gala.plan` takes roles and peers from the table `ALGORITHMS`, `gala.spec` its rules, modes and hyperparameter defaults,
+and `gala.placement` the size of a pod. The implementations are in `gala_worker.algorithms`, and the sources in
+docs/reference/algorithms.md.
 """
 
 from __future__ import annotations
@@ -35,6 +36,19 @@ class AlgorithmTraits:
     """The rule by which a learner updates its parameters; None if a custom trainer does."""
     gossips: bool = False
     """Whether learners exchange parameters with the neighbours that spec.topology gives them."""
+    allows_independent: bool = False
+    """Whether a learner can learn from simulators that step each at its own pace (`spec.environment.independent`)."""
+    replays: bool = False
+    """Whether a learner stores its steps in a replay buffer, and makes gradient steps on single steps drawn from it.
+
+    It then takes recorded steps (`spec.experience`) and inherits those of lost learners, needs more CPU and memory,
+    exchanges parameters within its updates, and cannot train a policy with memory.
+    """
+    soft_policy: bool = False
+    """Whether the policy is a `SoftActorCritic`: standard deviations that depend on the state, and Q networks.
+
+    The Q networks make messages larger, and its model files fit no algorithm without this trait.
+    """
     opens_ports: bool = False
     """Whether ranks also listen on dynamically chosen ports, as torch.distributed does."""
     supports_tls: bool = True
@@ -97,6 +111,7 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             default_role=names.ROLE_ACTOR_LEARNER,
             update="PPO",
             gossips=True,
+            allows_independent=True,
             defaults=_ATARI_PPO_DEFAULTS,
             former_defaults={
                 "learning_rate": 2.5e-4,
@@ -111,6 +126,9 @@ ALGORITHMS: Final[Mapping[str, AlgorithmTraits]] = MappingProxyType(
             default_role=names.ROLE_ACTOR_LEARNER,
             update="SAC",
             gossips=True,
+            allows_independent=True,
+            replays=True,
+            soft_policy=True,
             defaults={"learning_rate": 3e-3, "rollout_length": 8, "max_gradient_norm": 100.0},
         ),
         GALA: AlgorithmTraits(default_role=names.ROLE_LEARNER, gossips=True),

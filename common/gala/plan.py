@@ -289,7 +289,7 @@ def plan(
             for rank in range(spec.learners)
         ),
         ends_at=ends_at,
-        given_up=tuple(rank for rank in range(spec.learners) if rank in given_up and traits.update == "SAC"),
+        given_up=tuple(rank for rank in range(spec.learners) if rank in given_up and traits.replays),
     )
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -102,3 +104,25 @@ def test_a_minibatch_without_a_step_is_refused() -> None:
             environment={"id": "CartPole-v1", "simulators": 1},
             hyperparameters={"rolloutLength": 2, "minibatches": 3},
         )
+
+
+NAMES_SAC = {
+    "common/gala/algorithms.py": {"GALA_SAC", "GALA-SAC", "SAC"},  # the table
+    "common/gala/spec/run.py": {"GALA-SAC"},  # the values of spec.algorithm
+    "common/gala/spec/checks/unused.py": {"SAC"},  # the hyperparameters of the update rule
+    "common/gala/spec/parsing/stable_baselines3.py": {"SAC"},  # that library's class
+    "worker/gala_worker/algorithms/gala.py": {"SAC"},  # creates the update rule's learner
+    "worker/gala_worker/gpu_check/cases.py": {"GALA-SAC"},  # a run's spec
+}
+
+
+def test_what_sac_needs_is_asked_of_the_table_and_not_of_its_name() -> None:
+    """Code that tests the name would treat a second algorithm with the same traits differently."""
+    root, found = Path(__file__).parents[2], {}
+    for file in (file for folder in ("common", "operator", "worker") for file in (root / folder).rglob("*.py")):
+        if "SAC" in (text := file.read_text()):
+            used = {node.value for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Constant)}
+            if used := used & {"GALA-SAC", "SAC"} | ({"GALA_SAC"} if "GALA_SAC" in text else set()):
+                found[file.relative_to(root).as_posix()] = used
+
+    assert found == NAMES_SAC

@@ -129,7 +129,7 @@ def _render_defaults() -> str:
         "GALA-PPO, PPO": choose_defaults({"algorithm": "PPO"}),
         "the same on images": ALGORITHMS["PPO"].defaults,
         "GALA-A2C, A2C": {},
-        **{name: ALGORITHMS[name].defaults for name in ("GALA-SAC", "A3C", "IMPALA")},
+        **{name: traits.defaults for name, traits in ALGORITHMS.items() if traits.defaults and traits.update != "PPO"},
     }
     rows = [["field", *columns], ["---"] * (1 + len(columns))]
     for name, field in Hyperparameters.model_fields.items():

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, Final, Protocol
 
-from gala.algorithms import GALA_PPO, GALA_SAC
+from gala.algorithms import ALGORITHMS, UNKNOWN
 from gala.formats.notices import Kind, Notice
 from gala.formats.worker_status import TimeShares
 from gala.spec.defaults import names_atari_game
@@ -82,7 +82,7 @@ def find_bottleneck(
     name = TimeShares._fields[mean.index(max(mean))]
     told = (each.message for each in notices if each.kind == Kind.WAITS_FOR_SIMULATORS)
     advice = next(told, _advise_on_simulators(spec))
-    busy, replays = fmean(gpus) if gpus else None, text(spec, "algorithm") == GALA_SAC
+    busy, replays = fmean(gpus) if gpus else None, ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN).replays
     return Bottleneck(name=name, shares=mean, gpu_utilization=busy, simulator_advice=advice, replays=replays)
 
 
@@ -93,5 +93,5 @@ def _advise_on_simulators(spec: Mapping[str, Any]) -> str:
     is_atari = names_atari_game(text(environment, "id")) and not environment.get("wrappers")
     if is_async or is_atari or environment.get("independent") or environment.get("processes"):
         return "add learners, and more CPU cores if the simulators compute"
-    field = "independent" if text(spec, "algorithm") in (GALA_PPO, GALA_SAC) else "processes"
+    field = "independent" if ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN).allows_independent else "processes"
     return f"they step in the learner's process; add learners, or set spec.environment.{field} if a step is slow"

@@ -101,7 +101,7 @@ class WatchLoop:
         """Return the ranks whose stored steps the others must take."""
         supervisor, algorithm = self._session.supervisor, ALGORITHMS[self._session.run.spec.algorithm]
         # A new epoch before the first steps would make learners that start wait for a state that nobody has.
-        learners, has_steps = supervisor.learners.items(), algorithm.update == "SAC" and supervisor.has_trained
+        learners, has_steps = supervisor.learners.items(), algorithm.replays and supervisor.has_trained
         return [rank for rank, each in learners if has_steps and each.phase == "given up" and not each.is_done]
 
     def _announce_given_up(self) -> None:

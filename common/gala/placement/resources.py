@@ -11,7 +11,7 @@ from fractions import Fraction
 from typing import Final
 
 from gala import scores
-from gala.algorithms import ALGORITHMS, GALA_SAC
+from gala.algorithms import ALGORITHMS
 from gala.placement import pods
 from gala.spec import Environment, RunSpec
 from gala.spec.learning import DEFAULT_BUFFER_STEPS
@@ -139,7 +139,7 @@ def is_atari(environment: Environment) -> bool:
 def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     least = parse_quantity(defaults.cpu_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.cpu_per_learner)
     is_independent = spec.environment.independent
-    if spec.algorithm == GALA_SAC:
+    if ALGORITHMS[spec.algorithm].replays:
         least *= 1 if pods.uses_gpu(spec, rank) else REPLAY_CPU_FACTOR
         is_independent = is_independent is not False
     simulators = _count_parallel_simulators(spec, rank) * parse_quantity(defaults.cpu_per_simulator)
@@ -150,7 +150,8 @@ def _estimate_cores(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fra
 def _estimate_memory(spec: RunSpec, rank: int, defaults: ResourceDefaults) -> Fraction:
     """Return a learner's memory in bytes."""
     own = parse_quantity(defaults.memory_per_gpu_learner if pods.uses_gpu(spec, rank) else defaults.memory_per_learner)
-    if spec.algorithm == GALA_SAC and own:  # not by totalSteps or learners, whose changes must keep the pods' size
+    if ALGORITHMS[spec.algorithm].replays and own:
+        # Not by totalSteps or learners, whose changes must keep the pods' size.
         own += REPLAY_STEP_BYTES * min(spec.hyperparameters.buffer_capacity, DEFAULT_BUFFER_STEPS)
     return own + _count_parallel_simulators(spec, rank) * parse_quantity(defaults.memory_per_simulator)
 

@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar, Final, Literal
 from pydantic import Field
 
 from gala import names
-from gala.algorithms import GALA_SAC
+from gala.algorithms import ALGORITHMS
 from gala.spec.base import IMMUTABLE, Integer, Number, ObjectName, Rule, Section, Switch
 
 DEFAULT_BYTES_PER_SECOND: Final = 500_000
@@ -18,7 +18,7 @@ REPLAY_BYTES_PER_SECOND: Final = 2_000_000
 
 def choose_default_limit(algorithm: str) -> int:
     """Return the default of `gossip.maxBytesPerSecond` in a cluster."""
-    return REPLAY_BYTES_PER_SECOND if algorithm == GALA_SAC else DEFAULT_BYTES_PER_SECOND
+    return REPLAY_BYTES_PER_SECOND if ALGORITHMS[algorithm].soft_policy else DEFAULT_BYTES_PER_SECOND
 
 
 class Topology(Section):

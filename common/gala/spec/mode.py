@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from gala.algorithms import ALGORITHMS, GALA_PPO, GALA_SAC
+from gala.algorithms import ALGORITHMS
 from gala.formats.mode import Mixing, Mode
 from gala.spec.batch import derive_batch, describe_unmet_batch
 from gala.spec.defaults import names_atari_game, trains_on_images
@@ -61,10 +61,11 @@ class Decision(NamedTuple):
 
 def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> Decision:
     """Decide the mode. A run that `began` earlier keeps its update and stepping, unless its spec asks for others."""
-    if spec.algorithm == GALA_SAC:
+    algorithm = ALGORITHMS[spec.algorithm]
+    if algorithm.replays:
         return _choose_replay_mode(spec, traits)
     environment, gossip, asks_window = spec.environment, spec.gossip, spec.hyperparameters.rolling_window
-    is_ring = ALGORITHMS[spec.algorithm].gossips and spec.learners > 1
+    is_ring = algorithm.gossips and spec.learners > 1
     obstacles = _list_window_obstacles(spec)
     no_window = f"{obstacles[0]} needs whole rollouts" if obstacles else ""
 
@@ -91,7 +92,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         batch = batch._replace(rate_weight=batch.rate_weight * min(spec.learners**0.5, MAX_MEMORY_GAIN))
     unmet_batch = describe_unmet_batch(spec, rows, batch)
 
-    is_ppo_ring, can_roll = is_ring and spec.algorithm == GALA_PPO, not obstacles and not rolls
+    is_ppo_ring, can_roll = is_ring and algorithm.update == "PPO", not obstacles and not rolls
     reasons = {
         no_window: is_ppo_ring and obstacles,
         "the run began with whole rollouts": is_ppo_ring and can_roll and began,
@@ -160,7 +161,7 @@ def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:
     unmet_batch = describe_unmet_batch(spec, environment.simulators, None)
     warnings = {
         unmet_batch: unmet_batch,
-        f"spec.hyperparameters.rollingWindow: has no effect with algorithm {GALA_SAC}; remove it": (
+        f"spec.hyperparameters.rollingWindow: has no effect with algorithm {spec.algorithm}; remove it": (
             spec.hyperparameters.rolling_window is not None
         ),
         _describe_unused_relay(exact): gossip.relay and exact,
@@ -179,7 +180,7 @@ def _select(lines: Mapping[str, object]) -> tuple[str, ...]:
 def _list_window_obstacles(spec: RunSpec) -> list[str]:
     hyper, gossip = spec.hyperparameters, spec.gossip
     obstacles = {
-        f"algorithm {spec.algorithm}": spec.algorithm != GALA_PPO,
+        f"algorithm {spec.algorithm}": not ALGORITHMS[spec.algorithm].allows_independent,
         "hyperparameters.rollingWindow: false": hyper.rolling_window is False,
         "hyperparameters.momentumWeight": hyper.momentum_weight is not None,
         f"a hyperparameters.rolloutLength below {MIN_WINDOW_LENGTH}": hyper.rollout_length < MIN_WINDOW_LENGTH,

@@ -18,7 +18,7 @@ from pydantic import Field, StringConstraints, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, GALA_SAC, select_algorithms
+from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, select_algorithms
 from gala.errors import Problem, SpecError
 from gala.spec.base import (
     CUSTOM_CLASS,
@@ -65,6 +65,8 @@ MAX_GENERATE_NAME: Final = names.MAX_RUN_NAME - _SUFFIX_LENGTH
 _WITH_SERVER: Final = select_algorithms(lambda traits: traits.server_role)
 _WITHOUT_TLS: Final = select_algorithms(lambda traits: not traits.supports_tls)
 _WITH_PPO: Final = select_algorithms(lambda traits: traits.update == "PPO")
+_WITH_REPLAY: Final = select_algorithms(lambda traits: traits.replays)
+_WITH_SOFT_POLICY: Final = select_algorithms(lambda traits: traits.soft_policy)
 
 
 def add_name_suffix(name: str, suffix: str) -> str:
@@ -181,13 +183,16 @@ def _require_periodic_evaluation(attribute: str, reason: str) -> Rule:
     )
 
 
-def _exclude_with_sac(path: str, is_set: Callable[[Any], object], cel: str, message: str, remedy: str) -> Rule:
-    """Return the rule that GALA-SAC does not take a setting. `is_set` and `cel` tell whether a spec has it."""
+def _exclude_with(
+    algorithms: list[str], path: str, is_set: Callable[[Any], object], cel: str, message: str, remedy: str
+) -> Rule:
+    """Return the rule that `algorithms` do not take a setting. `is_set` and `cel` tell whether a spec has it."""
+    is_other = " && ".join(f"self.algorithm != '{name}'" for name in algorithms)
     return Rule(
         path=path,
-        holds=lambda spec: spec.algorithm != GALA_SAC or not is_set(spec),
-        cel=f"self.algorithm != '{GALA_SAC}' || !({cel})",
-        message=f"{message} for algorithm {GALA_SAC}",
+        holds=lambda spec: spec.algorithm not in algorithms or not is_set(spec),
+        cel=f"{is_other} || !({cel})",
+        message=f"{message} for algorithm {' and '.join(algorithms)}",
         remedy=remedy,
     )
 
@@ -443,43 +448,54 @@ class RunSpec(Section):
         ),
         Rule(
             path="experience",
-            holds=lambda spec: spec.experience is None or spec.algorithm == GALA_SAC,
-            cel=f"!has(self.experience) || size(self.experience) == 0 || self.algorithm == '{GALA_SAC}'",
-            message=f"must be unset except for algorithm {GALA_SAC}",
+            holds=lambda spec: spec.experience is None or spec.algorithm in _WITH_REPLAY,
+            cel="!has(self.experience) || size(self.experience) == 0"
+            + "".join(f" || self.algorithm == '{name}'" for name in _WITH_REPLAY),
+            message=f"must be unset except for algorithm {' and '.join(_WITH_REPLAY)}",
             remedy="remove it: the other algorithms learn only from the steps of their present policy",
         ),
-        _exclude_with_sac(
+        _exclude_with(
+            _WITH_REPLAY,
             "policy.recurrent",
             lambda spec: spec.policy.recurrent,
             "self.policy.recurrent",
             "must be false",
             _STACK_FRAMES,
         ),
-        _exclude_with_sac(
-            "policy.memory", lambda spec: spec.policy.memory, "has(self.policy.memory)", "must be unset", _STACK_FRAMES
+        _exclude_with(
+            _WITH_REPLAY,
+            "policy.memory",
+            lambda spec: spec.policy.memory,
+            "has(self.policy.memory)",
+            "must be unset",
+            _STACK_FRAMES,
         ),
-        _exclude_with_sac(
+        _exclude_with(
+            _WITH_SOFT_POLICY,
             "policy.stateDependentExploration",
             lambda spec: spec.policy.state_dependent_exploration,
             "has(self.policy.stateDependentExploration)",
             "must be unset",
             "remove it: the policy learns a standard deviation for each state",
         ),
-        _exclude_with_sac(
+        _exclude_with(
+            _WITH_REPLAY,
             "gossip.maxStaleness",
             lambda spec: spec.gossip.max_staleness is not None,
             "has(self.gossip.maxStaleness)",
             "must be unset",
             _EXCHANGES_OFTEN,
         ),
-        _exclude_with_sac(
+        _exclude_with(
+            _WITH_REPLAY,
             "gossip.everyUpdates",
             lambda spec: spec.gossip.every_updates > 1,
             "self.gossip.everyUpdates > 1",
             "must be 1",
             "remove it, and limit the traffic with gossip.maxBytesPerSecond",
         ),
-        _exclude_with_sac(
+        _exclude_with(
+            _WITH_REPLAY,
             "diagnostics.everyUpdates",
             lambda spec: spec.diagnostics.every_updates is not None,
             "has(self.diagnostics.everyUpdates)",

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 import torch
 from torch import Tensor
 
-from gala.algorithms import GALA_PPO, GALA_SAC
+from gala.algorithms import ALGORITHMS
 from gala.plan import RunPlan
 from gala.spec.mode import Marks
 from gala_worker.algorithms.base import PolicySetup, Setup, UpdateResult
@@ -122,9 +122,10 @@ class Gala(GossipAlgorithm):
 
 def _make_learner(setup: Setup, acting: PolicySetup) -> A2C | PPO | ReplayLearner:
     spec, flat, hyper = setup.plan.spec, setup.flat, setup.plan.spec.hyperparameters
-    if spec.algorithm == GALA_SAC:
+    update = ALGORITHMS[spec.algorithm].update
+    if update == "SAC":
         return ReplayLearner(setup, acting)
-    if spec.algorithm != GALA_PPO:
+    if update != "PPO":
         a2c = A2C(acting.policy, flat, hyper)
         a2c.momentum = momentum.SlowMomentum(flat.trainable) if momentum.is_enabled(spec) else None
         return a2c

@@ -17,7 +17,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from gala.algorithms import GALA_SAC
+from gala.algorithms import ALGORITHMS
 from gala.formats import model_card
 from gala.pickled import code_file
 from gala.spec import RunSpec
@@ -118,7 +118,7 @@ def _report_network(frozen: Tensors, comparison: _Comparison, here: _Section, th
 def _choose_log_std(tensors: Tensors, own: Tensors, spec: RunSpec, trained: float) -> dict[str, Tensor]:
     """Return the tensors that give `initialLogStd`, if it is set and the model was `trained` with another value."""
     # A plan cannot tell 0 from the default, so `gala.spec.checks.unused` warns of that value.
-    if not spec.policy.initial_log_std or not (spec.algorithm == GALA_SAC or "log_std" in own):
+    if not spec.policy.initial_log_std or not (ALGORITHMS[spec.algorithm].soft_policy or "log_std" in own):
         return {}
     if spec.policy.initial_log_std == trained:
         notify(

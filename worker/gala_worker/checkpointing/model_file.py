@@ -29,7 +29,7 @@ import torch
 from torch import Tensor
 
 from gala import names
-from gala.algorithms import GALA_SAC
+from gala.algorithms import ALGORITHMS, UNKNOWN
 from gala.errors import CheckpointError, UsageError
 from gala.formats import conventions, model_card
 from gala.plan import RunPlan
@@ -211,7 +211,7 @@ def _serialise(
     needs = {
         EIGHTH_FORMAT: spec.environment.corrected or (variance is not None and (variance > MAX_PLAIN_VARIANCE).any()),
         SEVENTH_FORMAT: policy.memory,
-        SIXTH_FORMAT: spec.algorithm == GALA_SAC,
+        SIXTH_FORMAT: ALGORITHMS[spec.algorithm].soft_policy,
         FIFTH_FORMAT: frozen or policy.encoders,
         FOURTH_FORMAT: policy.head_sizes or policy.value_head_sizes,
         THIRD_FORMAT: description.actions,
@@ -378,7 +378,8 @@ def load_pretrained(
         except CheckpointError:
             trained = read_model(Path(path)).spec
             seed, algorithm = safe_json.count(trained, "seed") or 0, safe_json.text(trained, "algorithm")
-            if spec is not None and algorithm != spec.algorithm and GALA_SAC in (algorithm, spec.algorithm):
+            was_soft = ALGORITHMS.get(algorithm, UNKNOWN).soft_policy
+            if spec is not None and was_soft != ALGORITHMS[spec.algorithm].soft_policy:
                 raise CheckpointError(
                     f"{path} was trained by {algorithm}, whose network is not that of {spec.algorithm}; use the same "
                     "algorithm, or train without pretrained"

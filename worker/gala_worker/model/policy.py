@@ -19,7 +19,7 @@ import gymnasium
 import torch
 from torch import Tensor, nn
 
-from gala.algorithms import GALA_A2C, GALA_SAC
+from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import Problem, SimulatorError, SpecError
 from gala.formats.conventions import ORIGINAL, UNWRAPPED
 from gala.spec.policy import GRU, MIN_CRITIC_WIDTH, Critic
@@ -480,7 +480,7 @@ def make_policy(
 
     Under `conventions` 1, small images get no convolutions, and all finite action bounds are scaled to. `adjust`
     may change which tensors are frozen, before the policy is described. `rollout_length` is the default interval of
-    state-dependent exploration. The `algorithm` GALA-SAC gets a `SoftActorCritic`.
+    state-dependent exploration. An `algorithm` with the trait `soft_policy` gets a `SoftActorCritic`.
 
     Raises:
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
@@ -493,7 +493,7 @@ def make_policy(
             f"the environment has called torch.set_default_dtype({dtype}), but policies must be float32; "
             "pass dtype= where the environment creates its tensors instead"
         )
-    is_soft = algorithm == GALA_SAC
+    is_soft = ALGORITHMS.get(algorithm, UNKNOWN).soft_policy
     actions = make_distribution(action_space, conventions, squashed=is_soft)
     if not isinstance(observation_space, gymnasium.spaces.Box):
         raise SimulatorError(

@@ -162,7 +162,7 @@ class LearnerStorage:
     def set_plan(self, plan: RunPlan) -> None:
         """Take a new plan, which the first rank then stores."""
         has_new_heirs = (plan.ranks, plan.given_up) != (self._plan.ranks, self._plan.given_up)
-        if has_new_heirs and ALGORITHMS[plan.spec.algorithm].update == "SAC":
+        if has_new_heirs and ALGORITHMS[plan.spec.algorithm].replays:
             self._handover_ends = time.monotonic() + HANDOVER_SECONDS
         self._plan = plan
         if self._mirror is not None:
@@ -221,7 +221,7 @@ class LearnerStorage:
     def _run(self) -> None:
         try:
             storage.retry(self._try_to_connect, report=log.warning, should_stop=lambda: self._is_closed)
-            if ALGORITHMS[self._plan.spec.algorithm].update == "SAC":
+            if ALGORITHMS[self._plan.spec.algorithm].replays:
                 storage.retry(self._fetch_buffer, report=log.warning, should_stop=lambda: self._is_closed)
             self._has_tried.set()
             while not self._is_closed:

@@ -84,8 +84,9 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
     environment, num = spec.environment, spec.environment.simulators
     seed, first_index, raw = training_seed(me, num), training_index(num, me.rank), spec.policy.needs_raw_rows
     options: dict[str, Any] = {"seed": seed, "first_index": first_index, "raw": raw}
-    update = ALGORITHMS[spec.algorithm].update
-    options |= {"resets_at_once": update in ("PPO", "SAC"), "keeps_last": update == "SAC" or _shows_transitions(spec)}
+    traits = ALGORITHMS[spec.algorithm]
+    options["resets_at_once"] = traits.replays or traits.update == "PPO"
+    options["keeps_last"] = traits.replays or _shows_transitions(spec)
     if watch and not is_atari(environment.id) and (starts := watch.count_earlier_starts()):
         seed_global_rngs(seed)  # the user's module may draw numbers when it is imported
         if "simulator_seed" in list_offered(environment):  # its engine would play the same levels again
@@ -126,7 +127,7 @@ class Agent:
         self._me, self._device, self._cores = me, device, threads
         environment = plan.spec.environment
         memory = self._memory = MemoryCheck(plan, me.rank, device)
-        sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].update == "SAC" else None
+        sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
         allocated = self._measure_gpu_memory()
         self._simulators = _make_training_simulators(
             plan.spec.with_conventions(UNWRAPPED) if may_unwrap else plan.spec, me, threads, watch

@@ -197,7 +197,8 @@ class _Callback:
     def _check_methods(self, spec: RunSpec) -> None:
         hooks = [hook for hook in HOOKS if hook != "on_rollout" or spec.trainer is None]
         known = f"this run calls {', '.join(hooks)}, each with the argument `learner`"
-        records = ALGORITHMS[spec.algorithm].update in ("PPO", "SAC")
+        traits = ALGORITHMS[spec.algorithm]
+        records = traits.replays or traits.update == "PPO"
         if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
             self._ignored.add(REWARDS_METHOD)  # a class may be older than the hook
             notify(

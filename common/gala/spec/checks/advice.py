@@ -61,7 +61,7 @@ def _describe_few_updates(spec: RunSpec) -> str:
     traits, hyper = ALGORITHMS[spec.algorithm], spec.hyperparameters
     if spec.trainer is not None:
         return ""
-    if traits.update == "SAC":
+    if traits.replays:
         return _describe_gradient_steps(spec)
     simulators = max(spec.environment.simulators, hyper.batch_rollouts if traits.update == "V-trace" else 0)
     size = hyper.rollout_length * simulators * (1 if traits.server_role else spec.learners)
