@@ -1,5 +1,5 @@
-# A custom algorithm: soft actor-critic, from examples/sac.py. Two learners swing up a pendulum.
-# For the built-in one, which keeps its replay buffer, set algorithm: GALA-SAC and remove the trainer.
+# A custom trainer: soft actor-critic, from examples/sac.py. The template racetrack has the built-in GALA-SAC.
+# Two learners swing up a pendulum. For GALA-SAC, which keeps its buffer, set algorithm: GALA-SAC and remove the trainer.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata:

@@ -295,7 +295,7 @@ MOVES: Final = Moves(
             "interval": "format_interval",
             "moment": "format_timestamp",
             "percent": "format_percent",
-            "plural": "format_plural",
+            "plural": "gala.support.plural:format_plural",
             "score": "format_score",
             "size": "format_size",
             "threshold": "format_threshold",
@@ -369,6 +369,7 @@ MOVES: Final = Moves(
             "number": "get_number",
             "numbers": "get_numbers",
         },
+        "gala.report.render.formats": {"format_plural": "gala.support.plural:format_plural"},
         "gala.report.ring": {"draw": "draw_topology", "edges": "collect_edges", "silent_ranks": "find_silent_ranks"},
         "gala.report.scaling": {
             "acting": "count_acting_ranks",

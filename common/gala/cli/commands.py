@@ -34,6 +34,7 @@ from gala.cli.options import (
 )
 from gala.errors import GalaError, UsageError, require_extra, translate_read_errors
 from gala.support import streams
+from gala.support.plural import format_plural
 
 if TYPE_CHECKING:
     from gala.plan import RunPlan
@@ -355,7 +356,7 @@ def _format_plan(run_plan: RunPlan) -> str:
         )
         for learner in run_plan.learners
     ]
-    describe_topology = f"{size} workers"
+    describe_topology = format_plural(size, "worker")
     if ALGORITHMS[spec.algorithm].gossips:
         describe_topology = f"{spec.topology.type} of {size}: beta = {beta(spec.topology, size):.4f}"
     head = [

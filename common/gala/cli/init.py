@@ -6,6 +6,7 @@ The templates are the repository's examples/*.yaml, which the wheel carries as g
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -19,6 +20,9 @@ EXPERIMENT: Final = "experiment"
 """The template of a GalaExperiment. It is kept beside this module, since all examples are GalaRuns."""
 SLURM: Final = "slurm"
 """The template of a batch file, likewise."""
+STARTERS: Final = (DEFAULT_TEMPLATE, "custom", "pendulum", "racetrack", "quickstart")
+"""The templates that `--list` shows first: the smallest, a user's environment, continuous actions, GALA-SAC, Atari."""
+_SAC_NOTE: Final = "this is a custom trainer to adapt; gala init racetrack writes a run of the built-in GALA-SAC"
 _PACKAGE: Final = Path(__file__).parents[1]
 _FOOTER: Final = f"""
 # gala run {names.SPEC_FILE}        trains; Ctrl-C stops after a checkpoint, and the same command resumes
@@ -34,7 +38,9 @@ def init(
             metavar="[TEMPLATE]", help="An example, `custom` for a custom environment, `experiment` or `slurm`."
         ),
     ] = DEFAULT_TEMPLATE,
-    list_templates: Annotated[bool, typer.Option("--list", help="List the templates instead.")] = False,
+    list_templates: Annotated[
+        bool, typer.Option("--list", help="List the templates instead, beginning with five for a first run.")
+    ] = False,
 ) -> None:
     """Write a commented galarun.yaml into the current folder.
 
@@ -44,10 +50,7 @@ def init(
     others = {EXPERIMENT: ("gala experiment", f"{EXPERIMENT}.yaml"), SLURM: ("sbatch", "gala.sbatch")}
     templates = find_templates() | {name: Path(__file__).with_name(file) for name, (_, file) in others.items()}
     if list_templates:
-        width = max(map(len, templates))
-        for name, file in templates.items():
-            title = next(line for line in file.read_text(encoding="utf-8").splitlines() if not line.startswith("#!"))
-            typer.echo(f"{name:<{width}}  {title.removeprefix('# ')}")
+        _print_list(templates)
         return
     if template not in templates:
         raise UsageError(f"there is no template {template[:MAX_SHOWN_VALUE]!r}; choose one of {', '.join(templates)}")
@@ -56,7 +59,10 @@ def init(
     if template == SLURM and not Path(names.SPEC_FILE).exists():
         files |= render_template(templates[DEFAULT_TEMPLATE])
     _write_new_files(files)
-    typer.echo(f"wrote {' and '.join(files)} from the template {template}; gala init --list shows the others\nNext:")
+    typer.echo(f"wrote {' and '.join(files)} from the template {template}; gala init --list shows the others")
+    if template == "sac":
+        typer.echo(f"note: {_SAC_NOTE}")
+    typer.echo("Next:")
     typer.echo(f"  gala run {names.SPEC_FILE}" if is_run else f"  {' '.join(others[template])}")
 
 
@@ -75,6 +81,19 @@ def render_template(document: Path) -> dict[str, str]:
     for module in re.findall(r"\bexamples\.(\w+):", text):
         files[f"{module}.py"] = document.with_name(f"{module}.py").read_text(encoding="utf-8")
     return {name: _remove_checkout_paths(content, document.name) for name, content in files.items()}
+
+
+def _print_list(templates: dict[str, Path]) -> None:
+    """Print one line for each template. Only a terminal gets headings, since programs take each line's first word."""
+    width = max(map(len, templates))
+    groups = {"To begin with:": STARTERS, "\nOthers:": tuple(name for name in templates if name not in STARTERS)}
+    for heading, group in groups.items():
+        if sys.stdout.isatty():
+            typer.echo(heading)
+        for name in group:
+            lines = templates[name].read_text(encoding="utf-8").splitlines()
+            title = next(line for line in lines if not line.startswith("#!"))
+            typer.echo(f"{name:<{width}}  {title.removeprefix('# ')}")
 
 
 def _remove_checkout_paths(text: str, document: str) -> str:

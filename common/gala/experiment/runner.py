@@ -39,6 +39,7 @@ from gala.report.experiment import read_experiment
 from gala.report.read import read_latest
 from gala.run_folder import summaries
 from gala.spec.checks.advice import list_training_advice
+from gala.support.plural import format_plural
 from gala.support.safe_json import count, json_file, text
 
 MAX_NAMED: Final = 5
@@ -297,13 +298,13 @@ class _Runner:
         done = sum(entry.state == "finished" for entry in self._index.runs)
         already_done = f", {done} of them done already" if done else ""
         where = summaries.format_path(self._folder.path)
-        self._display.log(f"{self._index.name}: {len(self._runs)} runs{already_done}; output goes to {where}")
+        runs = format_plural(len(self._runs), "run")
+        self._display.log(f"{self._index.name}: {runs}{already_done}; output goes to {where}")
         unlisted = self._folder.find_unlisted_runs({run.name for run in self._runs})
         if unlisted:
             named = ", ".join(unlisted[:MAX_NAMED]) + (", ..." if len(unlisted) > MAX_NAMED else "")
-            self._display.log(
-                f"{len(unlisted)} runs in the folder are not in this definition and are left unchanged: {named}"
-            )
+            runs, are = format_plural(len(unlisted), "run"), "is" if len(unlisted) == 1 else "are"
+            self._display.log(f"{runs} in the folder {are} not in this definition and {are} left unchanged: {named}")
         if self._backend.side_by_side > 1:
             self._display.log(
                 f"up to {self._backend.side_by_side} runs share this machine: "
@@ -333,7 +334,8 @@ class _Runner:
                 f"{len(interrupted)} of {len(entries)} runs were stopped externally, such as {interrupted[0]}; "
                 "the same command resumes"
             )
-        print_line(self._console, f"{self._index.name}: all {len(entries)} runs are done.")
+        subject = "its run is" if len(entries) == 1 else f"all {len(entries)} runs are"
+        print_line(self._console, f"{self._index.name}: {subject} done.")
         self._print_rankings()
         print_line(self._console, report)
         print_line(self._console, f"  {'figures':<15} {', '.join(self._index.figures)}")

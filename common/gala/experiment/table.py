@@ -11,6 +11,7 @@ from rich.text import Text
 from gala.display.table import build_progress_bar, build_table, format_columns, format_duration
 from gala.experiment.progress import RunGroup, completed_steps, eta_seconds, group_runs, summarize
 from gala.formats.experiment_index import Index, RunEntry
+from gala.support.plural import format_plural
 
 MAX_RUNNING: Final = 5
 """The largest number of active runs that are listed individually."""
@@ -18,7 +19,7 @@ MAX_RUNNING: Final = 5
 
 def build_live_view(index: Index, *, at_once: int, note: str = "", max_rows: int = 1024) -> RenderableType:
     """Return the counts per combination of levels, the active runs and a progress bar, in about `max_rows` rows."""
-    table = build_table(f"{index.name}: {len(index.runs)} runs")
+    table = build_table(f"{index.name}: {format_plural(len(index.runs), 'run')}")
     for factor in _factors(index):
         table.add_column(factor)
     for heading in ("done", "running", "left", "failed", "steps"):
@@ -73,8 +74,8 @@ def format_listing(index: Index) -> str:
     whole = summarize(index.runs)
     total = sum(entry.total_steps for entry in index.runs)
     lines.append(
-        f"{whole.size} runs, {total:,} steps in total: {whole.finished} done, {whole.running} running, "
-        f"{whole.left} left, {whole.failed} failed; figures: {', '.join(index.figures)}"
+        f"{format_plural(whole.size, 'run')}, {total:,} steps in total: {whole.finished} done, "
+        f"{whole.running} running, {whole.left} left, {whole.failed} failed; figures: {', '.join(index.figures)}"
     )
     if others := [entry for entry in index.runs if entry.state == "waiting" and entry.reason]:
         lines.append(

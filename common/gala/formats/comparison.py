@@ -63,9 +63,9 @@ def describe(comparison: Mapping[str, Any]) -> str:
     if (verdict := text(comparison, "verdict")) not in (BETTER, WORSE, UNDECIDED):
         return f"not compared with the controller: {error or 'the model was scored without it'}"
     (difference, interval), paired = format_difference(comparison), count(comparison, "pairedEpisodes") or 0
-    episodes = f"the same {paired:,} episodes"
+    episodes = f"the same {paired:,} episode{'s' * (paired != 1)}"
     if different := count(comparison, DIFFERENT_STARTS):
-        episodes = f"{paired:,} episodes each, of which {different:,} began differently"
+        episodes = f"{paired:,} episode{'s' * (paired != 1)} each, of which {different:,} began differently"
     return (
         f"{verdict} {'from' if verdict == UNDECIDED else 'than'} the controller: difference {difference}, {interval}, "
         + ("in 1 episode (spec.evaluation.episodes: 2 gives a verdict)" if paired == 1 else f"over {episodes}")

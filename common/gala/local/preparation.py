@@ -16,6 +16,7 @@ from gala.local.session_state import Commands, Session
 from gala.run_folder import summaries
 from gala.run_folder.changes import describe_changes
 from gala.support import atomic
+from gala.support.plural import format_plural
 
 SHORT_RUN_STEPS: Final = 250_000
 """A longer run hardly notices the seconds that the final evaluation's imports take, and keeps their memory free."""
@@ -102,10 +103,11 @@ def announce_start(session: Session) -> None:
     """Show what is about to train, and what has changed since the last session."""
     spec = session.run.spec
     verb = "resumes" if session.options.admission.resumed else "starts"
-    size = f"{spec.learners} learners"
+    size = format_plural(spec.learners, "learner")
     if spec.trainer is None:
-        size += f" x {spec.environment.simulators} simulators"
-    place = f"{session.cores} cores" if session.leader is None else f"several hosts, with {session.cores} cores here"
+        size += f" x {format_plural(spec.environment.simulators, 'simulator')}"
+    cores = format_plural(session.cores, "core")
+    place = cores if session.leader is None else f"several hosts, with {cores} here"
     session.display.log(
         f"{session.run.metadata.name} {verb}: {spec.algorithm} on {spec.environment.id}, {size} on "
         f"{place}, {spec.total_steps:,} steps in total; "

@@ -18,6 +18,7 @@ from gala.spec.learning import DEFAULT_BUFFER_STEPS
 from gala.spec.pod.init_containers import InitContainer, SidecarResources
 from gala.spec.pod.quantity import parse_quantity
 from gala.spec.pod.worker import GPU_RESOURCE, Resources, Worker, is_extended_resource
+from gala.support.plural import format_plural
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -120,9 +121,9 @@ def describe_gpu_starvation(spec: RunSpec, defaults: ResourceDefaults | None = B
         needed = sum((_estimate_cores(spec, rank, BUILT_IN) for rank in ranks), Fraction())
         if given is not None and parse_quantity(given) >= needed:
             continue
-        load = f"{len(ranks)} learners" if len(ranks) > 1 else "1 learner"
+        load = format_plural(len(ranks), "learner")
         if simulators := sum(_count_parallel_simulators(spec, rank) for rank in ranks):
-            load += f" and {simulators} simulators"
+            load += f" and {format_plural(simulators, 'simulator')}"
         return (
             f"spec.worker.resources.requests.cpu: is {given or 'not set'} for a pod with {load}, so its GPU may mostly"
             f" wait for the CPU; request at least {_format_cores(needed)}, or set spec.worker.gpus to 0"

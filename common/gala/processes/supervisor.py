@@ -15,6 +15,7 @@ from gala.plan import LearnerPlan
 from gala.processes import closing
 from gala.processes.guarded import GuardedProcess, describe_signal_exit
 from gala.processes.restarts import GIL_ADVICE, Failures, count_failure
+from gala.support.plural import format_plural
 
 EXIT_FINISHED: Final = 0
 EXIT_COMPLETE: Final = 86
@@ -183,7 +184,8 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         rank, limit, failures = learner.plan.rank, self._backoff_limit, self._count_failure(learner, code, now)
         if failures.is_final(limit):
             learner.phase = "given up"
-            end = "is not restarted" if failures.is_misconfigured else f"is given up after {limit} restarts"
+            restarts = format_plural(limit, "restart")
+            end = "is not restarted" if failures.is_misconfigured else f"is given up after {restarts}"
             self._on_given_up(rank, f"learner {rank} {cause} and {end}", now)
             return
         delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0 ** (failures.number - 1))

@@ -31,12 +31,12 @@ from gala.report.render.formats import (
     format_deviation,
     format_duration,
     format_percent,
-    format_plural,
     format_score,
     format_timestamp,
 )
 from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
 from gala.report.run_figures import compare, controller, plots, tables, time_shares, timeline
+from gala.support.plural import format_plural
 from gala.support.safe_json import text
 
 CONTENT_SECURITY_POLICY = "default-src 'none'; style-src 'unsafe-inline'; img-src data:"
@@ -189,7 +189,7 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
 def _describe_score(score: Record) -> str:
     deviation, of_human = get_number(score, "stdReturn"), get_number(score, "humanNormalised")
     parts = [format_deviation(deviation, get_number(score, "meanReturn"))] if not math.isnan(deviation) else []
-    parts += [f"{episodes} episodes"] if (episodes := get_integer(score, "episodes")) else []
+    parts += [format_plural(episodes, "episode")] if (episodes := get_integer(score, "episodes")) else []
     parts += [f"{format_percent(of_human)} of human"] if not math.isnan(of_human) else []
     parts += [f"at {format_compact(get_number(score, 'globalSteps'))}"] if not score.get("final") else []
     return " · ".join(parts)

@@ -10,10 +10,11 @@ from gala.report.comparison import tabulate
 from gala.report.experiment import Experiment, RunEntry
 from gala.report.page import render_document
 from gala.report.render import markup
-from gala.report.render.formats import format_compact, format_duration, format_plural, format_score
+from gala.report.render.formats import format_compact, format_duration, format_score
 from gala.report.render.markup import escape, render_note
 from gala.report.render.section import FigureSection, Table
 from gala.studies.figures.convergence import get_final_return
+from gala.support.plural import format_plural
 
 MAX_RUNS = 500
 """The largest number of rows in the list of runs."""

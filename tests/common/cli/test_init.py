@@ -1,6 +1,7 @@
 """`gala init`: every template stands alone, and no file is overwritten."""
 
 import re
+import sys
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,25 @@ def test_an_unknown_template_is_refused_with_the_known_ones():
 
 def test_the_list_names_every_example_and_writes_nothing(capsys, tmp_path):
     init(list_templates=True)
-    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == [*EXAMPLES, "experiment", "slurm"]
+    first = ["cartpole", "custom", "pendulum", "racetrack", "quickstart"]
+    others = [*(name for name in EXAMPLES if name not in first), "experiment", "slurm"]
+    assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == first + others
     assert list(find_templates()) == EXAMPLES
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_terminal_gets_the_same_lines_under_two_headings(capsys, monkeypatch):
+    init(list_templates=True)
+    lines = capsys.readouterr().out.splitlines()
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    init(list_templates=True)
+    assert capsys.readouterr().out.splitlines() == ["To begin with:", *lines[:5], "", "Others:", *lines[5:]]
+
+
+def test_sac_is_the_custom_trainer_and_names_a_template_that_has_gala_sac(capsys):
+    init(list_templates=True)
+    (listed,) = re.findall(r"^sac .*template (\S+) .*GALA-SAC", capsys.readouterr().out, re.MULTILINE)
+    init("sac")
+    assert re.findall(r"gala init (\S+) writes .*GALA-SAC", capsys.readouterr().out) == [listed]
+    assert spec.validate(loader.read("galarun.yaml")).spec.trainer.id == "sac:SAC"
+    assert spec.validate(loader.read(find_templates()[listed])).spec.algorithm == "GALA-SAC"

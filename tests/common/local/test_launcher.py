@@ -454,3 +454,9 @@ def test_a_lone_learner_that_crashes_is_reported_as_a_rollback(machine: Machine)
     assert re.search(r"from [\d,]+ to 1 steps .*: learner 0 crashed with exit code 1", line)
     machine.script(0, "finish")
     assert "goes back" not in machine.wait_for_exit(launcher, 0)
+
+
+def test_the_first_line_has_counts_of_one_in_the_singular(machine: Machine) -> None:
+    machine.script("all", "finish")
+    text = machine.wait_for_exit(machine.gala("--learners", "1", "--set", "spec.environment.simulators=1"), 0)
+    assert ", 1 learner x 1 simulator on " in text

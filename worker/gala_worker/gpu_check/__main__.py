@@ -19,6 +19,7 @@ import torch
 from gala import names
 from gala.errors import GalaError
 from gala.support.cores import available_cores
+from gala.support.plural import format_plural
 from gala_worker.finalize import package_versions
 from gala_worker.gpu_check.cases import CASES
 from gala_worker.gpu_check.checks import Finding, check_case
@@ -34,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     cases = dict.fromkeys(parser.parse_args(arguments).case or CASES)
     _show("```text")
     _show(f"GALA GPU check: {', '.join(f'{name} {version}' for name, version in package_versions().items())}")
-    _show(f"machine: {platform.platform()}, {available_cores()} cores")
+    _show(f"machine: {platform.platform()}, {format_plural(available_cores(), 'core')}")
     try:
         verdict = _run(list(cases))
     except Exception:  # an error of CUDA is a result, and belongs in the block

@@ -22,6 +22,7 @@ from aiohttp import web
 from gala import names
 from gala.formats import result_archive, worker_status
 from gala.plan import RunPlan
+from gala.support.plural import format_plural
 from gala_worker.observability.metrics import to_json
 from gala_worker.results.archive import Archive
 from gala_worker.system.network.access import OPEN, Access
@@ -36,7 +37,7 @@ class ResultsStatus:
     def __init__(self, plan: RunPlan) -> None:
         self._identity = {"role": names.ROLE_RESULTS, worker_status.RUN: plan.run_name, worker_status.UID: plan.run_uid}
         self._state: Literal["collecting", "evaluating", "storing", "ready", "failed"] = "collecting"
-        self._message = f"fetching the final models of {len(plan.learners)} learners"
+        self._message = f"fetching the final models of {format_plural(len(plan.learners), 'learner')}"
         self._card: dict[str, Any] | None = None
         self._sha256: str | None = None
         self.archive: Archive | None = None

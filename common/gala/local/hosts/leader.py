@@ -24,6 +24,7 @@ from gala.processes.ports import ALL_INTERFACES, PortReservation, format_address
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.summaries import format_path
 from gala.spec import RunSpec
+from gala.support.plural import format_plural
 
 UNREACHED_SECONDS: Final = 30.0
 """A host whose learners get no connection from the others for this long is reported."""
@@ -88,7 +89,8 @@ class Leader:
                 "only in a trusted network"
             )
         if spec.run_policy.min_learners > len(self.table.blocks.first):
-            self._report(f"waiting for hosts for {spec.run_policy.min_learners} learners (spec.runPolicy.minLearners)")
+            learners = format_plural(spec.run_policy.min_learners, "learner")
+            self._report(f"waiting for hosts for {learners} (spec.runPolicy.minLearners)")
 
     def is_gathering(self, spec: RunSpec) -> bool:
         """Place the hosts that have arrived, and return whether the first plan must wait for more."""

@@ -81,11 +81,6 @@ def format_percent(value: float, decimals: int = 0) -> str:
     return _typeset(f"{100 * value:,.{decimals}f}{THIN}%")
 
 
-def format_plural(count: int, word: str) -> str:
-    """Format a count with its noun: 1 learner, 2 learners."""
-    return f"{count} {word}" if count == 1 else f"{count} {word}s"
-
-
 def format_duration(seconds: float) -> str:
     """Format seconds with at most two units: 7505 -> 2 h 5 min; 7200 -> 2 h."""
     if not 0 <= seconds < math.inf:

@@ -20,9 +20,10 @@ from gala.report.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas, Plot, get_colour
-from gala.report.render.formats import format_compact, format_plural
+from gala.report.render.formats import format_compact
 from gala.report.run_figures import ring
 from gala.report.series import EMPTY, Array, Curve, aggregate_curves, build_curve, downsample, smooth_curve
+from gala.support.plural import format_plural
 from gala.support.safe_json import mapping, text
 
 MAX_THIN_LINES = 32

@@ -10,12 +10,13 @@ from typing import Any
 
 from gala.report.experiment import ConvergenceThreshold, Experiment, RunEntry
 from gala.report.render.canvas import Canvas, get_colour, get_line_style
-from gala.report.render.formats import DASH, THIN, format_plural, format_threshold
+from gala.report.render.formats import DASH, THIN, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import build_mean_return
 from gala.studies.analysis.statistics import Estimate, estimate_proportion
 from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines
 from gala.studies.figures.score_plots import get_final_score
+from gala.support.plural import format_plural
 
 
 def draw_sections(experiment: Experiment) -> Iterator[FigureSection]:

@@ -15,13 +15,14 @@ from matplotlib.patches import Rectangle
 from gala.algorithms import ALGORITHMS, UNKNOWN
 from gala.report.experiment import Experiment, RunEntry
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas
-from gala.report.render.formats import DASH, format_interval, format_plural
+from gala.report.render.formats import DASH, format_interval
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.studies.analysis import statistics
 from gala.studies.analysis.correlation import Correlation, average_correlations, compute_correlation
 from gala.studies.analysis.statistics import Estimate
 from gala.studies.analysis.traces import TraceError
 from gala.studies.figures.lines import Line, describe_omitted, describe_seeds_per, group_lines
+from gala.support.plural import format_plural
 
 TITLE = "Correlation of gradients, {}"
 NAME = "gradient-correlation-{}"

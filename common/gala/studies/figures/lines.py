@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 
 from gala.report.experiment import Experiment, RunEntry
 from gala.report.render.canvas import get_swatch_class
-from gala.report.render.formats import format_plural
+from gala.support.plural import format_plural
 
 Attribute = Callable[[RunEntry], Hashable]
 

@@ -15,7 +15,7 @@ import numpy as np
 from gala import scores
 from gala.report.experiment import Experiment
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
-from gala.report.render.formats import format_interval, format_plural
+from gala.report.render.formats import format_interval
 from gala.report.render.section import FigureSection, Table
 from gala.studies.analysis import statistics
 from gala.studies.analysis.statistics import Estimate
@@ -28,6 +28,7 @@ from gala.studies.figures.score_plots import (
     draw_interval_rows,
     get_final_score,
 )
+from gala.support.plural import format_plural
 
 AGGREGATES: Final[Mapping[str, statistics.Statistic]] = {
     "IQM": statistics.iqm,

@@ -18,11 +18,12 @@ from gala.formats.worker_status import RECENT_EPISODES
 from gala.report.experiment import Experiment, RunEntry
 from gala.report.read import LearnerRecords
 from gala.report.render.canvas import DOTTED, Canvas, get_colour, get_line_style
-from gala.report.render.formats import DASH, format_compact, format_plural, format_threshold
+from gala.report.render.formats import DASH, format_compact, format_threshold
 from gala.report.render.section import FigureSection, Table, slugify
 from gala.report.series import EMPTY, Curve, build_curve, build_return_curve
 from gala.studies.figures.lines import Line, build_legend, describe_seeds_per, group_lines
 from gala.studies.figures.throughput import count_acting_ranks
+from gala.support.plural import format_plural
 
 
 @dataclass(frozen=True, slots=True)

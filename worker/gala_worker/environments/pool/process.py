@@ -26,6 +26,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import numpy as np
 
 from gala.errors import SimulatorError
+from gala.support.plural import format_plural
 from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOSE_SECONDS
 from gala_worker.environments.pool.failures import Failure, RestartBudget
@@ -418,5 +419,6 @@ class SimulatorProcess:
     def _describe_end(self, failure: Failure) -> Exception:
         message = f"{self.name} {failure.cause}"
         if owed := self.budget.owed:
-            message += f", after {owed} restarts without enough progress between them (spec.supervision.maxRestarts)"
+            restarts = format_plural(owed, "restart")
+            message += f", after {restarts} without enough progress between them (spec.supervision.maxRestarts)"
         return TimeoutError(message) if failure.kind == "timeout" else RuntimeError(message)
