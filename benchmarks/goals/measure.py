@@ -2,7 +2,7 @@
 
     PYTHONPATH=benchmarks python -m goals.measure [--tasks ...] [--contenders ...] [--seeds 1 2 3] [--rows FILE]
 
-Each run appends a line of JSON to the file. Requires `pip install -e '.[goals-benchmark]'`.
+Each run appends a line of JSON to the file. benchmarks/results/goals.md lists the packages that it needs.
 """
 
 from __future__ import annotations
