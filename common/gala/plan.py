@@ -69,6 +69,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.rewardRange": FEATURES_FORMAT,
     "hyperparameters.targetEntropy": FEATURES_FORMAT,
     "hyperparameters.dropStaleSteps": FEATURES_FORMAT,
+    "hyperparameters.hindsight": FEATURES_FORMAT,
     "environment.independent": FEATURES_FORMAT,
     "environment.processes": FEATURES_FORMAT,
     "gossip.maxBytesPerSecond": FEATURES_FORMAT,

@@ -70,6 +70,9 @@ class Kind(enum.StrEnum):
     GRADIENT_STEPS_DROPPED = "GradientStepsDropped"
     STEPS_NOT_FINITE = "StepsNotFinite"
     REWARD_OUTLIER = "RewardOutlier"
+    GOAL_TASK = "GoalTaskWithoutHindsight"
+    GOAL_REWARDS_DIFFER = "GoalRewardsDiffer"
+    GOAL_IN_OBSERVATION = "GoalInObservation"
     HOST_PACKAGES_DIFFER = "HostPackagesDiffer"
     # Simulators and learners
     WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"

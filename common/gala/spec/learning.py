@@ -204,6 +204,12 @@ class Hyperparameters(Section):
         description="GALA-SAC: leave out the stored steps that other code has made, or that are of another task or"
         " other spaces. Their files stay. Unset = only those that a callback has made stale.",
     )
+    hindsight: Switch | None = Field(
+        default=None,
+        description="GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and"
+        " compute_reward. Most steps of a minibatch get a goal that their episode has reached."
+        " Unset = false, with a hint for such an environment.",
+    )
     batch_rollouts: Annotated[Integer, Field(ge=1, le=65_536)] = Field(
         default=32,
         description="IMPALA: minimum number of rollouts in an update; a rollout comes from one simulator.",

@@ -447,6 +447,14 @@ class RunSpec(Section):
             remedy="set targetKl, such as 0.01",
         ),
         Rule(
+            path="hyperparameters.hindsight",
+            holds=lambda spec: not (spec.hyperparameters.hindsight and spec.environment.corrected),
+            cel="!has(self.hyperparameters.hindsight) || !self.hyperparameters.hindsight"
+            " || !has(self.environment.controller) || !self.environment.controller.correction",
+            message="must not be true with environment.controller.correction",
+            remedy="remove one of the two: a stored step has the controller's action only for its own goal",
+        ),
+        Rule(
             path="experience",
             holds=lambda spec: spec.experience is None or spec.algorithm in _WITH_REPLAY,
             cel="!has(self.experience) || size(self.experience) == 0"

@@ -49,7 +49,7 @@ TABLE = [
     (PPO, "hyperparameters.", "normalizeAdvantages=false"),
     (PPO | SAC, "hyperparameters.", "adamEpsilon=0.1"),
     (SAC, "hyperparameters.", "gradientStepsPerStep=2 minibatchSteps=9 bufferSteps=9999 targetEntropy=-2"),
-    (SAC, "hyperparameters.", "dropStaleSteps=true"),
+    (SAC, "hyperparameters.", "dropStaleSteps=true hindsight=true"),
     (ON_POLICY - PPO, "hyperparameters.", "rmsPropDecay=0.5 rmsPropEpsilon=0.5"),
     (GOSSIP, "hyperparameters.", "momentumWeight=1"),
     (WINDOW, "hyperparameters.", "rollingWindow=true"),

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import gymnasium
 import numpy as np
@@ -56,6 +56,7 @@ SIGNAL_SECONDS: Final = 0.05
 """Interval at which steps are followed by `stop_signals.protect`, which costs as much as a small simulator's step."""
 
 Infos = Mapping[str, Any]
+_Result = TypeVar("_Result")
 
 
 class VectorSimulators:
@@ -200,10 +201,14 @@ class VectorSimulators:
             step.last_observations = {} if last is None else self._last_adapter.convert_last(to_host(last), rows)
         return step
 
-    def list_layers(self) -> list[Any]:
-        """Return the vector environment, its instances, and all their wrappers."""
+    def list_layers(self, instances: int | None = None) -> list[Any]:
+        """Return the vector environment, all or the first of its instances, and their wrappers."""
         *_, inner = iter_layers(env := self._require_env())
-        return [layer for each in (env, *getattr(inner, "envs", ())) for layer in iter_layers(each)]
+        return [layer for each in (env, *[*getattr(inner, "envs", ())][:instances]) for layer in iter_layers(each)]
+
+    def apply_to_one(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        """Return `function(self, *arguments)`; see `PooledSimulators.apply_to_one`."""
+        return function(self, *arguments)
 
     def may_use_torch_seed(self, seed: int) -> bool:
         """Return whether the last `reset` may have seeded a torch generator with `seed`.

@@ -25,6 +25,8 @@ from gala.spec.checks.unused import Findings
 from gala.spec.mode import Traits
 from gala_worker.algorithms.base import Algorithm, PolicySetup, Setup
 from gala_worker.algorithms.gala import Gala
+from gala_worker.algorithms.replay.goal_checks import suggest_hindsight
+from gala_worker.algorithms.replay.hindsight import Hindsight
 from gala_worker.algorithms.replay.recorded import load_recorded
 from gala_worker.algorithms.updates import auxiliary
 from gala_worker.checkpointing.state import Counters
@@ -299,6 +301,10 @@ class Agent:
             copies_last=self.traits.is_native_atari and _shows_transitions(self._spec),
             between_steps=between_steps,
         )
+        if isinstance(algorithm, Gala) and algorithm.replay and hyper.hindsight:
+            algorithm.replay.hindsight = Hindsight(self._acting, self._simulators, algorithm.replay.buffer, clips=clips)
+        elif self._checks_model:
+            suggest_hindsight(self._spec, self._simulators)
         is_small = self._has_numpy_form and len(self.flat.trainable) * self._simulators.num_simulators <= MAX_SMALL_STEP
         if is_small and self._device.type == "cuda" and not (self.simulates_on_gpu or self._spec.policy.encoders):
             notify(

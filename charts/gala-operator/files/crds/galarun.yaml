@@ -265,6 +265,11 @@ spec:
                 || has(self.hyperparameters.targetKl)'
               message: must not be adaptive without hyperparameters.targetKl; set targetKl, such as 0.01
               fieldPath: .hyperparameters.learningRateSchedule
+            - rule: '!has(self.hyperparameters.hindsight) || !self.hyperparameters.hindsight || !has(self.environment.controller)
+                || !self.environment.controller.correction'
+              message: 'must not be true with environment.controller.correction; remove one of the two: a stored step has
+                the controller''s action only for its own goal'
+              fieldPath: .hyperparameters.hindsight
             - rule: '!has(self.experience) || size(self.experience) == 0 || self.algorithm == ''GALA-SAC'''
               message: 'must be unset except for algorithm GALA-SAC; remove it: the other algorithms learn only from the steps
                 of their present policy'
@@ -889,6 +894,11 @@ spec:
                   dropStaleSteps:
                     description: 'GALA-SAC: leave out the stored steps that other code has made, or that are of another task
                       or other spaces. Their files stay. Unset = only those that a callback has made stale.'
+                    type: boolean
+                  hindsight:
+                    description: 'GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and compute_reward.
+                      Most steps of a minibatch get a goal that their episode has reached. Unset = false, with a hint for
+                      such an environment.'
                     type: boolean
                   batchRollouts:
                     description: 'IMPALA: minimum number of rollouts in an update; a rollout comes from one simulator.'

@@ -92,7 +92,8 @@ def _make_table(spec: RunSpec, findings: Findings) -> list[tuple[object, str, st
         (
             not is_sac,
             "hyperparameters.gradientStepsPerStep hyperparameters.minibatchSteps hyperparameters.bufferSteps"
-            " hyperparameters.targetEntropy hyperparameters.dropStaleSteps",
+            " hyperparameters.targetEntropy hyperparameters.dropStaleSteps"
+            + (" hyperparameters.hindsight" if spec.hyperparameters.hindsight else ""),  # false hides a hint
             f"{by_algorithm}, or use GALA-SAC",
         ),
         (

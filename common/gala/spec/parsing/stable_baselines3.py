@@ -63,6 +63,7 @@ _FIXED_IN_SAC: Final = {
     }.items()
     for name in names.split()
 }
+_OF_HINDSIGHT: Final = ("nsampledgoal", "goalselectionstrategy", "copyinfodict")
 _NOTES: Final = {
     "hyperparameters.gradientStepsPerStep": ", which is gradient_steps / (train_freq x n_envs), or 1 for -1",
     "environment.simulators": ", which counts for each learner",
@@ -76,6 +77,10 @@ def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: M
     """Return the remedy for the unknown field `name` below `place` of a run with this raw `spec`; "" if it is none."""
     if place not in _OWN_PLACES:
         return ""
+    if _names_hindsight(_fold(name), value):
+        algorithm = {} if text(spec, "algorithm") == "GALA-SAC" else {"algorithm": "GALA-SAC"}
+        fields = spell_fields(algorithm | {"hyperparameters.hindsight": True})
+        return f"write {fields}, which draws four goals of an episode's future for each real one"
     if reason := (_UNNEEDED | (_FIXED_IN_SAC if _is_sac(spec) else {})).get(_fold(name)):
         return f"remove it: {reason}"
     is_policy = _fold(name) == "policykwargs"
@@ -92,6 +97,13 @@ def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: M
     if is_policy and (lost := [f"{key!s:.40}" for key, fields in converted.items() if not fields]):
         return f"{remedy or 'remove it'}; GALA has no equivalent of {', '.join(lost)} as given"
     return remedy
+
+
+def _names_hindsight(name: str, value: Any) -> bool:
+    """Return whether a setting is `HerReplayBuffer`, or one of its arguments."""
+    if name in ("replaybufferclass", "replaybufferkwargs"):
+        return any(word in _fold(value) for word in ("herreplaybuffer", *_OF_HINDSIGHT))
+    return name in ("her", *_OF_HINDSIGHT)
 
 
 def _read_keywords(value: Any) -> Mapping[Any, Any]:

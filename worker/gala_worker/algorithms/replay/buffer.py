@@ -27,7 +27,8 @@ class Steps(NamedTuple):
     """[N], those to learn from: after a callback and after clipping, and not normalised."""
     environment_rewards: npt.NDArray[np.float32]
     next_observations: npt.NDArray[Any]
-    """At a time limit the episode's last observation. Meaningless where it has `terminated`."""
+    """At a time limit the episode's last observation. Where it has `terminated`, that too in a run with hindsight.
+    The observation before stands in for one that is missing."""
     terminated: npt.NDArray[np.bool_]
     simulators: npt.NDArray[np.int32]
     """[N], the learner's simulator, or agent of a game, that made the step."""

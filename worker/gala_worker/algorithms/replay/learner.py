@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import torch
 
-from gala.errors import CheckpointError
+from gala.errors import CheckpointError, UsageError
 from gala.formats.notices import Kind
 from gala.formats.replay_files import REFILL_STEPS
 from gala.spec.learning import DEFAULT_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
@@ -27,6 +27,7 @@ from gala_worker.algorithms.base import PolicySetup, Setup
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.replay import rows
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.hindsight import Hindsight
 from gala_worker.algorithms.replay.minibatch import Losses
 from gala_worker.algorithms.replay.pull import Pull
 from gala_worker.algorithms.replay.sac import SAC
@@ -57,9 +58,14 @@ MAX_OWED_ROUNDS: Final = 16
 wait, so a slow one would otherwise owe ever more."""
 MAX_TURN_ROUNDS: Final = 1.25
 MAX_TURN_WAITS: Final = 4.0
-"""A learner that is behind returns to its simulators after the gradient steps for that many steps of all the run's
-simulators, once they have also taken this many times its last wait. If it paid all that it owes first, the learner with
-the fastest CPU would make nearly all the run's steps, and the others would overfit their small buffers."""
+"""A learner that owes gradient steps interrupts them, to serve its simulators, once both hold:
+
+    gradient steps in this turn >= MAX_TURN_ROUNDS x gradientStepsPerStep x the run's simulators
+    seconds of this turn        >  MAX_TURN_WAITS x the seconds between its last turn and this one
+
+With 4 learners of 4 simulators, one gradient step for each step, and 10 ms since the last turn, that is after 20
+gradient steps and 40 ms. If it paid all that it owes first, the learner with the fastest CPU would make nearly all the
+run's steps, and the others would overfit their small buffers."""
 EXCHANGE_STEPS: Final = 8
 DUE_EXCHANGE_STEPS: Final = 64
 """The gradient steps between two exchanges if they are affordable, and otherwise."""
@@ -111,6 +117,8 @@ class ReplayLearner:
         """The gradient steps that this process has made, and those that it was too slow for."""
         self.recorded: Steps | None = None
         """The steps of `spec.experience`. Set them before `begin`."""
+        self.hindsight: Hindsight | None = None
+        """With `hyperparameters.hindsight`. Set it before `begin`."""
         self._first_steps = FIRST_STEPS
         self._owed, self._has_mixed, self._turn_ended_at = 0.0, False, math.inf
         self._learning_rate, self._rate_factor = self._hyper.learning_rate, 1.0
@@ -125,7 +133,12 @@ class ReplayLearner:
         setup = self._setup
         self._collector, self._counters, self._counted = collector, counters, counters.global_steps
         self.sampler = Sampler(self._policy, self.buffer, self._hyper, setup.me.seed + (counters.steps << 32))
-        self.sampler.recorded = self.recorded
+        self.sampler.recorded, self.sampler.hindsight = self.recorded, self.hindsight
+        if self.hindsight is not None and collector.training_rewards is not None:
+            raise UsageError(
+                "spec.hyperparameters.hindsight: a callback's training_rewards is not applied to the rewards of new "
+                "goals; move its formula into the environment's compute_reward, or remove one of the two"
+            )
         if self.recorded is not None and collector.training_rewards is not None:
             notify(
                 "spec.experience: a callback's training_rewards is not applied to recorded steps, which keep the "
@@ -147,7 +160,7 @@ class ReplayLearner:
         self._needed = MIN_BUFFER_STEPS
         """The steps in the buffer from which this learner makes gradient steps."""
         self._await_steps()
-        if counters.steps and MIN_BUFFER_STEPS < self._needed > len(self.buffer):
+        if counters.steps and self._is_refilling():
             notify(
                 f"learner {setup.me.rank} can reach too few of the run's steps, and makes no gradient step until its "
                 f"replay buffer has {self._needed:,}"
@@ -178,9 +191,13 @@ class ReplayLearner:
         if trained_steps is None:  # a pretrained policy may have had other rewards
             self.sampler.allow_for(share)
         self._needed = max(self._needed, self._count_needed(share))
-        if MIN_BUFFER_STEPS < self._needed > len(self.buffer):
+        if self._is_refilling():
             self._next_poll = -math.inf
             log.info("gradient steps begin when the replay buffer has %s steps", f"{self._needed:,}")
+
+    def _is_refilling(self) -> bool:
+        """Return whether the gradient steps wait for more steps than those of a new run do."""
+        return self._needed > max(MIN_BUFFER_STEPS, len(self.buffer))
 
     def set_learners(self, learners: int, now: float, given_up: Collection[int] = ()) -> None:
         """Take a new plan's learners. The steps of those that leave arrive with their last checkpoint."""
@@ -236,7 +253,8 @@ class ReplayLearner:
         size, arrived, made, kept, spoiled = hyper.rollout_length * self._num_rows, 0, 0, 0, None
         while arrived < size and not (arrived and ring.is_complete):
             segment = collector.collect_segment(1, lambda *counts: None, independent=independent)
-            steps = rows.drop_non_finite(rows.read_steps(segment.rollout, self._episodes), self._policy)
+            steps = rows.read_steps(segment.rollout, self._episodes, keeps_terminal=self.hindsight is not None)
+            steps = rows.drop_non_finite(steps, self._policy)
             # Rows that step together are equally fast, although a loaded buffer has fewer steps of some of a game's.
             together = self.buffer.moves.reshape(self._num_simulators if independent else 1, -1)
             together[:] = together.max(1, keepdims=True) + segment.lengths.reshape(together.shape)
@@ -250,6 +268,8 @@ class ReplayLearner:
                 notify(
                     f"steps are left out of the replay buffer: {problem}; return finite numbers", Kind.STEPS_NOT_FINITE
                 )
+            if self.hindsight is not None:
+                self.hindsight.add(steps)
             self._look_for_steps(ring.now())
             self._learn(ring)
         if not self._norms:

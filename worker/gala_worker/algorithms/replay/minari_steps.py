@@ -28,12 +28,21 @@ from gala_worker.system.notices import notify
 class MinariSteps:
     """A data set on this machine. `size` is its number of steps."""
 
-    def __init__(self, location: str, subject: str, adapter: SpaceAdapter, policy: SoftActorCritic) -> None:
-        """Open a folder or an id. `subject` begins notices, and `adapter` is the simulators'.
+    def __init__(
+        self,
+        location: str,
+        subject: str,
+        adapter: SpaceAdapter,
+        policy: SoftActorCritic,
+        *,
+        keeps_terminal: bool = False,
+    ) -> None:
+        """Open a folder or an id. `subject` begins notices, `adapter` is the simulators', and see `read_steps`.
 
         Raises: UsageError if it cannot be read; OtherSpacesError.
         """
         self._subject, self._adapter, self._policy = subject, adapter.copy(), policy
+        self._keeps_terminal = keeps_terminal
         try:
             import minari
             from minari.dataset.minari_storage import is_image_space
@@ -114,7 +123,8 @@ class MinariSteps:
         )
         last = list_leaves(map_leaves(lambda part: np.asarray(part[size]), episode.observations))
         # As with the simulators, the observation before stands in for a terminal one and an unusable last one.
-        has_last = not terminated[-1] and all(it.dtype.kind != "f" or np.isfinite(it).all() for it in last)
+        is_finite = all(it.dtype.kind != "f" or np.isfinite(it).all() for it in last)
+        has_last = is_finite and (self._keeps_terminal or not terminated[-1])
         observations = map_leaves(lambda part: part[: size + has_last], episode.observations)
         rows = self._adapter.convert_input(_conform(self._adapter.environment_observation_space, observations))[0]
         if self._policy.encoders is not None:

@@ -51,10 +51,11 @@ class RunSteps:
         self._parts = sorted(filter(replay_files.is_part, paths))
         self.size = sum(map(replay_files.count_steps, self._parts))
         if not self._parts:
+            is_missing = self._stored is None and not self._folder.exists()
+            problem = "does not exist" if is_missing else f"has no learner-N/{names.REPLAY_DIRECTORY}"
             raise UsageError(
-                f"{'does not exist, so it ' * (self._stored is None and not self._folder.exists())}has no "
-                f"learner-N/{names.REPLAY_DIRECTORY}; give another run of GALA-SAC that has written a checkpoint: its "
-                "folder on every learner's machine, or its URI in a storage, since `gala fetch` leaves buffers out"
+                f"{problem}; give another run of GALA-SAC that has written a checkpoint: its folder on every "
+                "learner's machine, or its URI in a storage, since `gala fetch` leaves buffers out"
             )
 
     def compare(self, environment: Environment) -> Mapping[str, tuple[object, object]]:
@@ -122,7 +123,8 @@ def load_recorded(
             elif source.minari is not None:
                 if (adapter := getattr(simulators, "adapter", None)) is None:
                     raise UsageError("cannot be converted to Atari's preprocessed frames; give an earlier run instead")
-                sources[subject] = MinariSteps(source.minari, subject, adapter, policy)
+                has_goals = bool(spec.hyperparameters.hindsight)
+                sources[subject] = MinariSteps(source.minari, subject, adapter, policy, keeps_terminal=has_goals)
     reserve(size := sum(each.size for each in sources.values()))
     buffer = ReplayBuffer(size, size, 1)
     for subject, opened in sources.items():
@@ -158,7 +160,7 @@ def _explain_errors(subject: str, has_trained: bool) -> Iterator[None]:
         raise UsageError(f"{subject} {error}; remove it, or use the settings that it was recorded with") from error
     except (UsageError, storage.StorageError) as error:
         is_of_storage = isinstance(error, storage.StorageError | storage.StorageRefusedError)
-        problem = f"{subject} {'cannot be read: ' * is_of_storage}{error}"
+        problem = f"{subject} cannot be read: {error}" if is_of_storage else f"{subject} {error}"
         if not has_trained:
             raise (UsageError if isinstance(error, UsageError) else storage.StorageError)(problem) from error
         notify(f"a learner continues without recorded steps until its next start: {problem}", Kind.EXPERIENCE_LOST)

@@ -111,10 +111,11 @@ class EpisodeCounter:
         return self._episodes[valid], self._positions[valid] - 1
 
 
-def read_steps(rollout: Rollout, episodes: EpisodeCounter) -> Steps:
+def read_steps(rollout: Rollout, episodes: EpisodeCounter, *, keeps_terminal: bool = False) -> Steps:
     """Return the valid steps of a recorded segment, in which no simulator has made more than one.
 
-    A time limit without a last observation is bootstrapped from the one before, as in `Collector`.
+    A time limit without a last observation is bootstrapped from the one before, as in `Collector`. That one also
+    stands in for a terminal observation, which may hold anything, unless the run `keeps_terminal` for its goals.
     """
     recording = rollout.recording
     assert recording is not None
@@ -124,7 +125,11 @@ def read_steps(rollout: Rollout, episodes: EpisodeCounter) -> Steps:
     terminated, truncated, starts = (each.cpu().numpy()[valid] for each in flags)
     before, after = recording.observations[:, valid].cpu().numpy()
     for row in np.flatnonzero(terminated | truncated | starts):
-        last = None if terminated[row] else recording.outcomes.last_observations.get(int(valid[row]))
+        last = (
+            None
+            if terminated[row] and not keeps_terminal
+            else recording.outcomes.last_observations.get(int(valid[row]))
+        )
         if last is not None or terminated[row] or starts[row]:
             after[row] = before[row] if last is None else last
     actions, rewards = (each[0].cpu().numpy()[valid] for each in (rollout.actions, rollout.rewards))

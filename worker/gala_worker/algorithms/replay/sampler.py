@@ -14,6 +14,7 @@ from gala.spec import Hyperparameters
 from gala.spec.learning import DEFAULT_MINIBATCH_STEPS
 from gala_worker.algorithms.replay import reward_sizes
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.hindsight import Hindsight
 from gala_worker.algorithms.replay.minibatch import Minibatch
 from gala_worker.algorithms.replay.outliers import OUTLIER_RATIO, describe_outliers, find_divergence
 from gala_worker.environments.spaces.tensors import upload
@@ -50,6 +51,9 @@ class Sampler:
         self._range, self._blocks_to_report = hyper.reward_bounds, 0
         self._rng = np.random.default_rng(seed)
         self.recorded: Steps | None = None
+        self.hindsight: Hindsight | None = None
+        self._relabelled: list[npt.NDArray[np.float32]] = []
+        """With hindsight, the rewards of the last block. The real ones may have no success to take a scale from."""
         self.compresses_penalties = True
         """False in a run that began without `value_curve`, whose critics are in units of the root mean square."""
         self._block: Iterator[Minibatch] = iter(())
@@ -69,6 +73,8 @@ class Sampler:
     def discard(self) -> None:
         """Forget the minibatches that were prepared for parameters that have since been replaced."""
         self._block = iter(())
+        if self.hindsight is not None:
+            self.hindsight.forget_index()
 
     def allow_for(self, steps: int) -> None:
         """Note that the present reward scale is that of a buffer with this many steps, which this one may lack.
@@ -85,10 +91,16 @@ class Sampler:
         )
         of_recorded = 0 if self.recorded is None else size // 2
         steps = self._buffer.sample(count * (size - of_recorded), rng)
+        if self.hindsight is not None:
+            steps = self.hindsight.relabel(steps, rng)
         if self.recorded is not None:
-            both = steps, self.recorded.select(rng.integers(self.recorded.size, size=count * of_recorded))
+            recorded = self.recorded.select(rng.integers(self.recorded.size, size=count * of_recorded))
+            if self.hindsight is not None:
+                recorded = self.hindsight.relabel_recorded(recorded, self.recorded, rng)
+            both = steps, recorded
             order = np.concatenate([np.arange(each.size) % count for each in both]).argsort(kind="stable")
             steps = Steps.join(both).select(order)
+        self._relabelled = [] if self.hindsight is None else [steps.rewards]
         shape = steps.observations.shape[1:]
         rows = np.stack(
             [each.reshape(count, size, *shape) for each in (steps.observations, steps.next_observations)], 1
@@ -111,7 +123,7 @@ class Sampler:
             return 1.0
         buffer, scale = self._buffer, self._policy.critics.reward_scale
         new = buffer.read(max(self._measured, buffer.added - len(buffer)), buffer.added).rewards
-        self._measured = buffer.added
+        new, self._measured = np.concatenate([new, *self._relabelled]), buffer.added
         if buffer.added >= self._next_measurement or np.abs(self._limit(new)).max(initial=0.0) > 2 * self._largest:
             self._measure_rewards()
             self._next_measurement = buffer.added + (SCALE_GROWTH - 1) * len(buffer)
@@ -128,7 +140,8 @@ class Sampler:
         return 1 / shared if shared else 1.0
 
     def _measure_rewards(self) -> None:
-        sources = [self._limit(each.rewards) for each in self._list_sources().values()]
+        stored = [each.rewards for each in self._list_sources().values()]
+        sources = [self._limit(each) for each in (*stored, *self._relabelled)]
         ordered = np.abs(np.concatenate([*sources, np.zeros(MAX_OUTLIERS + 1)]))
         ordered.partition(-MAX_OUTLIERS - 1)
         self._largest, usual = float(ordered.max()), float(ordered[-MAX_OUTLIERS - 1])
@@ -139,7 +152,7 @@ class Sampler:
         sources = [each.clip(-self._bound, self._bound) for each in sources]
         squares = np.array([np.square(each).mean() for each in sources])
         self._excess = reward_sizes.measure_excess(sources) if self.compresses_penalties else 1.0
-        if self._excess > 1 and self._is_excess_of_divergence(sources):
+        if self._excess > 1 and self._is_excess_of_divergence(sources[: len(stored)]):
             self._excess = 1.0  # critics that resolve a divergence make the actor flee from it
         squares /= self._excess**2
         lacking = min(self._lacking, self._buffer.capacity - len(self._buffer))
@@ -173,9 +186,10 @@ class Sampler:
         self._blocks_to_report = -1 if found else 0  # one notice is enough
         if not found:
             return
-        clipped = f"; they count as at most {self._bound:.3g} in size until they recur" * (self._largest > self._bound)
+        if self._largest > self._bound:
+            found += f"; they count as at most {self._bound:.3g} in size until they recur"
         notify(
-            f"{found}{clipped}. If they are real, nothing needs to change. If the simulation has diverged, resume with "
+            f"{found}. If they are real, nothing needs to change. If the simulation has diverged, resume with "
             "spec.hyperparameters.rewardRange: {min: ..., max: ...} around the real rewards",
             Kind.REWARD_OUTLIER,
         )

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from multiprocessing import heap
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import gymnasium
 import numpy as np
@@ -36,6 +36,7 @@ from gala_worker.system.notices import notify
 
 Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
+_Result = TypeVar("_Result")
 _LOST: Final = [[True], [False], [False], [True]]
 """The flags of a row that has made no step and begins an episode; see `Layout.view`."""
 
@@ -390,6 +391,22 @@ class PooledSimulators:
         else:
             self._ask(requests, remember)
             self._settable.add(name)
+
+    def apply_to_one(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
+        """Return `function(simulators, *arguments)` for the `VectorSimulators` of the first process that is free.
+
+        It waits for no slow step while another process can answer. If that one fails, the next is asked too.
+        """
+        results: list[_Result] = []
+        request = Request("apply", encode("apply", function, *arguments), on_result=results.append)
+        asked: SimulatorProcess | None = None
+        while not results:
+            if asked is None or not asked.is_ready:
+                asked = next((each for each in self._supervisor.processes if each.is_idle), None)
+                if asked is not None:
+                    asked.submit(request)
+            self._supervisor.poll(CHECK_SECONDS)
+        return results[0]
 
     def close(self) -> None:
         """Close the simulators, and kill the processes that do not answer in time. Idempotent."""

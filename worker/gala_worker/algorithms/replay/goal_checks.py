@@ -1,0 +1,98 @@
+"""The comparison of real steps with a goal task's functions, and the hint for a goal task without hindsight."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+import numpy.typing as npt
+from gymnasium import spaces
+
+from gala.errors import SimulatorError
+from gala.formats.notices import Kind
+from gala.spec import RunSpec
+from gala_worker.algorithms.replay.buffer import Steps
+from gala_worker.algorithms.replay.goal_task import GoalTask
+from gala_worker.environments import Simulators, goals
+from gala_worker.environments.goals import ACHIEVED, DESIRED, FIELD, GOAL_KEYS, REWARD, TERMINATED
+from gala_worker.environments.pool.simulators import PooledSimulators
+from gala_worker.environments.spaces.packing import EntrySpace
+from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system.notices import notify
+
+MIN_REPORTED: Final = 3
+"""Fewer differences get no notice, since the rounding of goals to float32 can move one across a threshold."""
+
+
+def suggest_hindsight(spec: RunSpec, simulators: Simulators) -> None:
+    """Give a notice if the environment is a goal task that GALA-SAC could learn with hindsight."""
+    space, actions = simulators.observation_space, simulators.action_space
+    if (
+        spec.hyperparameters.hindsight is None
+        and not spec.environment.corrected
+        and isinstance(simulators, VectorSimulators | PooledSimulators)
+        and isinstance(space, EntrySpace)
+        and space.entries.keys() >= {*GOAL_KEYS}
+        and isinstance(actions, spaces.Box)
+        and actions.is_bounded()
+        and simulators.apply_to_one(goals.has_reward_function)
+    ):
+        notify(
+            f"{spec.environment.id} is a goal task; if its reward is sparse, GALA-SAC with {FIELD}: true needs far "
+            "fewer steps; false hides this notice",
+            Kind.GOAL_TASK,
+        )
+
+
+class GoalCheck:
+    """Compares a process's new steps with the task's functions."""
+
+    def __init__(self, task: GoalTask) -> None:
+        self._task = task
+        self.compared = self._differing = 0
+
+    def add(self, steps: Steps) -> None:
+        """Give a notice if several steps have differed so far.
+
+        Raises: SimulatorError if most of the first ones do, since hindsight would then do next to nothing.
+        """
+        task, is_first = self._task, not self.compared
+        achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
+        own = task.evaluate(achieved, desired)
+        _, differs, has_moved = task.compare(steps, own)
+        self.compared, self._differing = self.compared + steps.size, self._differing + int(differs.sum())
+        if is_first and has_moved.mean() > 0.5:
+            raise SimulatorError(
+                f"{FIELD}: the {DESIRED} of {task.id} changes in {has_moved.sum()} of {steps.size} steps, but a goal "
+                "must last; remove hindsight, or give the goals in a frame in which they stay the same"
+            )
+        if differs.any():
+            at = differs.argmax()
+            found = f"{REWARD} gives {own.rewards[at]:.6g} where step() gave {steps.environment_rewards[at]:.6g}"
+            if own.ends[at] and not steps.terminated[at]:
+                found = f"{TERMINATED} is true where step() went on"
+            problem = f"{FIELD}: {self._differing:,} of {self.compared:,} steps of {task.id} differ: in one, {found}"
+            remedy = f"let step() return the function's value, and compute it from {ACHIEVED} and {DESIRED} alone"
+            if is_first and differs.mean() > 0.5:
+                raise SimulatorError(f"{problem}; {remedy}, which are stored as float32")
+            if self._differing >= MIN_REPORTED:
+                effect = "Such steps keep their own goals, so the difference is not learned for new ones"
+                notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER)
+        self._report_copied_goal(steps.next_observations, achieved, desired)
+
+    def _report_copied_goal(self, rows: npt.NDArray[Any], achieved: Any, desired: Any) -> None:
+        """Give a notice if another entry has a number of the goal, or of the way to it."""
+        achieved, desired = (each.reshape(len(rows), -1).astype(np.float64) for each in (achieved, desired))
+        varies = np.tile(np.ptp(desired, axis=0) > 0, 3)
+        copies = np.concatenate((desired, desired - achieved, achieved - desired), 1)[:, varies].T
+        for key, (_, original, stored) in self._task.space.entries.items():
+            if key in GOAL_KEYS or not isinstance(original, spaces.Box) or len(stored.shape) > 1:
+                continue
+            values = self._task.read(rows, key).reshape(len(rows), -1)
+            for copy in copies:
+                if (is_equal := (np.abs(values - copy[:, None]) < 1e-4 * np.ptp(copy)).all(0)).any():
+                    notify(
+                        f"{FIELD}: observation[{key!r}][{is_equal.argmax()}] follows from {DESIRED}, and contradicts "
+                        f"a new goal; remove it, so that only {DESIRED} tells the goal",
+                        Kind.GOAL_IN_OBSERVATION,
+                    )

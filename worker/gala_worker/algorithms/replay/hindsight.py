@@ -1,0 +1,129 @@
+"""Hindsight replay (Andrychowicz et al. 2017, arXiv 1707.01495): drawn steps get goals that their episodes reached.
+
+With the task's R = `compute_reward` and T = `compute_terminated`, a step that achieved a, and had the goal g, gets
+
+    goal        h, which this step or a later stored one of its episode achieved, chosen uniformly
+    reward      R(a, h)
+    terminated  T(a, h), or true if it ended its episode although not T(a, g)
+
+It keeps g unless R(a, g) is its real reward: R then lacks something, such as a penalty for a collision.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from gala_worker.algorithms.base import PolicySetup
+from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
+from gala_worker.algorithms.replay.goal_checks import MIN_REPORTED, GoalCheck
+from gala_worker.algorithms.replay.goal_task import GoalTask
+from gala_worker.environments import Simulators
+from gala_worker.environments.base import Flags
+from gala_worker.environments.goals import ACHIEVED, FIELD, GOAL_KEYS, REWARD
+from gala_worker.environments.spaces.tensors import upload
+from gala_worker.system.notices import notify
+
+SHARE: Final = 0.8
+"""The share of a minibatch that gets new goals: the paper's four for each real one."""
+FIRST_BATCH: Final = 32
+MAX_BATCH: Final = 256
+"""New steps are checked in batches, whose size doubles from the first to this."""
+INDEX_GROWTH: Final = 0.01
+"""The share of new steps after which the buffer's `Futures` are made again."""
+
+
+class Futures:
+    """An index of some steps by episode and position. It stays safe to use if a buffer replaces them."""
+
+    def __init__(self, steps: Steps) -> None:
+        self._episodes, ranks = np.unique(steps.episodes, return_inverse=True)
+        keys = self._make_keys(ranks, steps.positions)
+        self._order = keys.argsort()
+        self._keys = keys[self._order]
+
+    @staticmethod
+    def _make_keys(ranks: npt.NDArray[np.intp], positions: npt.ArrayLike) -> npt.NDArray[np.int64]:
+        return np.add(ranks.astype(np.int64) * 2**32, positions, dtype=np.int64)
+
+    def choose(self, drawn: Steps, steps: Steps, rng: np.random.Generator) -> tuple[npt.NDArray[np.intp], Flags]:
+        """Return for each `drawn` step a row [N] of `steps` from its future, and whether there is one [N]."""
+        ranks = self._episodes.searchsorted(drawn.episodes)
+        first = self._keys.searchsorted(self._make_keys(ranks, drawn.positions))
+        end = self._keys.searchsorted(self._make_keys(ranks + 1, 0))
+        rows = self._order.take(rng.integers(first, np.maximum(end, first + 1)), mode="clip")
+        return rows, (steps.episodes[rows] == drawn.episodes) & (steps.positions[rows] >= drawn.positions)
+
+
+class Hindsight:
+    """Gives new goals to the steps that are drawn from a buffer, or from recorded steps."""
+
+    def __init__(self, acting: PolicySetup, simulators: Simulators, buffer: ReplayBuffer, *, clips: bool) -> None:
+        """See `GoalTask`. `clips` tells whether the run clips its rewards."""
+        assert acting.spec is not None
+        self._task = GoalTask(acting.spec, simulators, acting.observation_space)
+        self._policy, self._buffer, self._clips = acting.policy, buffer, clips
+        self._check, self._new = GoalCheck(self._task), list[Steps]()
+        self._futures: Futures | None = None
+        self._recorded_futures: Futures | None = None
+        self._next_index = 0.0
+
+    def add(self, steps: Steps) -> None:
+        """Take the simulators' new steps, for the checks and the observation statistics. Raises: as `GoalCheck`."""
+        self._new.append(steps)
+        if sum(each.size for each in self._new) < min(max(self._check.compared, FIRST_BATCH), MAX_BATCH):
+            return
+        steps, self._new = Steps.join(self._new), []
+        self._check.add(steps)
+        # Real goals may all be alike, and their statistics would then push every new one beyond the clipping.
+        rows = self._task.replace_goals(steps.observations, slice(None), self._task.read(steps.observations, ACHIEVED))
+        self._policy.observe(upload(rows, self._policy.device))
+
+    def forget_index(self) -> None:
+        """Note that the buffer may have been filled anew."""
+        self._futures = None
+
+    def relabel(self, drawn: Steps, rng: np.random.Generator) -> Steps:
+        """Return steps of the buffer with new goals for `SHARE` of them."""
+        buffer = self._buffer
+        if self._futures is None or buffer.added >= self._next_index:
+            self._futures, self._next_index = Futures(buffer.steps), buffer.added + INDEX_GROWTH * len(buffer)
+        return self._relabel(drawn, buffer.steps, self._futures, rng)[0]
+
+    def relabel_recorded(self, drawn: Steps, recorded: Steps, rng: np.random.Generator) -> Steps:
+        """Do the same for steps of `recorded`, which never change."""
+        self._recorded_futures = self._recorded_futures or Futures(recorded)
+        steps, differs = self._relabel(drawn, recorded, self._recorded_futures, rng)
+        if differs.sum() >= max(MIN_REPORTED, len(differs) / 10):
+            notify(
+                f"spec.experience: about {differs.mean():.0%} of the recorded steps have other rewards than {REWARD} "
+                "gives, and keep their own goals; record them with this run's settings",
+                topic=f"{FIELD} recorded",
+            )
+        return steps
+
+    def _relabel(self, drawn: Steps, source: Steps, futures: Futures, rng: np.random.Generator) -> tuple[Steps, Flags]:
+        """Also return `Comparison.differs` of the steps that were chosen for new goals."""
+        task = self._task
+        rows, is_found = futures.choose(drawn, source, rng)
+        chosen = np.flatnonzero(is_found & (rng.random(drawn.size) < SHARE))
+        if not len(chosen):
+            return drawn, np.zeros(0, np.bool_)
+        steps, later = drawn.select(chosen), task.read(source.next_observations[rows[chosen]], ACHIEVED)
+        achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
+        both = task.evaluate(np.concatenate((achieved, achieved)), np.concatenate((desired, later)))
+        own, new = both.select(slice(steps.size)), both.select(slice(steps.size, None))
+        comparison = task.compare(steps, own)
+        fits = comparison.agrees & np.isfinite(new.rewards)
+        chosen, rewards, terminated = chosen[fits], drawn.rewards.copy(), drawn.terminated.copy()
+        rewards[chosen] = new.rewards[fits].clip(-1.0, 1.0) if self._clips else new.rewards[fits]
+        terminated[chosen] = (new.ends | (steps.terminated & ~own.ends))[fits]
+        relabelled = drawn._replace(
+            observations=task.replace_goals(drawn.observations, chosen, later[fits]),
+            next_observations=task.replace_goals(drawn.next_observations, chosen, later[fits]),
+            rewards=rewards,
+            terminated=terminated,
+        )
+        return relabelled, comparison.differs
