@@ -14,7 +14,7 @@ SLOW = 10
 class Answer(NamedTuple):
     """The best choice in one state."""
 
-    observation: list
+    observation: list | dict
     best: int
     mask: list | None = None
     before: tuple[list, ...] = ()
@@ -69,7 +69,7 @@ class Task(gymnasium.Env):
         super().reset(seed=seed)
         self.age = 0
         self.begin()
-        return np.float32(self.observe()), {}
+        return to_arrays(self.observe()), {}
 
     def step(self, action):
         self.take(1)
@@ -78,7 +78,14 @@ class Task(gymnasium.Env):
         reward = float(self.play(int(decode(action))))
         self.age += 1
         is_over = self.age == self.length
-        return np.float32(self.observe()), reward, is_over and not self.is_truncated, is_over and self.is_truncated, {}
+        return to_arrays(self.observe()), reward, is_over and not self.is_truncated, is_over and self.is_truncated, {}
+
+
+def to_arrays(observation):
+    """Return a list, or a dictionary of them, as an environment's observation."""
+    if isinstance(observation, dict):
+        return {key: np.float32(part) for key, part in observation.items()}
+    return np.float32(observation)
 
 
 def decode(actions):
@@ -321,6 +328,33 @@ class Marker(Task):
 
     def play(self, choice):
         return choice == self.is_marked
+
+
+class FarGoal(Task):
+    """Each choice is a step to the left or to the right. The real goal is too far, so every real reward is -1.
+
+    Only the places that an episode has passed can teach the way to a goal.
+    """
+
+    observation_space = spaces.Dict(achieved_goal=spaces.Box(-9, 9, (1,)), desired_goal=spaces.Box(-9, 9, (1,)))
+    answers = tuple(
+        Answer({"achieved_goal": [place], "desired_goal": [goal]}, int(goal > place))
+        for place, goal in ((0, 1), (0, -1), (0, 2), (0, -2), (2, 1), (-2, -1))
+    )
+    length, is_truncated = 6, True
+
+    def begin(self):
+        self.place = int(self.np_random.integers(-2, 3))
+
+    def observe(self):
+        return {"achieved_goal": [self.place], "desired_goal": [9]}
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        return (achieved_goal == desired_goal).all(-1) - 1.0
+
+    def play(self, choice):
+        self.place += 2 * choice - 1
+        return -1
 
 
 class BrokenReset(Task):

@@ -115,6 +115,7 @@ ROWS = {
     "Cue": {"policy": {"memory": {"id": "lstm"}}},
     "SlowCue": GRU,
     "Marker": GRU | scale_steps(2),
+    "FarGoal": tune(hindsight=True, gradientStepsPerStep=0.5),
     "BrokenReset": IN_PROCESSES,
     "BrokenStep": IN_PROCESSES | {"supervision": {"failurePenalty": 4}},
 }
@@ -151,6 +152,7 @@ TOLD = {
 """The cells that may learn another policy, with the notice that must say so."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue", "Marker")}
+IMPOSSIBLE |= {("FarGoal", column): "Only GALA-SAC has hindsight." for column in COLUMNS if column != "gala-sac"}
 IMPOSSIBLE |= {
     cell: "A limit of PPO and A2C, which fail most of these cells: docs/reference/algorithms.md."
     for cell in itertools.product(("Gamble", "FailurePenalty"), COLUMNS)
@@ -244,10 +246,12 @@ def list_notices(spec, folder):
 @torch.no_grad()
 def sample_actions(agent, answer):
     """Return so many of the environment's actions for one state that their shares are the probabilities, to 0.01."""
+    from known_tasks import to_arrays
+
     policy, adapter = agent._acting.policy, agent.simulators.adapter
     state = None
     for observation in (*answer.before, answer.observation):
-        rows, _ = adapter.convert_input(np.float32(observation), answer.mask and np.bool_(answer.mask))
+        rows, _ = adapter.convert_input(to_arrays(observation), answer.mask and np.bool_(answer.mask))
         parameters, _, state = policy(torch.from_numpy(rows), state)
     actions = policy.actions.sample_independently(parameters.expand(10_000, -1), torch.Generator().manual_seed(0))
     return adapter.convert_actions(policy.actions.to_environment(actions))
@@ -314,6 +318,15 @@ def test_the_marker_is_not_learned_from_wrong_states(check_cell, monkeypatch, sp
     monkeypatch.setattr(torch_gradient, "replay_steps", replay_steps)
     with pytest.raises(AssertionError, match="the best choices have"):
         check_cell("Marker", "four")
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+def test_the_way_to_a_goal_is_learned_across_crashes_and_a_resume_and_not_without_hindsight(check_cell, tmp_path):
+    with pytest.raises(AssertionError, match="the best choices have"):
+        check_cell("FarGoal", "gala-sac", tune(hindsight=False))
+    spec = merge(make_spec("FarGoal", "gala-sac"), COLUMNS["restarted"] | {"learners": 2})
+    assert min(train(spec, tmp_path / "resumed", resumes=True)) >= LEAST_PROBABILITY
 
 
 def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():

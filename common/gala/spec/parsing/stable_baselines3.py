@@ -78,9 +78,8 @@ def suggest_setting(place: tuple[int | str, ...], name: str, value: Any, spec: M
     if place not in _OWN_PLACES:
         return ""
     if _names_hindsight(_fold(name), value):
-        algorithm = {} if text(spec, "algorithm") == "GALA-SAC" else {"algorithm": "GALA-SAC"}
-        fields = spell_fields(algorithm | {"hyperparameters.hindsight": True})
-        return f"write {fields}, which draws four goals of an episode's future for each real one"
+        field = spell_fields({"hyperparameters.hindsight": True})
+        return f"write {field}, with which GALA-SAC draws four goals of an episode's future for each real one"
     if reason := (_UNNEEDED | (_FIXED_IN_SAC if _is_sac(spec) else {})).get(_fold(name)):
         return f"remove it: {reason}"
     is_policy = _fold(name) == "policykwargs"
