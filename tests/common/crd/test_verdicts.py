@@ -322,6 +322,11 @@ CASES = {
     "an adaptive rate without a target": {"algorithm": "PPO", "hyperparameters": {"learningRateSchedule": "adaptive"}},
     "patience without a periodic evaluation": {"evaluation": {"patience": 2, "everySteps": 0}},
     "a gate without a controller": {"evaluation": {"failIfWorse": True}},
+    "hindsight with a correction": {
+        "algorithm": "GALA-SAC",
+        "hyperparameters": {"hindsight": True},
+        "environment": {"id": "a:B", "controller": {"id": "a:c", "correction": True}},
+    },
     "a reversed range of rewards": {"hyperparameters": {"rewardRange": {"min": 1, "max": -1}}},
     "patience without a server": {"evaluation": {"patience": 2, "servers": 0}},
     "a probe without a sidecar": with_init_container(name="a", image="a", startupProbe={"grpc": {"port": 1}}),

@@ -66,6 +66,10 @@ def test_the_remedy_in_python_is_a_keyword_argument(given, remedy, tmp_path):
         ({"gradient_steps": -1}, "write gradientStepsPerStep: 1,"),
         ({"gradient_steps": 8, "train_freq": 4, "n_envs": 8}, "write gradientStepsPerStep: 0.25,"),
         ({"train_freq": [1, "episode"]}, "write gradientStepsPerStep: N,"),
+        ({"replay_buffer_class": type("HerReplayBuffer", (), {})}, "write hindsight: true"),
+        ({"replay_buffer_class": "HerReplayBuffer"}, "write hindsight: true"),
+        ({"replay_buffer_kwargs": "dict(goal_selection_strategy='future', n_sampled_goal=4)"}, "write hindsight: true"),
+        ({"replay_buffer_class": "DictReplayBuffer"}, "remove it: GALA-SAC"),
         ({"ent_coef": "auto"}, "remove it: GALA-SAC tunes its temperature"),
         *(
             ({name: 1}, "remove it: GALA-SAC")
