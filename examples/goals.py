@@ -35,7 +35,7 @@ class Arm(gymnasium.Env[Any, Any]):
     )
     action_space = spaces.Box(-1, 1, (JOINTS,))
 
-    def __init__(self, tolerance: float = 0.08) -> None:
+    def __init__(self, tolerance: float = 0.04) -> None:
         self.tolerance = tolerance
 
     def compute_reward(self, achieved_goal: Any, desired_goal: Any, info: Any) -> Any:
