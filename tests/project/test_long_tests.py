@@ -43,7 +43,7 @@ def run(tmp_path, monkeypatch):
             ran.extend(groups)
             tests = ("30\t1\ta.py::test", "4\t1\tb.py::test[x]", "6\t1\tb.py::test[y]", "20\t1\tc.py::test@node")
             times.write_text("\n".join(("40\t1\tcollection", *tests)))
-            return passes
+            return groups if passes else []
 
         monkeypatch.setattr(long_tests, "run_tests", run_tests)
         assert long_tests.main(list(arguments)) == (0 if passes else 1)
@@ -69,6 +69,22 @@ def test_a_cap_takes_the_cheapest_measured_groups_and_the_others_stay_due(run, t
     assert run("--changed", "--max-cpu-seconds=59") == "bc"
     assert "left for the release: a\n" in capsys.readouterr().out
     assert run("--changed") == "a"
+
+
+@pytest.mark.parametrize(
+    ("code", "failed", "passed"),
+    [
+        (0, [], "ab"),
+        (1, ["a.py::test[x]@node"], "b"),
+        (1, ["a.py"], ""),
+        (1, ["other.py::test"], ""),
+        (1, [], ""),
+        (2, ["a.py::test"], ""),
+    ],
+)
+def test_a_failed_test_costs_only_its_own_group_unless_others_may_not_have_run(code, failed, passed):
+    groups = [Group(name, [f"{name}.py"], []) for name in "ab"]
+    assert "".join(group.name for group in long_tests.select_passed(groups, code, failed)) == passed
 
 
 def test_ci_never_chooses_a_group_for_the_release():

@@ -70,8 +70,17 @@ def sum_cpu_seconds(group: Group, times: str) -> int:
     return math.ceil(sum(float(cpu) for cpu, _, test_id in rows if group.has(test_id.partition("@")[0])))
 
 
-def run_tests(groups: list[Group], jobs: int, times: Path) -> bool:
-    """Run the groups' tests, and return whether they passed. No option of the caller's can leave a test out."""
+def select_passed(groups: list[Group], code: int, failed: list[str]) -> list[Group]:
+    """Return the groups that have passed, given pytest's exit code and the ids of the tests that failed."""
+    failed = [test_id.partition("@")[0] for test_id in failed]
+    # Any other failure, such as that of a collection, may have kept tests from running.
+    is_explained = code == 1 and failed and all(any(group.has(each) for group in groups) for each in failed)
+    is_complete = code == 0 or (is_explained and all("::" in each for each in failed))
+    return [group for group in groups if is_complete and not any(map(group.has, failed))]
+
+
+def run_tests(groups: list[Group], jobs: int, times: Path) -> list[Group]:
+    """Run the groups' tests, and return the groups that passed. No option of the caller's can leave a test out."""
     variables = {
         "GALA_TEST_TIMES": str(times),
         "PYTEST_ADDOPTS": "",
@@ -86,7 +95,13 @@ def run_tests(groups: list[Group], jobs: int, times: Path) -> bool:
     # The plugin selects the tests, so that pytest collects folders and their conftest.py as in any other run.
     options += [f"--long-group={group.name}" for group in groups]
     options.append("tests/cluster" if groups[0].needs_node else "--ignore=tests/cluster")
-    return subprocess.call([sys.executable, "-m", "pytest", *options], cwd=PROJECT, env=os.environ | variables) == 0
+    with tempfile.TemporaryDirectory() as cache:
+        command = [sys.executable, "-m", "pytest", *options, f"--override-ini=cache_dir={cache}"]
+        code, failed = (
+            subprocess.call(command, cwd=PROJECT, env=os.environ | variables),
+            Path(cache, "v/cache/lastfailed"),
+        )
+        return select_passed(groups, code, [*json.loads(failed.read_text())] if failed.exists() else [])
 
 
 def main(arguments: list[str]) -> int:
@@ -117,13 +132,11 @@ def main(arguments: list[str]) -> int:
         if not (groups := [group for group in chosen if group.needs_node == needs_node]):
             continue
         with tempfile.NamedTemporaryFile("r") as file:
-            has_passed, times = run_tests(groups, jobs, Path(file.name)), file.read()
-        if has_passed:
-            for group in groups:
-                passed[group.name] = {"digest": digests[group.name], "cpuSeconds": sum_cpu_seconds(group, times)}
-            PASSED.write_text(json.dumps(passed, indent=2, sort_keys=True) + "\n")
-        else:
-            code = 1
+            succeeded, times = run_tests(groups, jobs, Path(file.name)), file.read()
+        for group in succeeded:
+            passed[group.name] = {"digest": digests[group.name], "cpuSeconds": sum_cpu_seconds(group, times)}
+        PASSED.write_text(json.dumps(passed, indent=2, sort_keys=True) + "\n")
+        code = code or int(succeeded != groups)
     return code
 
 
