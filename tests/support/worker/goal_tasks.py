@@ -88,6 +88,39 @@ class ReadsState(Count):
         return super().compute_reward(achieved_goal, desired_goal, info) - 100 * self.number
 
 
+class ReadsInfos(Count):
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        efforts = info["effort"] if info else np.array([each["effort"] for each in info])
+        return super().compute_reward(achieved_goal, desired_goal, info) - efforts
+
+
+class Sparse(Count):
+    """Each real step fails, so its reward agrees with a function that has a `fault`."""
+
+    def __init__(self, fault=""):
+        super().__init__()
+        self.fault, self.goals_reached = fault, 0
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        own = self.observe()
+        achieved_goal = own["achieved_goal"] if self.fault == "own position" else achieved_goal
+        desired_goal = own["desired_goal"] if self.fault == "own goal" else desired_goal
+        is_reached = (achieved_goal == desired_goal).all(-1)
+        self.goals_reached += self.fault == "side effect" and is_reached.any()
+        return np.where(is_reached, np.nan if self.fault == "nan" else 1.0, 0.0)
+
+
+class FarFromTheOrigin(Count):
+    def observe(self):
+        seen = super().observe()
+        return seen | {key: 5.4e6 + seen[key] / 100 for key in ("achieved_goal", "desired_goal")}
+
+
+class LateMovingGoal(Count):
+    def find_goal(self):
+        return np.array([REAL_GOAL - self.age * (self.number > 16)])
+
+
 class MovingGoal(Count):
     def find_goal(self):
         return np.array([REAL_GOAL - self.age])
@@ -140,6 +173,22 @@ class ActionCost(gymnasium.Wrapper):
     def step(self, action):
         seen, reward, *rest = self.env.step(action)
         return seen, reward - 1 - abs(action[0]), *rest
+
+
+class Repeat(gymnasium.Wrapper):
+    def step(self, action):
+        total = 0.0
+        for _ in range(3):
+            seen, reward, terminated, truncated, info = self.env.step(action)
+            total += reward
+            if terminated or truncated:
+                break
+        return seen, total, terminated, truncated, info
+
+
+class KnownRepeat(Repeat):
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        return self.env.unwrapped.compute_reward(achieved_goal, desired_goal, info)
 
 
 class Centimetres(gymnasium.ObservationWrapper):

@@ -17,10 +17,12 @@ import numpy.typing as npt
 from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError, describe_exception
+from gala.formats.notices import Kind
 from gala_worker.environments.attributes import find_owner
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.spaces.tensors import to_host
 from gala_worker.environments.vector import VectorSimulators
+from gala_worker.system.notices import notify
 
 FIELD: Final = "spec.hyperparameters.hindsight"
 ACHIEVED, DESIRED = GOAL_KEYS = "achieved_goal", "desired_goal"
@@ -28,6 +30,8 @@ REWARD, TERMINATED = "compute_reward", "compute_terminated"
 WATCHED_STEPS: Final = 16
 MIN_PROOF: Final = 256
 """The goals in a call on which a function must agree with itself, before it gets whole batches."""
+MAX_STATE_SIZE: Final = 1024
+"""The numbers in the largest attribute that is watched for side effects."""
 
 Values = npt.NDArray[np.float64]
 _takes_batches: Final[WeakKeyDictionary[VectorSimulators, dict[str, bool]]] = WeakKeyDictionary()
@@ -40,11 +44,17 @@ class _NoInfo(dict[Any, Any]):
     def __init__(self, function: str) -> None:
         self._function = function
 
-    def __missing__(self, key: Any) -> NoReturn:
+    def _refuse(self, part: str) -> NoReturn:
         raise SimulatorError(
-            f"{FIELD}: {self._function} reads info[{key!r}], but stored steps have no info; append that value to "
+            f"{FIELD}: {self._function} reads {part}, but stored steps have no info; append that value to "
             f"{ACHIEVED} and {DESIRED}, and read it from {ACHIEVED}"
         )
+
+    def __missing__(self, key: Any) -> NoReturn:
+        self._refuse(f"info[{key!r}]")
+
+    def __iter__(self) -> NoReturn:
+        self._refuse("each item of info")  # Stable-Baselines3 gives a batch an array of them
 
     def get(self, key: Any, default: Any = None) -> Any:
         return self[key]
@@ -66,6 +76,16 @@ def has_reward_function(simulators: VectorSimulators) -> bool:
     return bool(_list_layers(simulators, REWARD))
 
 
+def _read_state(simulators: VectorSimulators) -> dict[str, bytes]:
+    """Return the attributes of the first instance and its wrappers that are numbers or small arrays."""
+    return {
+        f"{type(layer).__name__}.{key}": np.asarray(value).tobytes()
+        for layer in simulators.list_layers(instances=1)
+        for key, value in [*getattr(layer, "__dict__", {}).items()]
+        if isinstance(value, int | float | np.generic | np.ndarray) and np.size(value) <= MAX_STATE_SIZE
+    }
+
+
 def evaluate(
     simulators: VectorSimulators, achieved: npt.NDArray[Any], desired: npt.NDArray[Any], is_first: bool
 ) -> tuple[Values, npt.NDArray[np.bool_]]:
@@ -76,7 +96,7 @@ def evaluate(
             simulator's failure, like one in `step`.
     """
     *outer, owner = _list_layers(simulators, REWARD)
-    verdicts, name = _takes_batches.setdefault(simulators, {}), REWARD
+    verdicts, name, state = _takes_batches.setdefault(simulators, {}), REWARD, _read_state(simulators)
     try:
         rewards, terminated = _call(owner, name, achieved, desired, verdicts), np.zeros(len(achieved))
         for layer in reversed(outer):
@@ -94,6 +114,13 @@ def evaluate(
             f"{FIELD}: {name}({ACHIEVED}, {DESIRED}, info) must return a number for two arrays of the shape "
             f"{list(achieved.shape[1:])} and an empty info, but raised {describe_exception(error)}"
         ) from error
+    if changed := [key for key, value in _read_state(simulators).items() if state.get(key, value) != value]:
+        notify(
+            f"{FIELD}: {', '.join(changed)} changed while a training simulator computed the outcomes of other goals; "
+            "if its episodes depend on that, they are now wrong, so move the change into step()",
+            Kind.GOAL_REWARDS_DIFFER,
+            topic=f"{FIELD} side effect",
+        )
     return rewards, terminated != 0
 
 
@@ -137,7 +164,8 @@ class _WatchedStep:
         self.layer, self._inner, self._function, self._left = layer, inner, function, WATCHED_STEPS
         self._step: Callable[[Any], Any] = layer.step
         self._was_replaced = "step" in vars(layer)
-        self.seen: dict[str, Any] = {}
+        self.seen: list[dict[str, Any]] = []
+        """The results since the layer around it began a step."""
         layer.step = self
 
     def __call__(self, action: Any) -> Any:
@@ -146,21 +174,28 @@ class _WatchedStep:
             self.layer.step = self._step
             if not self._was_replaced:
                 del self.layer.step
+        within: list[dict[str, Any]] = []
         if self._inner is not None:
-            self._inner.seen = {}
-        result = self._step(action)
-        self.seen = {}
+            self._inner.seen = within
+        result, seen = self._step(action), {}
         with suppress(TypeError, ValueError, LookupError):  # other layers explain a malformed result
             goals = {key: result[0][key] for key in GOAL_KEYS} if isinstance(result[0], Mapping) else {}
-            self.seen = {key: np.array(to_host(it), np.float32) for key, it in (goals | {"reward": result[1]}).items()}
-        for key, before in self._inner.seen.items() if self._inner is not None else ():
-            after = self.seen.get(key, before)
+            parts = goals | {"reward": result[1]}
+            seen = {key: np.array(to_host(part), np.float32).ravel() for key, part in parts.items()}
+        self.seen.append(seen)
+        if len(within) > 1 and self._function == REWARD:  # a sum of zeros would look unchanged
+            self._refuse(f"makes {len(within)} steps in one")
+        # The inner layer's last results are missing if its own watch has ended.
+        for key, before in within[-1].items() if within and self._inner and self._inner._left else ():
+            after = seen.get(key, before)
             if key == "reward" and (self._function != REWARD or isinstance(self.layer, gymnasium.RewardWrapper)):
                 continue
-            if after.size != before.size or not np.allclose(after.ravel(), before.ravel(), atol=0.0, equal_nan=True):
-                raise SimulatorError(
-                    f"{FIELD}: the wrapper {type(self.layer).__name__} changes the {key} from {before!s:.60} to "
-                    f"{after!s:.60}, which {self._function} does not know; remove the wrapper, or give it a "
-                    f"{self._function} of its own that agrees with its step()"
-                )
+            if after.size != before.size or not np.allclose(after, before, atol=0.0, equal_nan=True):
+                self._refuse(f"changes the {key} from {before!s:.60} to {after!s:.60}")
         return result
+
+    def _refuse(self, change: str) -> NoReturn:
+        raise SimulatorError(
+            f"{FIELD}: the wrapper {type(self.layer).__name__} {change}, which {self._function} does not know; remove "
+            f"the wrapper, or give it a {self._function} of its own that agrees with its step()"
+        )

@@ -181,6 +181,9 @@ def test_the_statistics_cover_new_goals_and_their_rewards():
     ("task", "wrappers", "parts"),
     [
         ("ReadsInfo", [], r"compute_reward reads info\['effort'\].*append that value"),
+        ("ReadsInfos", [], "compute_reward reads each item of info.*append that value"),
+        ("FarFromTheOrigin", [], r"subtract a fixed origin .* stores 5.4e\+06 in steps of 0.5"),
+        ("Sparse", ["Repeat"], "wrapper Repeat makes 3 steps in one.*a compute_reward of its own"),
         ("ReadsState", [], r"\d+ of 3\d steps of .*ReadsState differ.*compute_reward gives .* where step\(\) gave"),
         ("MovingGoal", [], "desired_goal of .*MovingGoal changes in 3"),
         ("Count", ["ActionCost"], "wrapper ActionCost changes the reward.*a compute_reward of its own"),
@@ -195,6 +198,37 @@ def test_a_task_whose_new_rewards_would_be_wrong_is_refused_within_its_first_ste
     with pytest.raises(SimulatorError, match=f"^spec.hyperparameters.hindsight: .*{parts}"):
         train(run)
     assert run.steps < 40
+
+
+@pytest.mark.slow
+def test_a_function_without_a_reward_for_a_reached_goal_is_refused():
+    with pytest.raises(SimulatorError, match="gives nan or no number where achieved_goal equals desired_goal"):
+        train(make_goal_run("Sparse", kwargs={"fault": "nan"}))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("independent", [False, True])
+@pytest.mark.parametrize(
+    ("fault", "part"),
+    [
+        ("own goal", "the same reward for another desired_goal,"),
+        ("own position", "the same reward for another achieved_goal"),
+        ("side effect", "Sparse.goals_reached changed"),
+    ],
+)
+def test_a_fault_that_no_real_step_shows_is_reported(fault, part, independent):
+    notices = train(make_goal_run("Sparse", 160, kwargs={"fault": fault}, independent=independent))
+    assert part in notices[Kind.GOAL_REWARDS_DIFFER]
+
+
+@pytest.mark.slow
+def test_a_goal_that_begins_to_move_later_is_reported():
+    assert "a goal must last" in train(make_goal_run("LateMovingGoal", 160))[Kind.GOAL_REWARDS_DIFFER]
+
+
+@pytest.mark.slow
+def test_an_action_repeat_with_a_function_of_its_own_is_accepted():
+    assert Kind.GOAL_REWARDS_DIFFER not in train(make_goal_run("Sparse", 160, wrappers=["KnownRepeat"]))
 
 
 @pytest.mark.slow

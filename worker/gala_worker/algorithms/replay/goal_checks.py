@@ -22,6 +22,10 @@ from gala_worker.system.notices import notify
 
 MIN_REPORTED: Final = 3
 """Fewer differences get no notice, since the rounding of goals to float32 can move one across a threshold."""
+MIN_PROBED: Final = 128
+"""The steps after which a goal that has never mattered to the reward gets a notice."""
+COARSE_ROUNDING: Final = 1e-4
+"""The share of the goals' range from which their rounding to float32 is named as a cause."""
 
 
 def suggest_hindsight(spec: RunSpec, simulators: Simulators) -> None:
@@ -44,12 +48,22 @@ def suggest_hindsight(spec: RunSpec, simulators: Simulators) -> None:
         )
 
 
+def _explain_rounding(achieved: npt.NDArray[Any]) -> str:
+    """Return the beginning of a remedy if float32 is coarse for goals [N, ...], as for UTM coordinates; else ""."""
+    size, extent = np.abs(achieved).max(), np.ptp(achieved.astype(np.float64), axis=0).max()
+    if (step := np.spacing(np.float32(size))) > COARSE_ROUNDING * extent > 0:
+        return f"subtract a fixed origin from both goals, since float32 stores {size:.3g} in steps of {step:.2g}; or "
+    return ""
+
+
 class GoalCheck:
     """Compares a process's new steps with the task's functions."""
 
     def __init__(self, task: GoalTask) -> None:
         self._task = task
         self.compared = self._differing = 0
+        self._ignored = list(GOAL_KEYS)
+        """The arguments that have not yet changed a reward."""
 
     def add(self, steps: Steps) -> None:
         """Give a notice if several steps have differed so far.
@@ -58,14 +72,20 @@ class GoalCheck:
         """
         task, is_first = self._task, not self.compared
         achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
-        own = task.evaluate(achieved, desired)
+        # In one call, since a function that wrongly reads its simulator's state must meet the same one.
+        pairs = np.concatenate((achieved, achieved, desired)), np.concatenate((desired, achieved, achieved))
+        outcomes = task.evaluate(*pairs)
+        own, (_, reached, swapped) = outcomes.select(slice(steps.size)), outcomes.rewards.reshape(3, -1)
         _, differs, has_moved = task.compare(steps, own)
         self.compared, self._differing = self.compared + steps.size, self._differing + int(differs.sum())
-        if is_first and has_moved.mean() > 0.5:
-            raise SimulatorError(
+        if has_moved.mean() > 0.5:
+            problem = (
                 f"{FIELD}: the {DESIRED} of {task.id} changes in {has_moved.sum()} of {steps.size} steps, but a goal "
                 "must last; remove hindsight, or give the goals in a frame in which they stay the same"
             )
+            if is_first:
+                raise SimulatorError(problem)
+            notify(problem, Kind.GOAL_REWARDS_DIFFER, topic=f"{FIELD} moving")
         if differs.any():
             at = differs.argmax()
             found = f"{REWARD} gives {own.rewards[at]:.6g} where step() gave {steps.environment_rewards[at]:.6g}"
@@ -73,12 +93,35 @@ class GoalCheck:
                 found = f"{TERMINATED} is true where step() went on"
             problem = f"{FIELD}: {self._differing:,} of {self.compared:,} steps of {task.id} differ: in one, {found}"
             remedy = f"let step() return the function's value, and compute it from {ACHIEVED} and {DESIRED} alone"
+            remedy = _explain_rounding(achieved) + remedy + task.wrapper_advice
             if is_first and differs.mean() > 0.5:
-                raise SimulatorError(f"{problem}; {remedy}, which are stored as float32")
+                raise SimulatorError(f"{problem}; {remedy}")
             if self._differing >= MIN_REPORTED:
                 effect = "Such steps keep their own goals, so the difference is not learned for new ones"
                 notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER)
+        if np.isfinite(achieved).all():
+            self._check_reached(reached, {ACHIEVED: swapped, DESIRED: own.rewards})
         self._report_copied_goal(steps.next_observations, achieved, desired)
+
+    def _check_reached(self, reached: goals.Values, others: dict[str, goals.Values]) -> None:
+        """Check the rewards R(a, a) of reached goals, which real steps cannot do while all of them fail.
+
+        `others` has, by an argument's name, the rewards with the real goal g in its place: R(g, a) and R(a, g).
+        """
+        if not np.isfinite(reached).any():
+            raise SimulatorError(
+                f"{FIELD}: {REWARD} of {self._task.id} gives {reached[0]} or no number where {ACHIEVED} equals "
+                f"{DESIRED}; return a finite reward"
+            )
+        self._ignored = [key for key in self._ignored if (others[key] == reached).all()]
+        if self._ignored and self.compared >= MIN_PROBED:
+            notify(
+                f"{FIELD}: in {self.compared:,} steps of {self._task.id}, {REWARD} gave the same reward for another "
+                f"{' or '.join(self._ignored)}, so the rewards of new goals are wrong or teach nothing; compute it "
+                "from its arguments, and not from the simulator's own position or goal",
+                Kind.GOAL_REWARDS_DIFFER,
+                topic=f"{FIELD} ignored",
+            )
 
     def _report_copied_goal(self, rows: npt.NDArray[Any], achieved: Any, desired: Any) -> None:
         """Give a notice if another entry has a number of the goal, or of the way to it."""

@@ -51,6 +51,9 @@ class GoalTask:
     def __init__(self, spec: RunSpec, simulators: Simulators, space: Any) -> None:
         """Create it between the simulators' reset and their first step. Raises: SimulatorError for another task."""
         self.id, self.space = spec.environment.id, space
+        wrappers = ", ".join(each.id for each in spec.environment.wrappers or ())
+        self.wrapper_advice = f", and check the wrappers ({wrappers})" if wrappers else ""
+        """The end of a remedy."""
         self._check_space(spec)
         assert isinstance(simulators, VectorSimulators | PooledSimulators)
         self._simulators, self._is_first = simulators, True
@@ -68,11 +71,10 @@ class GoalTask:
                 f"{FIELD}: needs {ACHIEVED} and {DESIRED} unencoded; give spec.policy.encoders other keys"
             )
         if not entries.keys() >= {*GOAL_KEYS}:
-            wrappers = ", ".join(each.id for each in spec.environment.wrappers or ())
             raise SimulatorError(
                 f"{FIELD}: needs the arrays {ACHIEVED} and {DESIRED} in the observation of {self.id}, got "
-                f"{', '.join(filter(None, entries)) or 'no keys'}; return them in a Dict"
-                + (f", and check that the wrappers keep it ({wrappers})" if wrappers else "")
+                f"{', '.join(filter(None, entries)) or 'no keys'}; return each as one array in a Dict"
+                + self.wrapper_advice
             )
         for key in GOAL_KEYS:
             _, original, stored = entries[key]
