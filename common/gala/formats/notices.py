@@ -92,7 +92,7 @@ class Kind(enum.StrEnum):
     PREEMPTIBLE_WITHOUT_STORAGE = "PreemptibleWithoutStorage"
 
 
-RECURRING: Final = frozenset({Kind.GENERAL, Kind.EXPERIENCE_LOST, Kind.STALE_STEPS})
+RECURRING: Final = frozenset({Kind.GENERAL, Kind.EXPERIENCE_LOST, Kind.STALE_STEPS, Kind.GOAL_REWARDS_DIFFER})
 """The kinds whose notices tell of different facts."""
 
 

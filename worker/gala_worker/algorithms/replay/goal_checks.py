@@ -98,7 +98,7 @@ class GoalCheck:
                 raise SimulatorError(f"{problem}; {remedy}")
             if self._differing >= MIN_REPORTED:
                 effect = "Such steps keep their own goals, so the difference is not learned for new ones"
-                notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER)
+                notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER, topic=f"{FIELD} differs")
         if np.isfinite(achieved).all():
             self._check_reached(reached, {ACHIEVED: swapped, DESIRED: own.rewards})
         self._report_copied_goal(steps.next_observations, achieved, desired)
