@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import gc
 import os
 import signal
@@ -120,6 +121,7 @@ def run(
     from gala.spec import check_new_document, parse, with_generated_name
     from gala.spec.parsing import loader
 
+    @functools.cache  # a pipe can be read only once
     def read() -> dict[str, Any]:
         return loader.override(loader.read(file or find_default_file()), assignments)
 
