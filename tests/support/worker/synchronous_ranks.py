@@ -25,6 +25,7 @@ def make_plan(
     ports: list[int],
     *,
     algorithm: str = "A2C",
+    environment: str = "CartPole-v1",
     epoch: int = 0,
     normalise: bool = True,
     total: int = 10**9,
@@ -39,7 +40,7 @@ def make_plan(
         "metadata": {"name": "together"},
         "spec": {
             "algorithm": algorithm,
-            "environment": {"id": "CartPole-v1", "simulators": SIMULATORS},
+            "environment": {"id": environment, "simulators": SIMULATORS},
             "learners": len(ports),
             "totalSteps": total,
             "policy": {"hiddenSizes": [16], "normalizeObservations": normalise},

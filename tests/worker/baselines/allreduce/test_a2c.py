@@ -98,6 +98,15 @@ def test_three_ranks_are_identical_after_a_hundred_and_fifty_updates_on_differen
     assert three[1].algorithm.stats().in_peers == (0, 2)
 
 
+def test_ranks_normalise_observations_whose_squares_overflow(ranks: Callable[..., Synchronous]) -> None:
+    run = make_plan(free_ports(2), environment="control_tasks:Plasma")
+    two = [ranks(run, 0), ranks(run, 1)]
+    run_concurrently(*(lambda rank=rank: rank.train(20) for rank in two))  # type: ignore[misc]
+    assert_identical(*two)
+    lowest, highest = two[0].policy.normalisation(torch.tensor([[1e20, 10.0], [3e20, 10.0]]))[:, 0].tolist()
+    assert (lowest, highest) == pytest.approx((-(3**0.5), 3**0.5), abs=0.2)  # the ends of a uniform distribution
+
+
 def test_one_rank_needs_no_group_and_makes_the_updates_of_a2c(ranks: Callable[..., Synchronous]) -> None:
     run = make_plan(free_ports(1))
     alone = ranks(run, 0)

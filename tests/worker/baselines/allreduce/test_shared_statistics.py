@@ -92,6 +92,6 @@ def test_huge_observations_are_merged_without_overflow() -> None:
         shared.begin()
         policy.observe(batch)
         shared.write(part := torch.empty(shared.num_elements))
-        shared.merge(2 * part)
+        shared.merge(2 * part, 2 * shared.rescale(2 * part))
     normalised = policy.normalisation(seen.flatten(0, 1))
     torch.testing.assert_close(normalised.std(0), torch.ones(4), atol=0.01, rtol=0)

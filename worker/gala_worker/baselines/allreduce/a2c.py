@@ -57,6 +57,8 @@ class _Round:
     sums: ReduceBuffer
     exchange: Collective
     confirming: bool = False
+    rescaled: Tensor | None = None
+    """The second sum of `SharedStatistics`, if the first has overflown."""
 
 
 class SynchronousA2C(Algorithm):
@@ -213,6 +215,10 @@ class SynchronousA2C(Algorithm):
         steps = {rank: int(made) for rank, made in zip(group.ranks, round_.sums.steps.tolist(), strict=True)}
         if not round_.confirming:
             self._check(round_.sums, counters)
+            if round_.rescaled is None and (own := self._statistics.rescale(round_.sums.statistics)) is not None:
+                round_.rescaled = own.to(group.device)
+                round_.exchange = group.all_reduce(round_.rescaled)
+                return None  # the next call waits for it
             if counters.global_steps + sum(steps.values()) >= self.plan.total_steps:
                 # A rank exits after the last update, so first confirm that every rank has received the gradient.
                 round_.confirming = True
@@ -302,7 +308,7 @@ class SynchronousA2C(Algorithm):
         time_shares.switch(time_shares.LEARNING)
         update = round_.finish(self.fraction_done(counters), measure or self._diagnostics is not None)
         # Only now, because PPO replays the rollout with the statistics that it was collected with.
-        self._statistics.merge(round_.sums.statistics.to(self.setup.flat.vector.device))
+        self._statistics.merge(round_.sums.statistics.to(self.setup.flat.vector.device), round_.rescaled)
         self._count(counters, update, steps)
         return update
 

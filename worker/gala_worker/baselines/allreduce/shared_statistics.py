@@ -8,6 +8,9 @@ mean, which keeps the numbers small where plain sums of squares would cancel:
 Only new observations are summed. Including the base in every rank's moments would require subtracting it again, and
 that rounding error accumulates over a long run. The first base is empty, so a mean that is large relative to the
 standard deviation makes the first rollout's variance imprecise; its weight shrinks as training continues.
+
+The sum has the same size in every release, since a replaced pod may have a newer image than the others. If Q overflows
+float32, every rank sees that in the sum, and a second exchange sums Q / `LARGE`.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from gala_worker.model import ActorCritic
 from gala_worker.model.normalisation.vectors import Moments, decode_variance, encode_variance, merge_moments
 
 LARGE: Final = 2.0**116
-"""A Q above this might overflow float32, so it is summed in a place of its own, in this unit."""
+"""The unit of Q in the second exchange."""
 
 
 class SharedStatistics:
@@ -30,7 +33,7 @@ class SharedStatistics:
     def __init__(self, policy: ActorCritic) -> None:
         self._normalisation = policy.normalisation
         self._features = 0 if self._normalisation is None else self._normalisation.mean.numel()
-        self.num_elements = 0 if self._normalisation is None else 1 + 3 * self._features
+        self.num_elements = 0 if self._normalisation is None else 1 + 2 * self._features
         """The number of values to sum over all ranks."""
 
     @torch.no_grad()
@@ -48,17 +51,22 @@ class SharedStatistics:
             moved = seen.mean - self._base.mean
             into[0] = seen.weight
             into[1 : 1 + features] = seen.weight * moved
-            squares = seen.weight * (decode_variance(seen.variance) + moved.double().square())
-            large = torch.where(squares > LARGE, squares, 0.0)
-            into[1 + features :] = torch.cat((squares - large, large / LARGE))
+            self._squares = seen.weight * (decode_variance(seen.variance) + moved.double().square())
+            into[1 + features :] = self._squares
+
+    def rescale(self, summed: Tensor) -> Tensor | None:
+        """Return this rank's summand [features] for the second exchange; None unless `summed` has overflown."""
+        return (self._squares / LARGE).float() if summed.isinf().any() else None
 
     @torch.no_grad()
-    def merge(self, summed: Tensor) -> None:
-        """Merge `summed` [num_elements] into the base. It is equal on all ranks, so the result is too."""
+    def merge(self, summed: Tensor, rescaled: Tensor | None = None) -> None:
+        """Merge `summed` [num_elements] and the sum of `rescale` into the base. All ranks get the same result."""
         if self._normalisation is None or float(summed[0]) <= 0:  # no rank has new observations
             return
         weight, features = summed[0], self._features
         moved = summed[1 : 1 + features] / weight
-        small, large = summed[1 + features :].double().chunk(2)
-        variance = encode_variance(((small + LARGE * large) / weight - moved.double().square()).clamp_(min=0.0)).float()
+        squares = summed[1 + features :].double()
+        if rescaled is not None:
+            squares = torch.where(squares.isinf(), LARGE * rescaled.to(squares), squares)
+        variance = encode_variance((squares / weight - moved.double().square()).clamp_(min=0.0)).float()
         self._normalisation.set_moments(merge_moments(self._base, Moments(weight, self._base.mean + moved, variance)))
