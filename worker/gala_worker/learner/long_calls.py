@@ -1,13 +1,15 @@
 """A stop while the learner thread is inside a simulator, whose step, reset or `close` may outlast the grace period.
 
-A thread watches the call, counting from the stop request or the call's start, whichever is later:
+A thread watches the call, counting from the stop request or the call's start, whichever is later. If the stop then has
+T seconds left:
 
-    after 3 s                    it writes a checkpoint; a call that returns meanwhile waits for it
-    after 1/3 of the stop's time it interrupts the call, as Ctrl-C would, and the learner stops as usual
-    after 0.45 of that time      it ends the process, since native code cannot be interrupted
+    after 3 s       it writes a checkpoint; a call that returns meanwhile waits for it
+    after 0.75 T    it interrupts the call, as Ctrl-C would, and the learner stops as usual
+    after 0.9 T     it ends the process, since native code cannot be interrupted
 
-With the default grace period, of which a stop has 54 s, those are 18 s and 24 s: within Slurm's default KillWait of
-30 s. Native code that keeps the GIL lets no thread run. The launcher then kills the learner, and says so.
+The default grace period gives T = 54 s, and so 40 s and 49 s. They are late since a simulator may not bear an
+interruption, and an earlier kill, as after Slurm's KillWait, finds the checkpoint written. Native code that keeps the
+GIL lets no thread run. The launcher then kills the learner, and says so.
 """
 
 from __future__ import annotations
@@ -76,14 +78,15 @@ class LongCalls:
     def _watch(self, wait: Callable[[], None], done: threading.Event, end_process: Callable[[], object]) -> None:
         while not (done.is_set() or self._stop.is_set()):
             wait()
-        seconds, watched, since = self._stop.seconds_left(), None, 0.0
+        watched, since = None, 0.0
         due: list[tuple[float, Callable[[], object]]] = []
         while not done.wait(POLL_SECONDS):
             with self._lock:
                 if self._call is not watched:
                     watched, since = self._call, time.monotonic()
-                    due = [(min(SAVE_SECONDS, seconds / 10), self._save), (seconds / 3, self._interrupt)]
-                    due.append((0.45 * seconds, end_process))
+                    seconds = max(self._stop.seconds_left(), SAVE_SECONDS)  # `close` may begin after the deadline
+                    due = [(min(SAVE_SECONDS, seconds / 10), self._save), (0.75 * seconds, self._interrupt)]
+                    due.append((0.9 * seconds, end_process))
                 elif watched is not None and due and time.monotonic() - since >= due[0][0]:
                     due.pop(0)[1]()
 
