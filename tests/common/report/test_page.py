@@ -52,6 +52,17 @@ def test_every_plot_says_what_it_shows_and_over_how_many_learners(pong: tuple[Sy
     assert "synchronous mixing" in captions["Disagreement and the ε-ball"]
 
 
+@pytest.mark.slow
+def test_a_ring_whose_recorded_updates_all_have_the_norm_0_has_a_page(tmp_path: Path) -> None:
+    """As a GALA-SAC ring that ends soon after its warm-up."""
+    run = SyntheticRun(tmp_path)
+    for file in tmp_path.glob("*/learner-*/metrics.jsonl"):
+        file.write_text(re.sub(r'"updateNorm": [^,}]+', '"updateNorm": 0.0', file.read_text()))
+    page = write(tmp_path, run)
+    assert "Learners" in page.headings()
+    assert "The largest last measurement" not in page.text
+
+
 def test_the_page_loads_nothing_and_repeats_no_id(pong: tuple[SyntheticRun, Page]) -> None:
     assert_self_contained(pong[1])
 

@@ -102,7 +102,7 @@ _GOSSIP_NOTE: Final = (
 def render_ball_note(facts: RunFacts, ball: DisagreementBound | None) -> str:
     """Render the epsilon-ball's current numbers; "" if there is no bound or no measurement."""
     measured = [value for one in facts.learners if (value := get_number(one.last, "gossip", "disagreement")) > 0]
-    if ball is None or not measured:
+    if ball is None or not ball.bound.last or not measured:  # GALA-SAC's first updates have the norm 0
         return ""
     limit = ball.bound.last
     # The bound is proportional to the update norm.
