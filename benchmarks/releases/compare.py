@@ -1,6 +1,6 @@
 """Train the examples of a release on several releases, at a small size, and print their scores.
 
-    python benchmarks/releases/compare.py [--commits 8664c22d HEAD] [--seeds 1] [--only CASE ...] [--rows FILE]
+    python benchmarks/releases/compare.py [--commits 0b7c6418 HEAD] [--seeds 1] [--only CASE ...] [--rows FILE]
 
 The examples are those of `--examples`, as a user of that release has them. Every release runs from its source, with
 this interpreter's libraries. Runs that have a row are not repeated. Requires `make install-integrations`.
@@ -33,6 +33,7 @@ STEPS: Final = {
     "custom": 20_000,
     "custom-network": 50_000,
     "lander": 150_000,
+    "memory": 30_000,
     "mujoco": 60_000,
     "pendulum": 100_000,
     "batched": 300_000,
@@ -51,13 +52,15 @@ ATARI: Final = ("totalSteps=3200", "gossip.maxStaleness=0", "evaluation.episodes
 SHORT_EPISODES: Final = "environment.kwargs.max_num_frames_per_episode=2000"
 TWO_CORRIDORS: Final = ("environment.id=sharded:TwoCorridors", "evaluation.kwargs.is_mixed=true", "totalSteps=30000")
 ASYNC: Final = "environment.kwargs.vectorization_mode=async"
+SAC: Final = ("algorithm=GALA-SAC", "hyperparameters=null", "environment.simulators=2", "totalSteps=4000")
 CASES: Final = {
     **{name: (name, f"totalSteps={steps}") for name, steps in STEPS.items()},
     **{f"{name}-async": (name, f"totalSteps={STEPS[name]}", ASYNC) for name in STEPS if name not in WITHOUT_ASYNC},
     "custom-sharded": ("custom", *TWO_CORRIDORS),
     "custom-sharded-async": ("custom", *TWO_CORRIDORS, ASYNC),
-    "lander-async-longer": ("lander", "totalSteps=400000", ASYNC),
-    "lander-async-precise": ("lander", "totalSteps=150000", ASYNC, "evaluation.episodes=80"),
+    "pendulum-sac": ("pendulum", *SAC, "learners=1"),
+    "pendulum-sac-ring": ("pendulum", *SAC),
+    "racetrack": ("racetrack", "totalSteps=1000", "evaluation.episodes=4"),
     "reviews-seeded": ("reviews", "totalSteps=160", "trainer.id=seeded_reviews:SeededReviews"),
     "spirals-full": ("spirals",),
     "spirals-slow": ("spirals", "trainer.id=sharded:SlowSpirals", "totalSteps=200000"),
@@ -118,8 +121,8 @@ def format_table(path: Path, commits: list[str]) -> str:
 def main() -> None:
     """Make the missing runs, and print the table."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--commits", nargs="+", default=["8664c22d", "HEAD"])
-    parser.add_argument("--examples", default="8664c22d", metavar="COMMIT")
+    parser.add_argument("--commits", nargs="+", default=["0b7c6418", "HEAD"])
+    parser.add_argument("--examples", default="0b7c6418", metavar="COMMIT")
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
     parser.add_argument("--only", nargs="+", default=list(CASES), choices=list(CASES), metavar="CASE")
     parser.add_argument("--rows", type=Path, default=ROWS)
