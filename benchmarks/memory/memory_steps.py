@@ -177,7 +177,7 @@ def main() -> None:
     parser.add_argument("--tasks", nargs="+", choices=list(GOALS), default=list(GOALS))
     parser.add_argument("--contenders", nargs="+", choices=list(CONTENDERS), default=list(CONTENDERS)[:5])
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3])
-    parser.add_argument("--release", default="0.7.0", help="the version of GALA, for the rows")
+    parser.add_argument("--release", default="0.8.0", help="the version of GALA, for the rows")
     options = parser.parse_args()
     torch.set_num_threads(1)
     # These two only save CPU time.
