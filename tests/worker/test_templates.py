@@ -117,5 +117,11 @@ def test_exactly_the_templates_that_the_image_cannot_load_name_requirements(imag
 def test_a_templates_requirements_are_enough(image, tmp_path, template):
     if template == "traffic" and not importlib.util.find_spec("sumo"):
         pytest.skip("needs the extra traffic, which takes 500 MB and the system's libgl1")
-    installed = link_distributions(list_required_distributions(REQUIREMENTS[template]), tmp_path / "packages")
-    assert find_errors([template], [installed, image], tmp_path) == {}
+    requirements, folder = REQUIREMENTS[template], tmp_path / "packages"
+    try:
+        packages = [link_distributions(list_required_distributions(requirements), folder), image]
+    except metadata.PackageNotFoundError:  # no extra of the tests has it, so it needs a package index
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", folder]
+        subprocess.run([*pip, *requirements], check=True)
+        packages = [image, folder]  # a pod keeps the image's versions
+    assert find_errors([template], packages, tmp_path) == {}
