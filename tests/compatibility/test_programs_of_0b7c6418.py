@@ -36,6 +36,20 @@ def test_a_requeued_job_reads_a_new_document_from_a_pipe(tmp_path, monkeypatch):
     assert start.call_args.args[0].metadata.name == "piped"
 
 
+def test_a_requeued_job_names_the_mistake_in_a_document_from_a_pipe(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    FakeSlurm(tmp_path, monkeypatch).set(RESTART_COUNT=1)
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "w") as pipe:
+        pipe.write("kind: GalaRun\nspec: {")
+
+    monkeypatch.setattr(sys, "argv", ["gala", "run", f"/dev/fd/{reader}"])
+    with os.fdopen(reader), pytest.raises(SystemExit) as end:
+        cli.main()
+
+    assert (end.value.code, "not valid YAML" in capsys.readouterr().err) == (2, True)
+
+
 def test_a_stop_lets_a_simulators_call_of_35_seconds_end(monkeypatch):
     monkeypatch.setattr(long_calls, "POLL_SECONDS", 0.001)
     monkeypatch.setattr(long_calls, "stop_signals", mock.Mock())

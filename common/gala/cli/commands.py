@@ -122,8 +122,16 @@ def run(
     from gala.spec.parsing import loader
 
     @functools.cache  # a pipe can be read only once
+    def load() -> dict[str, Any] | GalaError:
+        try:
+            return loader.override(loader.read(file or find_default_file()), assignments)
+        except GalaError as error:
+            return error
+
     def read() -> dict[str, Any]:
-        return loader.override(loader.read(file or find_default_file()), assignments)
+        if isinstance(loaded := load(), GalaError):
+            raise loaded
+        return loaded
 
     assignments = collect_overrides(overrides, learners, name)
     command = JobCommand([file, assignments], output)

@@ -28,6 +28,7 @@ VARIABLE: Final = "GALA_NOTICES"
 """The launcher's own notices, one a line, which a worker records as its own."""
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64
+_NUMBER: Final = re.compile(r"-?\d[\d.,e+-]*")
 _KIND: Final = re.compile(rf"[A-Z][A-Za-z0-9]{{0,{MAX_KIND_LENGTH - 1}}}")
 
 
@@ -106,6 +107,8 @@ class Notice(NamedTuple):
     @property
     def key(self) -> str:
         """A string that is equal for notices that repeat each other."""
+        if self.kind == Kind.GOAL_REWARDS_DIFFER:  # each learner has its own example of one fault
+            return _NUMBER.sub("", self.message)
         return self.message if self.kind in RECURRING else self.kind
 
 

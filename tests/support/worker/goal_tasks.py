@@ -121,6 +121,28 @@ class LateMovingGoal(Count):
         return np.array([REAL_GOAL - self.age * (self.number > 16)])
 
 
+class AtLeast(Count):
+    """Any value from the goal upwards succeeds, and the real goal is above all."""
+
+    def find_goal(self):
+        return np.array([1e6])
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        return (achieved_goal >= desired_goal).all(-1) - 1.0
+
+
+class OnATable(Count):
+    """Both goals have the height of the episode's table, which the observation shows too."""
+
+    observation_space = spaces.Dict(
+        observation=LINE, achieved_goal=spaces.Box(-1e6, 1e6, (2,)), desired_goal=spaces.Box(-1e6, 1e6, (2,))
+    )
+
+    def observe(self):
+        goals = {key: np.append(value, self.number) for key, value in super().observe().items()}
+        return goals | {"observation": np.array([self.number], float)}
+
+
 class MovingGoal(Count):
     def find_goal(self):
         return np.array([REAL_GOAL - self.age])

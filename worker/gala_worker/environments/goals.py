@@ -60,8 +60,7 @@ class _NoInfo(dict[Any, Any]):
         return self[key]
 
     def __contains__(self, key: Any) -> bool:
-        self.get(key)
-        return True
+        return super().__contains__(key) or self._refuse(f"info[{key!r}] (to write it, assign without a test)")
 
 
 def _list_layers(simulators: VectorSimulators, name: str) -> list[Any]:
@@ -117,7 +116,8 @@ def evaluate(
     if changed := [key for key, value in _read_state(simulators).items() if state.get(key, value) != value]:
         notify(
             f"{FIELD}: {', '.join(changed)} changed while a training simulator computed the outcomes of other goals; "
-            "if its episodes depend on that, they are now wrong, so move the change into step()",
+            "a counter or another thread's work is harmless, but if the functions change what an episode depends on, "
+            "it is now wrong, so move that change into step()",
             Kind.GOAL_REWARDS_DIFFER,
             topic=f"{FIELD} side effect",
         )

@@ -106,7 +106,8 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
         message = f"must be {options[0]}" if len(options) == 1 else f"must be one of {', '.join(options)}"
         remedy = _KIND_REMEDIES.get(str(value), "") if path == "kind" else ""
         if path == "spec.algorithm" and re.search(r"\bHER\b", str(value).upper().replace("_", "-")):
-            remedy = f"use GALA-SAC, and write {spell_fields({'hyperparameters.hindsight': True})}"
+            field = spell_fields({"hyperparameters.hindsight": True})
+            remedy = f"use GALA-SAC with {field}, or adapt the custom trainer that gala init sac writes"
         elif path == "spec.algorithm" and _OFF_POLICY.search(str(value).replace("_", "-")):
             remedy = "use GALA-SAC for continuous actions, or adapt the custom trainer that gala init sac writes"
         elif path == "spec.algorithm" and re.search("recurrent|lstm", str(value), re.IGNORECASE):

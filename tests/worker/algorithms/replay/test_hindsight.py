@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from gala.errors import SimulatorError, UsageError
-from gala.formats.notices import Kind
+from gala.formats.notices import Kind, Notice
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.hindsight import SHARE, Futures
 from gala_worker.system.notices import Channel
@@ -219,6 +219,17 @@ def test_a_function_without_a_reward_for_a_reached_goal_is_refused():
 def test_a_fault_that_no_real_step_shows_is_reported(fault, part, independent):
     notices = train(make_goal_run("Sparse", 160, kwargs={"fault": fault}, independent=independent))
     assert part in notices[Kind.GOAL_REWARDS_DIFFER]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("task", ["AtLeast", "OnATable"])
+def test_a_sound_task_that_resembles_a_fault_is_not_reported(task):
+    assert not {Kind.GOAL_REWARDS_DIFFER, Kind.GOAL_IN_OBSERVATION} & train(make_goal_run(task, 160)).keys()
+
+
+def test_the_learners_examples_of_one_fault_are_one_notice():
+    texts = "3 of 32 steps differ: -0.5", "4 of 1,024 steps differ: 1e+03", "3 of 32 steps move"
+    assert len({Notice(Kind.GOAL_REWARDS_DIFFER, text).key for text in texts}) == 2
 
 
 @pytest.mark.slow

@@ -73,9 +73,10 @@ class GoalCheck:
         task, is_first = self._task, not self.compared
         achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
         # In one call, since a function that wrongly reads its simulator's state must meet the same one.
-        pairs = np.concatenate((achieved, achieved, desired)), np.concatenate((desired, achieved, achieved))
-        outcomes = task.evaluate(*pairs)
-        own, (_, reached, swapped) = outcomes.select(slice(steps.size)), outcomes.rewards.reshape(3, -1)
+        other = np.roll(achieved, steps.size // 2 + 1, 0)
+        pairs = (achieved, desired), (achieved, other), (desired, achieved), (other, achieved), (achieved, achieved)
+        outcomes = task.evaluate(*map(np.concatenate, zip(*pairs, strict=True)))
+        own, rewards = outcomes.select(slice(steps.size)), outcomes.rewards.reshape(len(pairs), -1)
         _, differs, has_moved = task.compare(steps, own)
         self.compared, self._differing = self.compared + steps.size, self._differing + int(differs.sum())
         if has_moved.mean() > 0.5:
@@ -100,13 +101,14 @@ class GoalCheck:
                 effect = "Such steps keep their own goals, so the difference is not learned for new ones"
                 notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER, topic=f"{FIELD} differs")
         if np.isfinite(achieved).all():
-            self._check_reached(reached, {ACHIEVED: swapped, DESIRED: own.rewards})
+            self._check_reached(rewards[4], {DESIRED: rewards[:2], ACHIEVED: rewards[2:4]})
         self._report_copied_goal(steps.next_observations, achieved, desired)
 
     def _check_reached(self, reached: goals.Values, others: dict[str, goals.Values]) -> None:
         """Check the rewards R(a, a) of reached goals, which real steps cannot do while all of them fail.
 
-        `others` has, by an argument's name, the rewards with the real goal g in its place: R(g, a) and R(a, g).
+        `others` has, by an argument's name, the rewards [2, N] with the real goal in its place, and with what another
+        step achieved. The first alone may equal R(a, a), as in a task to lift something at least so high.
         """
         if not np.isfinite(reached).any():
             raise SimulatorError(
@@ -126,7 +128,8 @@ class GoalCheck:
     def _report_copied_goal(self, rows: npt.NDArray[Any], achieved: Any, desired: Any) -> None:
         """Give a notice if another entry has a number of the goal, or of the way to it."""
         achieved, desired = (each.reshape(len(rows), -1).astype(np.float64) for each in (achieved, desired))
-        varies = np.tile(np.ptp(desired, axis=0) > 0, 3)
+        # An entry may show the achieved goal, which in some coordinates is always the desired one.
+        varies = np.tile((np.ptp(desired, axis=0) > 0) & (achieved != desired).any(0), 3)
         copies = np.concatenate((desired, desired - achieved, achieved - desired), 1)[:, varies].T
         for key, (_, original, stored) in self._task.space.entries.items():
             if key in GOAL_KEYS or not isinstance(original, spaces.Box) or len(stored.shape) > 1:
