@@ -1,6 +1,7 @@
 """New goals come from a step's own future, and have the task's own rewards. Other tasks are refused by name."""
 
 import itertools
+import sys
 import warnings
 
 import numpy as np
@@ -148,6 +149,7 @@ def test_a_minari_data_set_gets_goals(tmp_path, monkeypatch):
         warnings.simplefilter("ignore")  # Minari asks for an author
         env.create_dataset("count/zero-v0")
         env._tmp_dir.cleanup()  # `close` leaves its finaliser, which would warn in a later test
+    sys.modules.pop("jax", None)  # as `forget_jax` does: this file's simulator processes would start it in this one
     with make_goal_run(spec={"experience": [{"minari": "count/zero-v0"}]}) as run:
         (learner,) = list_learners(run)
         assert_goals_of_the_future(learner, source=learner.recorded)

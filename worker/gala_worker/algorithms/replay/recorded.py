@@ -52,10 +52,11 @@ class RunSteps:
         self.size = sum(map(replay_files.count_steps, self._parts))
         if not self._parts:
             is_missing = self._stored is None and not self._folder.exists()
-            problem = "does not exist" if is_missing else f"has no learner-N/{names.REPLAY_DIRECTORY}"
+            problem = "does not exist, so it has no" if is_missing else "has no"
             raise UsageError(
-                f"{problem}; give another run of GALA-SAC that has written a checkpoint: its folder on every "
-                "learner's machine, or its URI in a storage, since `gala fetch` leaves buffers out"
+                f"{problem} learner-N/{names.REPLAY_DIRECTORY}; give another run of GALA-SAC that has written a "
+                "checkpoint: its folder on every learner's machine, or its URI in a storage, since `gala fetch` leaves "
+                "buffers out"
             )
 
     def compare(self, environment: Environment) -> Mapping[str, tuple[object, object]]:
