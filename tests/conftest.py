@@ -251,3 +251,7 @@ def _undeclared_autoreset_mode() -> None:
     """ale-py writes its autoreset mode into the metadata that all subclasses of `VectorEnv` inherit."""
     if (module := sys.modules.get("gymnasium.vector")) is not None:
         module.VectorEnv.metadata.pop("autoreset_mode", None)
+
+
+# A fork must not collect its parent's garbage: an earlier test's gRPC server would wait for threads that are gone.
+os.register_at_fork(after_in_child=gc.freeze)
