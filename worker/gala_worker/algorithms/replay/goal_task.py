@@ -36,7 +36,10 @@ class Outcomes(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """How N steps compare with the `Outcomes` for their own goals. Some neither agree nor differ."""
+    """Masks [N] of the steps that agree with the `Outcomes` for their own goals, and of those that differ.
+
+    A step is in neither if its goal moved, a goal is not finite, or its terminal observation is missing.
+    """
 
     agrees: Flags
     differs: Flags
