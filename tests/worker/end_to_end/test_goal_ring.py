@@ -1,5 +1,6 @@
 """A ring of real learners trains the template `goals` with hindsight, resumes, and exports a model that succeeds."""
 
+import runpy
 import subprocess
 import sys
 
@@ -9,7 +10,6 @@ import onnxruntime
 import pytest
 
 from gala.cli.init import init
-from gala_worker.system.user_code.user_modules import import_object
 
 pytestmark = [pytest.mark.processes, pytest.mark.slow, pytest.mark.learning, pytest.mark.timeout(900)]
 
@@ -31,9 +31,9 @@ def test_a_ring_learns_to_reach_goals_across_a_resume_and_its_exported_model_rea
     assert "the replay buffer has" in (tmp_path / "runs/goals/learner-1/log.txt").read_text()
     execute("export", "runs/goals", "arm.onnx", "--per-key")
 
-    monkeypatch.syspath_prepend(tmp_path)
     session, successes = onnxruntime.InferenceSession("arm.onnx"), 0
-    env = gymnasium.wrappers.TimeLimit(import_object("", "goals:Arm")(), 25)
+    # Not imported: other tests in this process import benchmarks/goals by the same name.
+    env = gymnasium.wrappers.TimeLimit(runpy.run_path("goals.py")["Arm"](), 25)
     for seed in range(40):
         (observation, _), is_over = env.reset(seed=seed), False
         while not is_over:
