@@ -41,7 +41,8 @@ def make_job(game: str, contender: str, simulators: int, seed: int) -> Job:
         fields={
             "environment": {"id": "minatar_breakout:make", "kwargs": {"game": game}},
             "hyperparameters": {"rewardClipping": True},  # as in Atari; otherwise the rewards would be normalised
-            "evaluation": {"episodes": 100, "parallel": True},
+            "policy": {"normalizeObservations": False},  # pixels / 255, as in Atari
+            "evaluation": {"episodes": 100},
         },
     )
 

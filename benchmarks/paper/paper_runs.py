@@ -130,7 +130,7 @@ def build_spec(job: Job) -> dict[str, Any]:
     }
     spec["environment"]["simulators"] = job.simulators // learners
     spec["hyperparameters"]["learningRate"] = BASE_RATE * math.sqrt(job.simulators / BASE_SIMULATORS)
-    return spec | {section: spec[section] | fields for section, fields in job.fields.items()}
+    return spec | {section: spec.get(section, {}) | fields for section, fields in job.fields.items()}
 
 
 def find_crossing(job: Job, run: Run) -> float | None:

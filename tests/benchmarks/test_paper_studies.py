@@ -103,6 +103,7 @@ def test_the_contenders_on_minatar_share_the_simulators_and_the_scaled_rate(runs
     }
     assert [each.gossip.mixing for each in specs[1:]] == ["plain-average", "average"]
     assert specs[0].environment.kwargs == {"game": "space_invaders"}
+    assert [each.policy.normalize_observations for each in specs] == [False] * 3
 
 
 def test_the_pilot_fixes_the_threshold_of_twelve_runs_which_decide_the_claim(runs, pong, tables):
