@@ -3,7 +3,8 @@
     python benchmarks/paper/paper_minatar.py [--rows FILE] [--output FOLDER] [--core 0]
 
 Each run appends a row when it ends, and an interrupted one resumes from its folder. The program needs Linux and
-`pip install minatar`. paper_tables.py prints the verdicts, and benchmarks/results/paper.md has the rules.
+`pip install minatar`. Copies with the same FILE and FOLDER and other cores divide the runs among them.
+paper_tables.py prints the verdicts, and benchmarks/results/paper.md has the rules.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from paper_runs import RESULTS, ROOT, Job, Row, find_missing, run_study, select
+from paper_runs import RESULTS, ROOT, Job, Row, list_missing, run_study, select
 
 ROWS: Final = RESULTS / "minatar.jsonl"
 GAMES: Final = ("breakout", "space_invaders")
@@ -69,19 +70,22 @@ def fix_large_size(rows: Sequence[Row], game: str) -> int | None:
     return None
 
 
-def choose_job(rows: Sequence[Row]) -> Job | None:
-    """Return the next run; None if all are made, or one as long as the longest so far would exceed the budget."""
+def list_search(rows: Sequence[Row], game: str) -> list[Job]:
+    """Return the search's missing runs at the first size that has any; none if the search has ended."""
+    if fix_large_size(rows, game):
+        return []
+    missing = (list_missing([make_job(game, "a2c", size, seed) for seed in SEARCH_SEEDS], rows) for size in SIZES)
+    return next(filter(None, missing), [])
+
+
+def list_due(rows: Sequence[Row]) -> list[Job]:
+    """Return the runs that may start, in order; none if one as long as the longest so far would exceed the budget."""
     spent = [row.spent_seconds for row in rows]
     if sum(spent) + max(spent, default=0) > BUDGET_SECONDS:
-        return None
+        return []
+    if search := [job for game in GAMES for job in list_search(rows, game)]:
+        return search
     large = {game: size for game in GAMES if (size := fix_large_size(rows, game))}
-    search = [
-        make_job(game, "a2c", size, seed)
-        for game in GAMES
-        if game not in large
-        for size in SIZES
-        for seed in SEARCH_SEEDS
-    ]
     # The large size decides the main claim, so it comes first in case the budget ends early.
     counted = [
         make_job(game, contender, large[game] if is_large else SMALL, seed)
@@ -90,9 +94,9 @@ def choose_job(rows: Sequence[Row]) -> Job | None:
         for game in large
         for contender in CONTENDERS
     ]
-    return find_missing([*search, *counted], rows)
+    return list_missing(counted, rows)
 
 
 if __name__ == "__main__":
     sys.path.append(str(ROOT / "benchmarks/simulators"))  # the learners import minatar_breakout from there
-    run_study(__doc__, choose_job, ROWS)
+    run_study(__doc__, list_due, ROWS)

@@ -3,6 +3,7 @@
     python benchmarks/paper/paper_pong.py [--rows FILE] [--output FOLDER] [--core 0]
 
 Each run appends a row when it ends, and an interrupted one resumes from its folder. The program needs Linux.
+Copies with the same FILE and FOLDER and other cores divide the runs among them.
 paper_tables.py prints the verdicts, and benchmarks/results/paper.md has the rules.
 """
 
@@ -12,7 +13,7 @@ import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from paper_runs import RESULTS, Job, Row, find_missing, run_study, select
+from paper_runs import RESULTS, Job, Row, list_missing, run_study, select
 
 ROWS: Final = RESULTS / "pong.jsonl"
 GAME, SIMULATORS = "pong", 64
@@ -52,19 +53,19 @@ def fix_design(rows: Sequence[Row]) -> Design | None:
     return None
 
 
-def choose_job(rows: Sequence[Row]) -> Job | None:
-    """Return the next run; None if all are made, there is no threshold, or the budget is spent."""
+def list_due(rows: Sequence[Row]) -> list[Job]:
+    """Return the runs that may start, in order; none if all are made, there is no threshold, or the budget is spent."""
     if (design := fix_design(rows)) is None:
-        return PILOT
+        return [PILOT]
     if design.threshold is None or sum(row.spent_seconds for row in rows if row.seed in SEEDS) >= BUDGET_SECONDS:
-        return None
+        return []
     jobs = [
         Job(game=GAME, contender=contender, simulators=SIMULATORS, seed=seed, is_counted=True, **design._asdict())
         for seed in SEEDS
         for contender in CONTENDERS
     ]
-    return find_missing(jobs, rows)
+    return list_missing(jobs, rows)
 
 
 if __name__ == "__main__":
-    run_study(__doc__, choose_job, ROWS)
+    run_study(__doc__, list_due, ROWS)

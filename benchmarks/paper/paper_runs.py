@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import yaml
 from pong_study import CHECK_SECONDS, count_cpu_seconds, find_steps, read_commit, read_processor, read_returns
+from run_locks import lock_due_runs
 
 import gala
 from gala.errors import GalaError
@@ -104,9 +105,9 @@ def select(rows: Sequence[Row], game: str, contender: str, simulators: int, seed
     return [row for row in rows if (row.game, row.contender, row.simulators) == point and row.seed in seeds]
 
 
-def find_missing(jobs: Sequence[Job], rows: Sequence[Row]) -> Job | None:
-    """Return the first job that has no row."""
-    return next((job for job in jobs if not select(rows, job.game, job.contender, job.simulators, [job.seed])), None)
+def list_missing(jobs: Sequence[Job], rows: Sequence[Row]) -> list[Job]:
+    """Return the jobs that have no row."""
+    return [job for job in jobs if not select(rows, job.game, job.contender, job.simulators, [job.seed])]
 
 
 def build_spec(job: Job) -> dict[str, Any]:
@@ -199,20 +200,20 @@ def measure(job: Job, output: Path) -> Row:
     )
 
 
-def make_missing_runs(choose: Callable[[Sequence[Row]], Job | None], rows: Path, output: Path) -> None:
-    """Make the runs that `choose` asks for, given the rows so far. Stop between a pilot or search and the rest."""
+def make_missing_runs(list_due: Callable[[Sequence[Row]], list[Job]], rows: Path, output: Path) -> None:
+    """Make the runs that are due, given the rows so far. Stop between a pilot or search and the rest."""
     has_prepared = False
-    while job := choose(read_rows(rows)):
+    for job in lock_due_runs(lambda: list_due(read_rows(rows)), output):
         if job.is_counted and has_prepared:
             print("The rows now fix the threshold. Run paper_tables.py --write, commit, and start this program again.")
             return
         has_prepared = not job.is_counted
         print(f"running {job.name}", flush=True)
         append_row(rows, measure(job, output))
-    print("No run is due; paper_tables.py prints the results.")
+    print("No run is due that another copy is not making; paper_tables.py prints the results.")
 
 
-def run_study(description: str, choose: Callable[[Sequence[Row]], Job | None], rows: Path) -> None:
+def run_study(description: str, list_due: Callable[[Sequence[Row]], list[Job]], rows: Path) -> None:
     """Read the command line, and make a study's missing runs on one core."""
     parser = argparse.ArgumentParser(description=description.splitlines()[0])
     parser.add_argument("--rows", type=Path, default=rows)
@@ -220,4 +221,4 @@ def run_study(description: str, choose: Callable[[Sequence[Row]], Job | None], r
     parser.add_argument("--core", type=int, default=min(os.sched_getaffinity(0)))
     options = parser.parse_args()
     os.sched_setaffinity(0, [options.core])
-    make_missing_runs(choose, options.rows, options.output)
+    make_missing_runs(list_due, options.rows, options.output)

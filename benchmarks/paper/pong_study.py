@@ -10,7 +10,6 @@ pong_tables.py prints the verdicts, and benchmarks/results/claims.md has the met
 from __future__ import annotations
 
 import argparse
-import fcntl
 import itertools
 import math
 import os
@@ -26,6 +25,7 @@ import numpy as np
 import yaml
 from pong_return import MEASURE
 from pong_rows import ROWS, SEARCH_SEED, Row, append_row, read_rows
+from run_locks import lock_due_runs
 
 import gala
 from gala.errors import GalaError
@@ -103,23 +103,6 @@ def select_due(runs: Sequence[PlannedRun], rows: Sequence[Row]) -> Iterator[Plan
             continue
         if name["seed"] == SEARCH_SEED or name["rate"] == choose_rate(rows, name["contender"], name["simulators"]):
             yield planned
-
-
-def claim_runs(runs: Sequence[PlannedRun], rows: Path, output: Path) -> Iterator[PlannedRun]:
-    """Yield the first due run that no other copy of this program holds, and hold it until the next is asked for."""
-    output.mkdir(parents=True, exist_ok=True)
-    while True:
-        for planned in select_due(runs, read_rows(rows)):
-            with (output / f"{planned.name}.lock").open("w") as lock:
-                try:
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                except BlockingIOError:
-                    continue
-                if any(select_due([planned], read_rows(rows))):  # its holder may just have ended it
-                    yield planned
-                    break
-        else:
-            return
 
 
 def read_returns(run: Run) -> list[Point]:
@@ -219,7 +202,7 @@ def main() -> None:
     # On one core, no CPU time is lost to threads that spin, and other work does not change the learners' timing.
     os.sched_setaffinity(0, [options.core])
     expansion = matrix.expand(definition.parse(yaml.safe_load(EXPERIMENT.read_text())))
-    for planned in claim_runs(expansion.runs, options.rows, options.output):
+    for planned in lock_due_runs(lambda: select_due(expansion.runs, read_rows(options.rows)), options.output):
         if (hours := sum(row.spent_seconds for row in read_rows(options.rows)) / 3600) >= options.cpu_hours:
             break
         print(f"{hours:.1f} CPU hours spent; running {planned.name}", flush=True)

@@ -45,8 +45,8 @@ def make_row(runs, job, **fields):
 def play(runs, study, outcome):
     """Return the rows of a whole study in which each job ends with the fields `outcome(job)`."""
     rows = []
-    while job := study.choose_job(rows):
-        rows.append(make_row(runs, job, **outcome(job)))
+    while due := study.list_due(rows):
+        rows.append(make_row(runs, due[0], **outcome(due[0])))
     return rows
 
 
@@ -119,7 +119,7 @@ def test_the_pilot_fixes_the_threshold_of_twelve_runs_which_decide_the_claim(run
 def test_the_threshold_has_bounds(runs, pong, best, threshold):
     rows = [make_row(runs, pong.PILOT, steps=3_000_000, curve=[(1000, best)])]
     assert pong.fix_design(rows).threshold == threshold
-    assert (pong.choose_job(rows) is None) == (threshold is None)
+    assert (pong.list_due(rows) == []) == (threshold is None)
 
 
 @pytest.mark.slow
@@ -150,8 +150,17 @@ def test_a_study_stops_for_the_commit_of_its_threshold_and_then_makes_the_missin
 ):
     monkeypatch.setattr(runs, "measure", lambda job, _: make_row(runs, job, **end_pong(job)))
     for expected in (1, 13, 13):
-        runs.make_missing_runs(pong.choose_job, tmp_path / "rows", tmp_path)
+        runs.make_missing_runs(pong.list_due, tmp_path / "rows", tmp_path)
         assert len(runs.read_rows(tmp_path / "rows")) == expected
+
+
+def test_two_copies_take_different_runs_and_none_that_the_search_has_yet_to_decide(runs, minatar, tmp_path):
+    copies = [runs.lock_due_runs(lambda: minatar.list_due([]), tmp_path) for _ in range(11)]
+    *jobs, spare = (next(copy, None) for copy in copies)
+    assert {(job.game, job.simulators, job.seed) for job in jobs} == {
+        (game, 16, seed) for game in minatar.GAMES for seed in minatar.SEARCH_SEEDS
+    }
+    assert spare is None
 
 
 def test_cpu_time_includes_a_learners_earlier_processes(runs):

@@ -106,7 +106,7 @@ def test_the_search_comes_first_and_each_seed_then_runs_every_point_with_the_bet
 @pytest.mark.slow
 def test_two_copies_take_different_runs_and_the_search_ends_a_rate_that_has_lost(study, tmp_path):
     runs, rows = expand(study, "small"), tmp_path / "rows"
-    copies = [study.claim_runs(runs, rows, tmp_path) for _ in range(2)]
+    copies = [study.lock_due_runs(lambda: study.select_due(runs, study.read_rows(rows)), tmp_path) for _ in range(2)]
     low, high = map(next, copies)
     assert study.identify(low) | {"rate": "high"} == study.identify(high)
     assert not study.has_lost(high, 101, [])
