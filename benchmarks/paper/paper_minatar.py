@@ -19,7 +19,7 @@ from paper_runs import RESULTS, ROOT, Job, Row, list_missing, run_study, select
 ROWS: Final = RESULTS / "minatar.jsonl"
 GAMES: Final = ("breakout", "space_invaders")
 CONTENDERS: Final = ("a2c", "paper", "defaults")
-SIZES: Final = (16, 64, 128, 256, 512, 1024)
+SIZES: Final = (16, 64, 128, 256, 512, 1024, 2048, 4096)
 """The simulators that the search tries in turn."""
 SMALL: Final = SIZES[0]
 SEARCH_SEEDS: Final = range(101, 106)

@@ -126,7 +126,7 @@ def test_the_threshold_has_bounds(runs, pong, best, threshold):
 def test_the_search_ends_where_two_runs_fail_and_new_seeds_then_decide(runs, minatar, tables):
     rows = play(runs, minatar, end_minatar)
     assert [minatar.fix_large_size(rows, game) for game in minatar.GAMES] == [128, None]
-    search, counted = rows[:45], rows[45:]
+    search, counted = rows[:55], rows[55:]
     assert {row.contender for row in search} == {"a2c"}
     assert not {row.seed for row in search} & {row.seed for row in counted}
     assert [(row.game, row.simulators) for row in counted] == [("breakout", 128)] * 30 + [("breakout", 16)] * 30
