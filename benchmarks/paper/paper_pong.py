@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from paper_runs import RESULTS, Job, Row, list_missing, run_study, select
@@ -40,30 +41,26 @@ class Design(NamedTuple):
     """What the pilot fixes."""
 
     total_steps: int
-    threshold: int | None
-    """None if the pilot has learned too little for one."""
+    threshold: int
 
 
 def fix_design(rows: Sequence[Row]) -> Design | None:
     """Return the limit and the threshold of the counted runs; None without the pilot's row."""
     for pilot in select(rows, GAME, PILOT.contender, SIMULATORS, [PILOT.seed]):
-        total_steps = int(pilot.steps * min(1, RUN_SECONDS / pilot.cpu_seconds)) // 100_000 * 100_000
-        best = max((mean for steps, mean in pilot.curve if steps * MARGIN <= total_steps), default=-math.inf)
-        return Design(total_steps, min(math.floor(best), MAX_THRESHOLD) if best >= MIN_THRESHOLD else None)
+        total_steps = int(pilot.steps * RUN_SECONDS / pilot.cpu_seconds) // 100_000 * 100_000
+        best = max((mean for steps, mean in pilot.curve if steps * MARGIN <= total_steps), default=MIN_THRESHOLD)
+        return Design(total_steps, max(MIN_THRESHOLD, min(math.floor(best), MAX_THRESHOLD)))
     return None
 
 
 def list_due(rows: Sequence[Row]) -> list[Job]:
-    """Return the runs that may start, in order; none if all are made, there is no threshold, or the budget is spent."""
+    """Return the runs that may start, in order; none if all are made, or the budget is spent."""
     if (design := fix_design(rows)) is None:
         return [PILOT]
-    if design.threshold is None or sum(row.spent_seconds for row in rows if row.seed in SEEDS) >= BUDGET_SECONDS:
+    if sum(row.spent_seconds for row in rows if row.seed in SEEDS) >= BUDGET_SECONDS:
         return []
-    jobs = [
-        Job(game=GAME, contender=contender, simulators=SIMULATORS, seed=seed, is_counted=True, **design._asdict())
-        for seed in SEEDS
-        for contender in CONTENDERS
-    ]
+    counted = replace(PILOT, is_counted=True, max_cpu_seconds=math.inf, stops_when_blind=True, **design._asdict())
+    jobs = [replace(counted, contender=contender, seed=seed) for seed in SEEDS for contender in CONTENDERS]
     return list_missing(jobs, rows)
 
 

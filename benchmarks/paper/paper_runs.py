@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
+from pong_blindness import find_blind_steps
 from pong_study import CHECK_SECONDS, count_cpu_seconds, find_steps, read_commit, read_processor, read_returns
 from run_locks import lock_due_runs
 
@@ -45,6 +46,8 @@ class Job:
     """The training return at which the run ends early."""
     max_cpu_seconds: float = math.inf
     """The learners' CPU time at which it ends early."""
+    stops_when_blind: bool = False
+    """Only for Pong; see pong_blindness.py."""
     fields: dict[str, dict[str, Any]] = field(default_factory=dict)
     """By section of the spec, the fields that replace those of examples/paper.yaml."""
 
@@ -70,6 +73,8 @@ class Row:
     """The CPU time of all learners up to `steps`."""
     spent_seconds: float
     """The CPU time that counts against the budget: up to the end, with the launcher and the final evaluation."""
+    blind_steps: int | None = None
+    """If the run was stopped because its network is blind: the steps since which it has been."""
     score: float | None = None
     """The final model's mean return with sampled actions; None if the run has failed."""
     mixes_per_update: float | None = None
@@ -129,6 +134,8 @@ def build_spec(job: Job) -> dict[str, Any]:
         "evaluation": {"everySteps": 0, "episodes": 1},
         "callbacks": [{"id": "pong_return:LatestReturn", "kwargs": {"acting_ranks": learners}}],
     }
+    if job.stops_when_blind:
+        spec["callbacks"].append({"id": "pong_blindness:SeenFrames"})
     spec["environment"]["simulators"] = job.simulators // learners
     spec["hyperparameters"]["learningRate"] = BASE_RATE * math.sqrt(job.simulators / BASE_SIMULATORS)
     return spec | {section: spec.get(section, {}) | fields for section, fields in job.fields.items()}
@@ -164,7 +171,8 @@ def measure(job: Job, output: Path) -> Row:
         nonlocal checked
         if time.monotonic() > checked + CHECK_SECONDS:
             checked, run = time.monotonic(), read_run(folder)
-            if find_crossing(job, run) is not None or count_cpu_seconds(run, math.inf) >= job.max_cpu_seconds:
+            is_decided = find_crossing(job, run) is not None or find_blind_steps(run) is not None
+            if is_decided or count_cpu_seconds(run, math.inf) >= job.max_cpu_seconds:
                 training.finish()
 
     earlier = count_cpu_seconds(read_run(folder), math.inf) if folder.exists() else 0.0
@@ -188,6 +196,7 @@ def measure(job: Job, output: Path) -> Row:
         steps=run.global_steps if crossing is None else round(crossing),
         cpu_seconds=count_cpu_seconds(run, math.inf if crossing is None else crossing),
         spent_seconds=round(max(earlier + sum(os.times()[:4]) - began, count_cpu_seconds(run, math.inf)), 1),
+        blind_steps=find_blind_steps(run),
         score=None if math.isnan(score) else round(score, 2),
         mixes_per_update=measure_mixing(run),
         catch_ups=sum(event.get("event") == "caught-up" for each in run.learners for event in each.events),

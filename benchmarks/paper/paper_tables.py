@@ -84,26 +84,24 @@ def describe_pong(rows: Sequence[Row]) -> Iterator[str]:
         yield "**The pilot has not ended, so there is no threshold, no counted run and no verdict.**"
         return
     counted = [row for row in rows if row.seed in pong.SEEDS]
-    if design.threshold is None:
-        yield f"**The pilot has learned too little for a threshold that fits into {design.total_steps:,} steps.**"
-    else:
-        yield (
-            f"The pilot fixes a threshold of **{design.threshold}** within **{design.total_steps:,} steps**."
-            f" {len(counted)} of {len(pong.CONTENDERS) * len(pong.SEEDS)} runs are made, in {count_hours(counted)}."
-        )
+    yield (
+        f"The pilot fixes a threshold of **{design.threshold}** within **{design.total_steps:,} steps**."
+        f" {len(counted)} of {len(pong.CONTENDERS) * len(pong.SEEDS)} runs are made, in {count_hours(counted)}."
+    )
     if counted:
         yield format_verdicts(judge_pong(rows), "ratio to A2C")
         body = [
             [
                 CONTENDERS[contender],
                 f"{sum(row.has_reached for row in runs)} of {len(runs)}",
+                str(sum(row.blind_steps is not None for row in runs)),
                 format_median(runs, "steps", 1000),
                 format_median(runs, "cpu_seconds", 60),
             ]
             for contender in pong.CONTENDERS
             if (runs := select_pong(rows, contender))
         ]
-        yield format_table(["contender", "converged", "thousand steps", "CPU minutes"], body)
+        yield format_table(["contender", "converged", "stopped as blind", "thousand steps", "CPU minutes"], body)
     yield "![Return against steps in each run on Pong](paper/pong.svg)"
 
 
@@ -154,7 +152,7 @@ def draw_pong(rows: Sequence[Row]) -> Figure:
         steps, returns = [at / 1e6 for at, _ in row.curve], [mean for _, mean in row.curve]
         (line,) = axes.plot(steps, returns, "-" if is_counted else ":", color=COLOURS[row.contender], linewidth=1.2)
         lines[CONTENDERS[row.contender] if is_counted else "the pilot"] = line
-    if (design := pong.fix_design(rows)) and design.threshold is not None:
+    if design := pong.fix_design(rows):
         lines["the threshold"] = axes.axhline(design.threshold, color="black", linewidth=0.6)
     axes.set(xlabel="million steps, all learners together", ylabel="mean return of the last 16 episodes")
     axes.legend(lines.values(), lines.keys(), frameon=False)

@@ -12,6 +12,7 @@ import yaml
 import gala
 from gala import spec
 from gala.report.read import LearnerRecords, read_run
+from gala_worker.model.networks.network import Nature32
 
 ROOT = Path(__file__).parents[2]
 
@@ -115,11 +116,36 @@ def test_the_pilot_fixes_the_threshold_of_twelve_runs_which_decide_the_claim(run
     assert next(tables.judge_pong(rows[:-1])).word == "undecided"
 
 
-@pytest.mark.parametrize(("best", "threshold"), [(-18.1, None), (-17.5, -18), (20.5, 18)])
-def test_the_threshold_has_bounds(runs, pong, best, threshold):
-    rows = [make_row(runs, pong.PILOT, steps=3_000_000, curve=[(1000, best)])]
-    assert pong.fix_design(rows).threshold == threshold
-    assert (pong.list_due(rows) == []) == (threshold is None)
+@pytest.mark.parametrize(("best", "threshold"), [(-20.5, -18), (-16.5, -17), (20.5, 18)])
+def test_the_threshold_has_bounds_and_the_limit_follows_the_pilots_speed(runs, pong, best, threshold):
+    rows = [make_row(runs, pong.PILOT, steps=3_000_000, cpu_seconds=3600, curve=[(1000, best)])]
+    assert {(job.total_steps, job.threshold) for job in pong.list_due(rows)} == {(4_500_000, threshold)}
+
+
+@pytest.mark.parametrize(
+    ("shares", "steps"),
+    [
+        ([1, 0.01, 0, 0.015], 100_000),
+        ([1, 1, 0, 0], None),  # not for long enough
+        ([0, 0, 0, 0, 0.5], None),
+        ([0, 0, 0.5, 0, 0, 0], 300_000),
+        ([None] * 4, None),
+    ],
+)
+def test_a_run_is_stopped_once_it_has_stayed_blind(runs, shares, steps):
+    train = tuple({"globalSteps": 100_000 * at, "measures": {"seenFrames": share}} for at, share in enumerate(shares))
+    run = SimpleNamespace(learners=[LearnerRecords(rank=0, train=train), LearnerRecords(rank=1, train=({},))])
+    assert runs.find_blind_steps(run) == steps
+
+
+@pytest.mark.slow
+def test_a_network_is_blind_if_its_first_layer_responds_only_to_empty_frames(runs):
+    blindness = importlib.import_module("pong_blindness")
+    network = Nature32((4, 84, 84), scale=1 / 255)
+    assert blindness.measure_seen_share(network) == 1
+    network.conv1.weight.data.fill_(-1)
+    network.conv1.bias.data.fill_(1)
+    assert blindness.measure_seen_share(network) < blindness.MAX_BLIND_SHARE
 
 
 @pytest.mark.slow
