@@ -86,13 +86,14 @@ def list_due(rows: Sequence[Row]) -> list[Job]:
     if search := [job for game in GAMES for job in list_search(rows, game)]:
         return search
     large = {game: size for game in GAMES if (size := fix_large_size(rows, game))}
-    # The large size decides the main claim, so it comes first in case the budget ends early.
+    # The large size decides the main claim, so it comes first in case the budget ends early. The small rings cost most.
+    stages = (True, CONTENDERS), (False, CONTENDERS[:1]), (False, CONTENDERS[1:])
     counted = [
         make_job(game, contender, large[game] if is_large else SMALL, seed)
-        for is_large in (True, False)
+        for is_large, contenders in stages
         for seed in SEEDS
         for game in large
-        for contender in CONTENDERS
+        for contender in contenders
     ]
     return list_missing(counted, rows)
 
