@@ -1,5 +1,6 @@
 # The GALA paper's own setting on Pong: 40 million steps, about 12 CPU hours.
 # It is the published command of the reference implementation; benchmarks/results/paper.md lists what still differs.
+# In some seeds the first layer's ReLUs die, here as in the reference, and the return stays near -20.
 # The template pong learns sooner.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun

@@ -2,12 +2,13 @@
 
     python benchmarks/paper/paper_tables.py [--write]
 
-`--write` also replaces them in benchmarks/results/paper.md, and draws its figures.
+`--write` also replaces them in benchmarks/results/paper.md and docs/results.md, and draws the figures.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import math
 import operator
 import re
@@ -20,13 +21,13 @@ import matplotlib
 import paper_minatar as minatar
 import paper_pong as pong
 from matplotlib.figure import Figure
-from paper_runs import RESULTS, Row, read_rows, select
+from paper_runs import RESULTS, ROOT, Row, read_rows, select
 from pong_tables import CONTENDERS, format_estimate, format_median, format_table
 from pong_verdicts import Measurement, Verdict, compare, judge_above, judge_below, subtract_shares
 
 from gala.studies.analysis.statistics import estimate_proportion
 
-PAGE: Final = RESULTS.with_suffix(".md")
+PAGES: Final = RESULTS.with_suffix(".md"), ROOT / "docs/results.md"
 COLOURS: Final = {"a2c": "#5f646d", "paper": "#d9730d", "defaults": "#2f5fd0"}
 
 
@@ -58,10 +59,12 @@ def list_counted_outcomes(rows: Sequence[Row], game: str, contender: str, size: 
 def judge_minatar(rows: Sequence[Row], game: str, large: int) -> Iterator[Verdict]:
     """Yield the verdicts on one game's shares of convergent runs."""
     small = minatar.SMALL
-    contests = {f"A2C converges more often with {small} simulators than with {large}": (("a2c", small), ("a2c", large))}
+    contests = {
+        f"A2C converges more often with {small} simulators than with {large:,}": (("a2c", small), ("a2c", large))
+    }
     for size in (large, small):
         for ours, theirs in (("paper", "a2c"), ("defaults", "a2c"), ("defaults", "paper")):
-            claim = f"With {size}, more runs converge by {CONTENDERS[ours]} than by {CONTENDERS[theirs]}"
+            claim = f"With {size:,}, more runs converge by {CONTENDERS[ours]} than by {CONTENDERS[theirs]}"
             contests[claim] = (ours, size), (theirs, size)
     for claim, points in contests.items():
         one, other = (list_counted_outcomes(rows, game, *point) for point in points)
@@ -71,6 +74,11 @@ def judge_minatar(rows: Sequence[Row], game: str, large: int) -> Iterator[Verdic
 def format_verdicts(verdicts: Iterator[Verdict], quantity: str) -> str:
     """Return a table with a line for each verdict."""
     return format_table(["claim", f"verdict: {quantity}"], [[each.claim, format_estimate(each)] for each in verdicts])
+
+
+def format_title(game: str) -> str:
+    """Return a game's name as a title."""
+    return game.replace("_", " ").title()
 
 
 def count_hours(rows: Sequence[Row]) -> str:
@@ -117,7 +125,7 @@ def format_points(rows: Sequence[Row], game: str) -> str:
                 scores = sorted(row.score for row in runs if row.score is not None)
                 cell = [f"{statistics.median(scores):.1f} ({scores[0]:.1f} to {scores[-1]:.1f})"] if scores else []
                 cell += [f"{lacking} without a score"] if (lacking := len(runs) - len(scores)) else []
-                body.append([name, str(size), str(len(runs)), share, "; ".join(cell)])
+                body.append([name, f"{size:,}", str(len(runs)), share, "; ".join(cell)])
     return format_table(["contender", "simulators", "runs", "converged", "median score (range)"], body)
 
 
@@ -126,10 +134,10 @@ def describe_minatar(rows: Sequence[Row]) -> Iterator[str]:
     counted = [row for row in rows if row.seed in minatar.SEEDS]
     yield f"Runs made, in {count_hours(rows)}: {len(rows) - len(counted)} of the search, and {len(counted)} that count."
     for game in minatar.GAMES:
-        title = f"**{game.replace('_', ' ').title()}.**"
+        title = f"**{format_title(game)}.**"
         threshold, large = minatar.fix_threshold(rows, game), minatar.fix_large_size(rows, game)
         if large:
-            yield f"{title} The search fixes a threshold of **{threshold:g}** and a large size of **{large}**."
+            yield f"{title} The search fixes a threshold of **{threshold:g}** and a large size of **{large:,}**."
             if any(row.game == game for row in counted):
                 yield format_verdicts(judge_minatar(rows, game, large), "difference of the shares")
         elif len(select(rows, game, "a2c", minatar.SIZES[-1], minatar.SEARCH_SEEDS)) == len(minatar.SEARCH_SEEDS):
@@ -140,6 +148,16 @@ def describe_minatar(rows: Sequence[Row]) -> Iterator[str]:
             yield format_points(rows, game)
     if counted:
         yield "![The share of convergent runs at both sizes, with 95 % Wilson intervals](paper/minatar.svg)"
+
+
+def summarise(pong_rows: Sequence[Row], minatar_rows: Sequence[Row]) -> Iterator[str]:
+    """Yield the table of the main verdicts: on the steps, and on convergence at the large size."""
+    verdicts = [(pong.GAME, next(judge_pong(pong_rows)))]
+    for game in minatar.GAMES:
+        if large := minatar.fix_large_size(minatar_rows, game):
+            verdicts += [(game, each) for each in itertools.islice(judge_minatar(minatar_rows, game, large), 4)]
+    body = [[format_title(game), each.claim, format_estimate(each)] for game, each in verdicts]
+    yield format_table(["game", "claim", "verdict"], body)
 
 
 def draw_pong(rows: Sequence[Row]) -> Figure:
@@ -174,18 +192,21 @@ def draw_minatar(rows: Sequence[Row]) -> Figure:
                         place + 0.15 * (index - 1), share, errors, fmt="o", capsize=3, color=COLOURS[contender]
                     )
         axes.set_xticks(range(len(sizes)), map(str, sizes))
-        axes.set(title=game.replace("_", " ").title(), xlabel="simulators", xlim=(-0.5, 1.5), ylim=(-4, 104))
+        axes.set(title=format_title(game), xlabel="simulators", xlim=(-0.5, 1.5), ylim=(-4, 104))
     figure.supylabel("convergent runs, %", fontsize="medium")
     figure.legend(bars.values(), bars.keys(), loc="outside upper center", ncols=3, frameon=False)
     return figure
 
 
 def fill_page(text: str, pong_rows: Sequence[Row], minatar_rows: Sequence[Row]) -> str:
-    """Return the page with the results of these rows between its markers."""
-    for study, paragraphs in (("pong", describe_pong(pong_rows)), ("minatar", describe_minatar(minatar_rows))):
-        before, _, after = re.split(rf"(?s)(<!-- paper_tables.py {study} -->.*?<!-- end -->)", text)
-        text = "\n\n".join([f"{before}<!-- paper_tables.py {study} -->", *paragraphs, f"<!-- end -->{after}"])
-    return text
+    """Return a page with the results of these rows between its markers."""
+    parts = {
+        "pong": describe_pong(pong_rows),
+        "minatar": describe_minatar(minatar_rows),
+        "summary": summarise(pong_rows, minatar_rows),
+    }
+    marked = re.compile(r"(<!-- paper_tables.py (\w+) -->).*?(<!-- end -->)", re.DOTALL)
+    return marked.sub(lambda found: "\n\n".join([found[1], *parts[found[2]], found[3]]), text)
 
 
 def write_figures(folder: Path, pong_rows: Sequence[Row], minatar_rows: Sequence[Row]) -> None:
@@ -205,7 +226,8 @@ def main() -> None:
     rows = read_rows(pong.ROWS), read_rows(minatar.ROWS)
     print("Pong", *describe_pong(rows[0]), "MinAtar", *describe_minatar(rows[1]), sep="\n\n")
     if options.write:
-        PAGE.write_text(fill_page(PAGE.read_text(), *rows))
+        for page in PAGES:
+            page.write_text(fill_page(page.read_text(), *rows))
         write_figures(RESULTS, *rows)
 
 

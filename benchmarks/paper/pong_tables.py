@@ -22,7 +22,7 @@ from pong_verdicts import MIN_RUNS, RINGS, Verdict, judge_runs, judge_speeds
 ROOT: Final = Path(__file__).parents[2]
 SPEEDS: Final = ROWS.with_name("speeds.json")
 CONTENDERS: Final = {"a2c": "A2C", **RINGS, "a3c": "A3C", "impala": "IMPALA"}
-TABLE: Final = re.compile(r"(?<=<!-- pong_tables.py -->\n\n)\|.*(\n\|.*)*")
+TABLE: Final = re.compile(r"(?<=<!-- pong_tables.py -->\n\n)\|.*(\n\n?\|.*)*")
 
 
 def format_table(head: Sequence[str], body: Sequence[Sequence[str]]) -> str:
@@ -46,11 +46,12 @@ def format_estimate(verdict: Verdict) -> str:
 
 
 def format_verdicts(verdicts: Sequence[Verdict]) -> str:
-    """Return a table with a line for each claim and a column for each ring."""
+    """Return a table with a line for each claim and a column for each ring that has verdicts."""
     cells = {(verdict.claim, verdict.ring): format_estimate(verdict) for verdict in verdicts}
     claims = dict.fromkeys(claim for claim, _ in cells)
-    body = [[claim, *(cells.get((claim, ring), "") for ring in RINGS)] for claim in claims]
-    return format_table(["GALA-A2C", *(f"with {name}" for name in RINGS.values())], body)
+    rings = [ring for ring in RINGS if any(verdict.ring == ring for verdict in verdicts)]
+    body = [[claim, *(cells.get((claim, ring), "") for ring in rings)] for claim in claims]
+    return format_table(["GALA-A2C", *(f"with {RINGS[ring]}" for ring in rings)], body)
 
 
 def format_median(runs: Sequence[Any], field: str, unit: float) -> str:
@@ -75,13 +76,14 @@ def format_points(rows: Sequence[Row]) -> str:
 
 
 def build_tables() -> dict[Path, str]:
-    """Return the table of each page."""
+    """Return the tables of each page. The manual has only the defaults' verdicts on steps."""
     rows = read_rows(ROWS)
     speeds = json.loads(SPEEDS.read_text())["results"] if SPEEDS.exists() else {}
     verdicts = [*judge_runs(rows), *judge_speeds(speeds)]
+    short = [verdict for verdict in verdicts if verdict.ring == "defaults" and "steps" in verdict.claim]
     return {
-        ROOT / "benchmarks/results/claims.md": format_points(rows),
-        ROOT / "docs/results.md": format_verdicts(verdicts),
+        ROOT / "benchmarks/results/claims.md": f"{format_verdicts(verdicts)}\n\n{format_points(rows)}",
+        ROOT / "docs/results.md": format_verdicts(short),
     }
 
 

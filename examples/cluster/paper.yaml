@@ -1,4 +1,5 @@
 # The GALA paper's own setting on Pong, as in examples/paper.yaml, with a pod and a GPU for each of the four learners.
+# In some seeds the first layer's ReLUs die, and the return stays near -20; see benchmarks/results/paper.md.
 # The reference implementation's learners share one GPU; for that, see pong.yaml.
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun

@@ -196,17 +196,19 @@ def test_cpu_time_includes_a_learners_earlier_processes(runs):
     assert [runs.count_cpu_seconds(run, steps) for steps in (100, 300, math.inf)] == [10, 45, 55]
 
 
-def test_the_page_has_the_results_of_the_committed_rows(runs, pong, minatar, tables):
-    text = tables.PAGE.read_text()
-    filled = tables.fill_page(text, runs.read_rows(pong.ROWS), runs.read_rows(minatar.ROWS))
-    assert filled == text, "run benchmarks/paper/paper_tables.py --write"
+def test_the_pages_have_the_results_of_the_committed_rows(runs, pong, minatar, tables):
+    for page in tables.PAGES:
+        text = page.read_text()
+        assert tables.fill_page(text, [], []) != text, f"{page} lacks the markers"
+        filled = tables.fill_page(text, runs.read_rows(pong.ROWS), runs.read_rows(minatar.ROWS))
+        assert filled == text, "run benchmarks/paper/paper_tables.py --write"
 
 
 @pytest.mark.slow
 def test_the_figures_that_the_page_names_are_drawn(runs, pong, minatar, tables, tmp_path):
     rows = play(runs, pong, end_pong), play(runs, minatar, end_minatar)
     tables.write_figures(tmp_path, *rows)
-    page = tables.fill_page(tables.PAGE.read_text(), *rows)
+    page = tables.fill_page(tables.PAGES[0].read_text(), *rows)
     for name in ("pong.svg", "minatar.svg"):
         assert f"(paper/{name})" in page
         assert "A2C" in (tmp_path / name).read_text()
