@@ -170,6 +170,10 @@ def draw_pong(rows: Sequence[Row]) -> Figure:
         steps, returns = [at / 1e6 for at, _ in row.curve], [mean for _, mean in row.curve]
         (line,) = axes.plot(steps, returns, "-" if is_counted else ":", color=COLOURS[row.contender], linewidth=1.2)
         lines[CONTENDERS[row.contender] if is_counted else "the pilot"] = line
+        if row.blind_steps is not None:
+            (lines["stopped as blind"],) = axes.plot(steps[-1:], returns[-1:], "x", color="black", zorder=3)
+        elif row.has_reached:  # the curve has too few points to show the first crossing
+            (lines["converged"],) = axes.plot([row.steps / 1e6], [row.threshold], "o", color="black", markersize=4)
     if design := pong.fix_design(rows):
         lines["the threshold"] = axes.axhline(design.threshold, color="black", linewidth=0.6)
     axes.set(xlabel="million steps, all learners together", ylabel="mean return of the last 16 episodes")

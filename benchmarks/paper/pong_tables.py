@@ -38,11 +38,12 @@ def format_word(verdict: Verdict) -> str:
 
 
 def format_estimate(verdict: Verdict) -> str:
-    """Return a verdict's word with its estimate and interval."""
+    """Return a verdict's word with its interval, and its estimate if there is one."""
     if math.isnan(verdict.estimate.low):
         return format_word(verdict)
     value, low, high = (f"{each:.2f}" if math.isfinite(each) else "any" for each in verdict.estimate)
-    return f"{format_word(verdict)}: {value} ({low} to {high})"
+    figures = f"{low} to {high}" if math.isnan(verdict.estimate.value) else f"{value} ({low} to {high})"
+    return f"{format_word(verdict)}: {figures}"
 
 
 def format_verdicts(verdicts: Sequence[Verdict]) -> str:
@@ -58,7 +59,7 @@ def format_median(runs: Sequence[Any], field: str, unit: float) -> str:
     """Return the median cost of runs and its range, in which a run that has not converged is the highest."""
     costs = sorted(getattr(row, field) / unit if row.has_reached else math.inf for row in runs)
     median, low, high = (
-        f"{each:,.0f}" if math.isfinite(each) else "never" for each in (statistics.median(costs), costs[0], costs[-1])
+        f"{each:,.0f}" if math.isfinite(each) else "unknown" for each in (statistics.median(costs), costs[0], costs[-1])
     )
     return f"{median} ({low} to {high})"
 

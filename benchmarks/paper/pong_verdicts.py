@@ -64,17 +64,17 @@ def compare(
 ) -> Estimate:
     """Return the Hodges-Lehmann estimate of a ratio or a difference, with its distribution-free interval.
 
-    The estimate is the median of `relate` over all pairs, with each run at its `least`. The interval holds whatever
-    the runs that have not reached the threshold would have needed.
+    The estimate is the median of `relate` over all pairs. It is NaN if it depends on what the runs that have not
+    reached the threshold would have needed. The interval holds whatever they would have needed.
     """
     pairs = list(itertools.product(ours, theirs))
     if not pairs:
         return UNKNOWN
-    value = statistics.median(relate(one.least, other.least) for one, other in pairs)
-    if (trimmed := count_trimmed_pairs(len(ours), len(theirs))) is None:
-        return Estimate(value, math.nan, math.nan)
     lows = sorted(relate(one.least, other.most) for one, other in pairs)
     highs = sorted(relate(one.most, other.least) for one, other in pairs)
+    value = statistics.median(lows) if statistics.median(lows) == statistics.median(highs) else math.nan
+    if (trimmed := count_trimmed_pairs(len(ours), len(theirs))) is None:
+        return Estimate(value, math.nan, math.nan)
     return Estimate(value, lows[trimmed], highs[-1 - trimmed])
 
 

@@ -116,6 +116,15 @@ def test_the_pilot_fixes_the_threshold_of_twelve_runs_which_decide_the_claim(run
     assert next(tables.judge_pong(rows[:-1])).word == "undecided"
 
 
+def test_runs_that_were_stopped_early_do_not_count_as_cheap(runs, pong, tables):
+    def make_rows(contender, steps, has_reached):
+        jobs = (replace(pong.PILOT, contender=contender, seed=seed) for seed in pong.SEEDS)
+        return [make_row(runs, job, steps=steps, has_reached=has_reached) for job in jobs]
+
+    steps, _ = tables.judge_pong(make_rows("paper", 2_000_000, True) + make_rows("a2c", 400_000, False))
+    assert tables.format_estimate(steps) == "undecided: 0.00 to 5.00"
+
+
 @pytest.mark.parametrize(("best", "threshold"), [(-20.5, -18), (-16.5, -17), (20.5, 18)])
 def test_the_threshold_has_bounds_and_the_limit_follows_the_pilots_speed(runs, pong, best, threshold):
     rows = [make_row(runs, pong.PILOT, steps=3_000_000, cpu_seconds=3600, curve=[(1000, best)])]
