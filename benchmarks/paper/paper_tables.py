@@ -172,7 +172,7 @@ def draw_pong(rows: Sequence[Row]) -> Figure:
         lines[CONTENDERS[row.contender] if is_counted else "the pilot"] = line
         if row.blind_steps is not None:
             (lines["stopped as blind"],) = axes.plot(steps[-1:], returns[-1:], "x", color="black", zorder=3)
-        elif row.has_reached:  # the curve has too few points to show the first crossing
+        elif row.has_reached and row.threshold is not None:  # the curve has too few points to show the crossing
             (lines["converged"],) = axes.plot([row.steps / 1e6], [row.threshold], "o", color="black", markersize=4)
     if design := pong.fix_design(rows):
         lines["the threshold"] = axes.axhline(design.threshold, color="black", linewidth=0.6)
