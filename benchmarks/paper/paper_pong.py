@@ -26,6 +26,8 @@ MARGIN: Final = 1.5
 """A counted run may take this many times the pilot's steps to the threshold."""
 MIN_THRESHOLD, MAX_THRESHOLD = -18, 18
 """Random play returns about -20, and a return above 18 measures polish more than learning."""
+BLIND_LIMIT: Final = 2_500_000
+"""No blind run is stopped before these steps. Every convergent run needed fewer, so the stop changes no run's rank."""
 PILOT: Final = Job(
     game=GAME,
     contender="paper",
@@ -59,7 +61,7 @@ def list_due(rows: Sequence[Row]) -> list[Job]:
         return [PILOT]
     if sum(row.spent_seconds for row in rows if row.seed in SEEDS) >= BUDGET_SECONDS:
         return []
-    counted = replace(PILOT, is_counted=True, max_cpu_seconds=math.inf, stops_when_blind=True, **design._asdict())
+    counted = replace(PILOT, is_counted=True, max_cpu_seconds=math.inf, blind_limit=BLIND_LIMIT, **design._asdict())
     jobs = [replace(counted, contender=contender, seed=seed) for seed in SEEDS for contender in CONTENDERS]
     return list_missing(jobs, rows)
 

@@ -46,8 +46,8 @@ class Job:
     """The training return at which the run ends early."""
     max_cpu_seconds: float = math.inf
     """The learners' CPU time at which it ends early."""
-    stops_when_blind: bool = False
-    """Only for Pong; see pong_blindness.py."""
+    blind_limit: float = math.inf
+    """The steps from which it ends early if its network is blind. Only for Pong; see pong_blindness.py."""
     fields: dict[str, dict[str, Any]] = field(default_factory=dict)
     """By section of the spec, the fields that replace those of examples/paper.yaml."""
 
@@ -134,7 +134,7 @@ def build_spec(job: Job) -> dict[str, Any]:
         "evaluation": {"everySteps": 0, "episodes": 1},
         "callbacks": [{"id": "pong_return:LatestReturn", "kwargs": {"acting_ranks": learners}}],
     }
-    if job.stops_when_blind:
+    if math.isfinite(job.blind_limit):
         spec["callbacks"].append({"id": "pong_blindness:SeenFrames"})
     spec["environment"]["simulators"] = job.simulators // learners
     spec["hyperparameters"]["learningRate"] = BASE_RATE * math.sqrt(job.simulators / BASE_SIMULATORS)
@@ -144,6 +144,15 @@ def build_spec(job: Job) -> dict[str, Any]:
 def find_crossing(job: Job, run: Run) -> float | None:
     """Return the steps at which the run reached the job's threshold; None if it has not, or there is none."""
     return None if job.threshold is None else find_steps(run, job.threshold)
+
+
+def is_decided(job: Job, run: Run) -> bool:
+    """Return whether the run may end before the job's `total_steps`."""
+    return (
+        find_crossing(job, run) is not None
+        or ((run.global_steps or 0) >= job.blind_limit and find_blind_steps(run) is not None)
+        or count_cpu_seconds(run, math.inf) >= job.max_cpu_seconds
+    )
 
 
 def sample_curve(run: Run) -> list[tuple[int, float]]:
@@ -171,8 +180,7 @@ def measure(job: Job, output: Path) -> Row:
         nonlocal checked
         if time.monotonic() > checked + CHECK_SECONDS:
             checked, run = time.monotonic(), read_run(folder)
-            is_decided = find_crossing(job, run) is not None or find_blind_steps(run) is not None
-            if is_decided or count_cpu_seconds(run, math.inf) >= job.max_cpu_seconds:
+            if is_decided(job, run):
                 training.finish()
 
     earlier = count_cpu_seconds(read_run(folder), math.inf) if folder.exists() else 0.0

@@ -10,6 +10,7 @@ spec:
   figures: [curves]
   base:
     learners: 4
+    precision: float32   # on every processor
     policy: {normalizeImages: true}
     hyperparameters:
       learningRateSchedule: constant
