@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from pong_rows import ROWS, SEARCH_SEED, Row, read_rows
-from pong_verdicts import MIN_RUNS, RINGS, Verdict, judge_runs, judge_speeds
+from pong_verdicts import MIN_RUNS, RINGS, Verdict, judge_runs, judge_speeds, share_processor
 
 ROOT: Final = Path(__file__).parents[2]
 SPEEDS: Final = ROWS.with_name("speeds.json")
@@ -71,8 +71,9 @@ def format_points(rows: Sequence[Row]) -> str:
         for contender, name in CONTENDERS.items():
             if runs := [row for row in counted if (row.contender, row.simulators) == (contender, simulators)]:
                 share = f"{sum(row.has_reached for row in runs)} of {len(runs)}"
-                costs = format_median(runs, "steps", 1000), format_median(runs, "cpu_seconds", 60)
-                body.append([str(simulators), name, runs[0].rate, share, *costs])
+                is_comparable = share_processor([*runs, *(row for row in counted if row.contender == "a2c")])
+                minutes = format_median(runs, "cpu_seconds", 60) if is_comparable else "another processor"
+                body.append([str(simulators), name, runs[0].rate, share, format_median(runs, "steps", 1000), minutes])
     return format_table(["simulators", "contender", "rate", "converged", "thousand steps", "CPU minutes"], body)
 
 

@@ -109,6 +109,11 @@ def measure_exactly(values: Sequence[float | None]) -> list[Measurement]:
     return [Measurement(value, value) for value in values if value is not None]
 
 
+def share_processor(runs: Sequence[Row]) -> bool:
+    """Return whether the runs used one model of processor. Otherwise their CPU times cannot be compared."""
+    return len({row.processor for row in runs}) <= 1
+
+
 def judge_runs(rows: Sequence[Row]) -> Iterator[Verdict]:
     """Yield the verdicts that the study's runs decide."""
 
@@ -128,6 +133,8 @@ def judge_runs(rows: Sequence[Row]) -> Iterator[Verdict]:
     for (field, rival, size), ring in itertools.product(
         [*contests, ("steps", "a3c", 128), ("steps", "impala", 128)], RINGS
     ):
+        if field == "cpu_seconds" and not share_processor([*select(ring, size), *select(rival, size)]):
+            continue
         one, other = (measure_cost(select(each, size), field) for each in (ring, rival))
         claim = f"Needs {costs[field]} than {rival.upper()}, with {size} simulators"
         yield judge_below(claim, ring, compare(one, other, operator.truediv), min(len(one), len(other)), 1)

@@ -147,6 +147,17 @@ def test_a_run_is_stopped_once_it_has_stayed_blind(runs, shares, steps):
     assert runs.find_blind_steps(run) == steps
 
 
+@pytest.mark.parametrize(
+    ("steps", "share", "is_stopped"), [(2_400_000, 0, False), (2_500_000, 0, True), (2_500_000, 1, False)]
+)
+def test_a_blind_run_goes_on_to_its_limit(runs, pong, steps, share, is_stopped):
+    train = tuple(
+        {"globalSteps": at, "cpuSeconds": 1, "measures": {"seenFrames": share}} for at in (steps - 300_000, steps)
+    )
+    run = SimpleNamespace(global_steps=steps, learners=[LearnerRecords(rank=0, train=train)])
+    assert runs.is_decided(replace(pong.PILOT, blind_limit=pong.BLIND_LIMIT), run) == is_stopped
+
+
 @pytest.mark.slow
 def test_a_network_is_blind_if_its_first_layer_responds_only_to_empty_frames(runs):
     blindness = importlib.import_module("pong_blindness")

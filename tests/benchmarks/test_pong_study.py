@@ -83,6 +83,19 @@ def test_a_verdict_needs_six_seeds_beside_the_search_and_an_interval_on_one_side
     assert set(found.values()) == {"undecided"}
 
 
+@pytest.mark.parametrize(("processor", "is_compared"), [("slow", True), ("fast", False)])
+def test_cpu_times_are_compared_only_on_one_processor(study, verdicts, processor, is_compared):
+    rows = [
+        make_row(study, contender=contender, simulators=16, seed=seed, processor=name)
+        for contender, name in (("paper", processor), ("a2c", "slow"))
+        for seed in range(1, 7)
+    ]
+    claims = {each.claim for each in verdicts.judge_runs(rows) if each.ring == "paper"}
+    assert "Needs fewer steps than A2C, with 16 simulators" in claims
+    assert ("Needs less CPU time than A2C, with 16 simulators" in claims) == is_compared
+    assert ("another processor" not in importlib.import_module("pong_tables").format_points(rows)) == is_compared
+
+
 def test_the_pages_have_the_tables_of_the_committed_rows(study):
     for page, table in importlib.import_module("pong_tables").build_tables().items():
         assert f"\n\n{table}\n\n" in page.read_text(), f"{page}: run benchmarks/paper/pong_tables.py --write"
