@@ -6,6 +6,7 @@ import functools
 import gc
 import os
 import sys
+import urllib.request
 from pathlib import Path
 from unittest import mock
 
@@ -143,6 +144,12 @@ def forget_jax():
     """Minari's recorder imports JAX. A later learner on a GPU would then start it, after which every fork warns."""
     yield
     sys.modules.pop("jax", None)
+
+
+@pytest.fixture(autouse=True)
+def forget_proxies():
+    """`urlopen` keeps the proxies of its first call, which a test may have set to a closed port."""
+    urllib.request.install_opener(None)
 
 
 @pytest.fixture(autouse=True)
