@@ -42,7 +42,7 @@ def test_only_a_marked_run_has_the_current_conventions(tmp_path):
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("{", "damaged"), ('{"format": 1}', "damaged"), ('{"format": 1, "conventions": 4}', "upgrade GALA")],
+    [("{", "damaged"), ('{"format": 1}', "damaged"), ('{"format": 1, "conventions": 6}', "upgrade GALA")],
 )
 def test_unusable_conventions_are_refused_and_not_guessed(tmp_path, text, words):
     (tmp_path / "conventions.json").write_text(text)

@@ -185,10 +185,3 @@ def test_actions_that_cannot_be_matched_by_key_get_a_warning(save):
     path.write_bytes(path.read_bytes().replace(b'"actions"', b'"unknown"'))
     with pytest.warns(UserWarning, match="does not record the order"):
         gala.load(path, env)
-
-
-def test_a_pretrained_model_with_another_order_of_keys_gets_a_notice(save, caplog):
-    adapter = SpaceAdapter(VECTOR, spaces.Dict([*BOAT.items()][::-1]))
-    policy = make_policy(adapter.observation_space, adapter.action_space, spec.Policy(), seed=1)
-    model_file.load_pretrained(str(save(VECTOR, BOAT)[0]), FlatState(policy, policy.gossiped_buffers()))
-    assert "the order sail, rudder" in caplog.text

@@ -42,6 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     with exit_on_ctrl_c():
         from gala_worker.environments.creation.control.correction import restore_spaces
+        from gala_worker.environments.spaces.layout import reorder
         from gala_worker.evaluation.evaluators import Player, require_policy
         from gala_worker.evaluation.spaces_probe import get_simulator_spaces
         from gala_worker.model import actor, onnx_export
@@ -55,7 +56,8 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     require_policy(plan, "gala export")
     with Player(plan.spec, episodes=1) as evaluator:
         source = (load_best if best else load_newest)(evaluator, run_dir, plan)
-        spaces = evaluator.simulators.observation_space, evaluator.simulators.environment_action_space
+        actions = reorder(evaluator.simulators.environment_action_space, plan.spec.environment.key_order[1])
+        spaces = evaluator.simulators.observation_space, actions
         policy, observed = evaluator.policy, spaces[0]
         if has_critic := plan.spec.policy.critic is not None:
             policy, observed = actor.extract_actor(policy, plan.spec, observed, evaluator.simulators.action_space)

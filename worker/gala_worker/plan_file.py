@@ -11,12 +11,14 @@ import dataclasses
 import logging
 import time
 from collections.abc import Callable
+from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
 from gala.formats import conventions
+from gala.formats.conventions import OWN_ORDER, KeyOrder
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.spec import RunSpec
@@ -43,7 +45,7 @@ def read(path: Path) -> RunPlan:
 
 
 def find_conventions(plan: RunPlan, plan_dir: Path, run_dir: Path, *, of_model: int | None = None) -> int:
-    """Return the conventions of a run: the launcher's, those of its pretrained model, or `UNWRAPPED`.
+    """Return the conventions of a run: the launcher's, those of its pretrained model, or the learners' choice.
 
     The learners' records take precedence over the pretrained file, which may have been moved or replaced since.
 
@@ -57,23 +59,31 @@ def find_conventions(plan: RunPlan, plan_dir: Path, run_dir: Path, *, of_model: 
     if started == conventions.ORIGINAL:
         return started
     if (pretrained := plan.spec.policy.pretrained) is None:
-        return conventions.UNWRAPPED if conventions.is_unwrapped(run_dir) else started
+        return max(started, conventions.read_taken(run_dir))
     inherited = conventions.read_inherited(run_dir, plan.run_uid)
     return inherited or of_model or model_file.read_conventions(Path(pretrained)) or started
 
 
-def _read_pretrained_conventions(plan: RunPlan, run_dir: Path) -> int | None:
-    """Return the conventions of the run's pretrained model; None if it has none, or the model is unusable.
+def with_key_order(plan: RunPlan, order: KeyOrder) -> RunPlan:
+    """Return the plan with another `Environment.key_order`."""
+    environment = plan.spec.environment.with_key_order(order)
+    return dataclasses.replace(plan, spec=plan.spec.model_copy(update={"environment": environment}))
 
-    A learner that resumes does not need the model, so an error is raised only when the model is loaded.
-    """
-    if (source := plan.spec.policy.pretrained) is None:
-        return None
-    if storage.is_uri(source) and (inherited := conventions.read_inherited(run_dir, plan.run_uid)):
-        return inherited
-    with contextlib.suppress(GalaError), open_locally(source) as path:
-        return model_file.read_conventions(Path(path))
-    return None
+
+class _Pretrained(NamedTuple):
+    """What a run takes from its readable pretrained file."""
+
+    conventions: int | None
+    """None for a user's own weights."""
+    order: KeyOrder
+
+
+def _has_trained(run_dir: Path) -> bool:
+    return any(
+        checkpoint.list_checkpoints(folder / names.CHECKPOINTS_DIRECTORY)
+        or read_last_train_record(folder / names.METRICS_FILE)
+        for folder in run_dir.glob("learner-*")
+    )
 
 
 class PlanFile:
@@ -113,13 +123,26 @@ class PlanFile:
                 raise RunError(f"rank {rank} is not in the plan, which has the ranks {list(self.plan.ranks)}")
             time.sleep(POLL_SECONDS)
         run_dir = output_dir or path.parent
-        of_model = _read_pretrained_conventions(self.plan, run_dir)
+        source = self.plan.spec.policy.pretrained
+        of_model = conventions.read_inherited(run_dir, self.plan.run_uid) if source and storage.is_uri(source) else None
+        if of_model is None and self._pretrained is not None:
+            of_model = self._pretrained.conventions
         version = find_conventions(self.plan, path.parent, run_dir, of_model=of_model)
-        if self.plan.spec.policy.pretrained is None:  # `UNWRAPPED` is decided once a stored run has been restored
+        if source is None:  # later ones are decided once a stored run has been restored
             version = min(version, conventions.CURRENT)
         self.plan = self.plan.with_conventions(version)
-        if output_dir is not None and of_model == self.plan.spec.environment.conventions:
-            _record_inherited(self.plan, output_dir / names.learner_directory(rank))
+        self._inherited = None if of_model is None else version
+        if output_dir is not None and of_model == version:
+            _record(with_key_order(self.plan, conventions.read_order(run_dir)), run_dir / names.learner_directory(rank))
+
+    @cached_property
+    def _pretrained(self) -> _Pretrained | None:
+        """None also if the file is unusable. A learner that resumes does not need it, so only loading it raises."""
+        if (source := self.plan.spec.policy.pretrained) is not None:
+            with contextlib.suppress(GalaError), open_locally(source) as name:
+                if (path := Path(name)).is_file():
+                    return _Pretrained(model_file.read_conventions(path), model_file.read_key_order(path) or OWN_ORDER)
+        return None
 
     def may_unwrap(self, run_dir: Path) -> bool:
         """Return whether the run may take `conventions.UNWRAPPED`: it has them already, or it has trained nothing."""
@@ -127,18 +150,31 @@ class PlanFile:
         if self.plan.spec.environment.conventions != conventions.CURRENT or policy.pretrained or policy.needs_raw_rows:
             return False
         # Look at the training first: a learner that starts at the same time writes its record before it trains.
-        has_trained = any(
-            checkpoint.list_checkpoints(folder / names.CHECKPOINTS_DIRECTORY)
-            or read_last_train_record(folder / names.METRICS_FILE)
-            for folder in run_dir.glob("learner-*")
-        )
-        return not has_trained or conventions.is_unwrapped(run_dir)
+        return not _has_trained(run_dir) or conventions.unwraps(conventions.read_taken(run_dir))
+
+    def may_widen(self, run_dir: Path) -> bool:
+        """Likewise for `conventions.WIDE`, which may also go with a user's own weights."""
+        if self._inherited is not None or self.plan.spec.environment.conventions == conventions.ORIGINAL:
+            return conventions.widens(self._inherited or conventions.ORIGINAL)
+        if _has_trained(run_dir):
+            return conventions.widens(conventions.read_taken(run_dir))
+        return self.plan.spec.policy.pretrained is None or self._pretrained is not None
+
+    def adopt_key_order(self, run_dir: Path, learner_dir: Path) -> RunPlan:
+        """Give the plan the order of keys of its pretrained model, or the one that it has trained with; return it."""
+        if self.plan.spec.policy.pretrained is not None:
+            pretrained = None if _has_trained(run_dir) else self._pretrained
+            recorded = conventions.read_order(run_dir)
+            self.plan = with_key_order(self.plan, recorded if pretrained is None else pretrained.order)
+            if any(recorded) or any(self.plan.spec.environment.key_order):
+                _record(self.plan, learner_dir)
+        return self.plan
 
     def adopt_conventions(self, version: int, learner_dir: Path) -> None:
         """Give the plan the conventions that the learner has chosen, and record them if they are new."""
         if version != self.plan.spec.environment.conventions:
             self.plan = self.plan.with_conventions(version)
-            _record_inherited(self.plan, learner_dir)
+            _record(self.plan, learner_dir)
 
     def poll(self) -> RunPlan | None:
         """Return the plan if the file has a newer epoch of this run, else None. Read errors are logged once."""
@@ -169,10 +205,11 @@ def describe_conventions(plan: RunPlan) -> str:
     )
 
 
-def _record_inherited(plan: RunPlan, learner_dir: Path) -> None:
+def _record(plan: RunPlan, learner_dir: Path) -> None:
     """Record the run's conventions in the learner's folder, since they are not the launcher's."""
+    environment = plan.spec.environment
     try:
-        conventions.write(learner_dir, plan.spec.environment.conventions, uid=plan.run_uid)
+        conventions.write(learner_dir, environment.conventions, uid=plan.run_uid, order=environment.key_order)
     except OSError as error:
         raise UsageError(f"cannot write to {learner_dir}: {error.strerror}") from error
 

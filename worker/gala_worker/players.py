@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from gala import code, names
 from gala.errors import CheckpointError, RunError, UsageError, translate_read_errors
+from gala.formats import conventions
 from gala.pickled import code_file
 from gala.plan import SEEDS_PER_LEARNER, RunPlan
 from gala.run_folder.rundir import read_last_train_record
@@ -35,7 +36,7 @@ MIN_ENDLESS_STEPS: Final = 2_000
 
 
 def open_plan(run_dir: Path) -> RunPlan:
-    """Read the plan of the run in `run_dir`, with its conventions.
+    """Read the plan of the run in `run_dir`, with its conventions and the order of keys that it has trained with.
 
     Raises:
         UsageError: the file is missing or is not text.
@@ -50,6 +51,9 @@ def open_plan(run_dir: Path) -> RunPlan:
     plan = RunPlan.from_json(text)
     code_file.select(run_dir, plan.spec.model_dump(mode="json"))
     code.select(run_dir, plan.spec)
+    final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
+    orders = map(model_file.read_key_order, (*sorted(run_dir.glob(f"learner-*/{final}")), run_dir / final))
+    plan = plan_file.with_key_order(plan, next(filter(None, orders), None) or conventions.read_order(run_dir))
     return plan.with_conventions(plan_file.find_conventions(plan, run_dir, run_dir))
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 from pydantic import Field, PrivateAttr, StringConstraints
 
 from gala import names
-from gala.formats.conventions import CURRENT
+from gala.formats.conventions import CURRENT, OWN_ORDER, KeyOrder
 from gala.spec.base import (
     CONTROLLER,
     EMPTY_MEANS_UNSET,
@@ -126,11 +126,17 @@ class Environment(Section):
     )
 
     _conventions: int = PrivateAttr(default=CURRENT)
+    _key_order: KeyOrder = PrivateAttr(default=OWN_ORDER)
 
     @property
     def conventions(self) -> int:
         """The run's `gala.formats.conventions`. They are not in the document: a worker sets them with the plan."""
         return self._conventions
+
+    @property
+    def key_order(self) -> KeyOrder:
+        """The order of Dict keys that a trained model expects, which a worker sets likewise."""
+        return self._key_order
 
     @property
     def corrected(self) -> Controller | None:
@@ -166,6 +172,12 @@ class Environment(Section):
         """Return a copy with other conventions."""
         copy = self.model_copy()
         copy._conventions = version
+        return copy
+
+    def with_key_order(self, order: KeyOrder) -> Environment:
+        """Return a copy with another `key_order`."""
+        copy = self.model_copy()
+        copy._key_order = order
         return copy
 
 

@@ -7,9 +7,13 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from gala.errors import SimulatorError
+from gala.formats.conventions import WIDE
 from gala.spec import Policy
+from gala_worker.environments.spaces.actions import adapt_actions
 from gala_worker.model import make_policy
 from gala_worker.model.distributions import make_distribution
+from gala_worker.model.scaling import has_wide_range
 
 LARGEST = float(np.finfo(np.float32).max)
 OUTPUTS = torch.tensor([[-1.0], [0.0], [0.5]])
@@ -37,15 +41,43 @@ def policy_for(space, conventions=2):
         (3, 3, [3, 3, 3]),
     ],
 )
-def test_only_ranges_that_are_meant_are_scaled_to(low, high, expected):
+def test_conventions_2_scale_only_narrow_ranges(low, high, expected):
     assert policy_for(box(low, high)).actions.to_environment(OUTPUTS).ravel().tolist() == expected
 
 
 def test_each_dimension_is_judged_alone_and_clipped_to_its_true_bounds():
     policy = policy_for(box([-1e6, -2], [1e6, 2]))
     assert policy.actions.to_environment(torch.tensor([[0.5, 0.5], [1e7, 9.0]])).tolist() == [[0.5, 1], [1e6, 2]]
-    assert 'action bounds -1000000 to 1000000 count as "no limit"' in policy.describe().text
-    assert "no limit" not in policy_for(box([-math.inf, -2], [math.inf, 2])).describe().text
+
+
+@pytest.mark.parametrize(("low", "high"), [(0, 1200), (-600, 600), (0, 500_000), (-999_999, 5)])
+def test_a_new_run_scales_a_wide_range(low, high):
+    space = spaces.Dict(gear=spaces.Discrete(2), power=box(low, high))
+    assert has_wide_range(adapt_actions("", space)[0])
+    actions = policy_for(space["power"], WIDE).actions.to_environment(OUTPUTS).ravel().tolist()
+    assert actions == [low, (low + high) / 2, (low + 3 * high) / 4]
+
+
+@pytest.mark.parametrize(
+    "space", [box(-1, 1), box(2e6, 3e6), box(0, math.inf), box(-math.inf, 1e6), spaces.Discrete(5000)]
+)
+def test_other_actions_need_no_newer_conventions(space):
+    assert not has_wide_range(space)
+
+
+@pytest.mark.parametrize(
+    "space",
+    [
+        box(-1e6, 1e6),
+        box([0, 0], [1, 1e9]),
+        box(-LARGEST, LARGEST),
+        box(0, 1e300, np.float64),
+        box(0, 2**31 - 1, np.int32),
+    ],
+)
+def test_a_doubtful_range_is_refused_with_both_choices(space):
+    with pytest.raises(SimulatorError, match=r"action bounds.*RescaleAction.*np\.inf"):
+        has_wide_range(space)
 
 
 @pytest.mark.parametrize(("low", "high", "expected"), [(-1e6, 1e6, [-1e6, 0, 5e5]), (5, math.inf, [5, 5, 5])])

@@ -41,7 +41,7 @@ from gala_worker.checkpointing.frozen_weights import Reference, Source
 from gala_worker.checkpointing.related_models import record_history
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.creation.control.correction import ACTION_KEY
-from gala_worker.environments.spaces.layout import check_vocabularies, report_other_order
+from gala_worker.environments.spaces.layout import check_vocabularies
 from gala_worker.model.flat import FlatState, ModelDescription, Schema
 from gala_worker.model.normalisation.vectors import MAX_PLAIN_VARIANCE
 from gala_worker.model.weights import load_weights
@@ -257,8 +257,6 @@ def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -
         raise CheckpointError(f"{path} is of another network: {difference}")
     if schema is not None and (description := model.description) is not None:
         check_vocabularies(path, description.observations, schema.description.observations)
-        report_other_order(path, "observations", description.observations, schema.description.observations)
-        report_other_order(path, "actions", description.actions, schema.description.actions)
     return model
 
 
@@ -309,6 +307,15 @@ def read_conventions(path: Path) -> int | None:
         return _parse_conventions(model_card.read_metadata(path) or {}, path)
     except (CheckpointError, AttributeError, KeyError, ValueError):
         return None
+
+
+def read_key_order(path: Path) -> conventions.KeyOrder | None:
+    """Likewise return the order of a model's Dict keys."""
+    try:
+        description = _parse_description(model_card.read_metadata(path) or {})
+    except (KeyError, TypeError, ValueError, OverflowError):
+        return None
+    return None if description is None else description.key_order
 
 
 def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:

@@ -93,7 +93,7 @@ class VectorSimulators:
         try:
             self.normalisers = read_normalisers(env)
             """The environment's normalising wrappers."""
-            self.adapter = self._make_adapter(env, environment.conventions, seed or 0)
+            self.adapter = self._make_adapter(env, environment, seed or 0)
         except BaseException:
             self.close()
             raise
@@ -141,9 +141,10 @@ class VectorSimulators:
         if isinstance(self._env, SerialVectorEnv):
             self._env.on_result = on_result
 
-    def _make_adapter(self, env: VectorEnv[Any, Any, Any], conventions: int, seed: int) -> SpaceAdapter:
+    def _make_adapter(self, env: VectorEnv[Any, Any, Any], environment: Environment, seed: int) -> SpaceAdapter:
         spaces = env.single_observation_space, env.single_action_space
-        make = partial(SpaceAdapter, *spaces, conventions=conventions, raw=self._raw, environment_id=self._id)
+        options: dict[str, Any] = {"conventions": environment.conventions, "order": environment.key_order}
+        make = partial(SpaceAdapter, *spaces, raw=self._raw, environment_id=self._id, **options)
         adapter = make()
         if not adapter.can_mask or adapter.masked:
             return adapter

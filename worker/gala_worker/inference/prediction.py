@@ -23,7 +23,7 @@ from torch import Tensor
 from gala import code, names
 from gala import spec as specs
 from gala.errors import CheckpointError, SpecError, UsageError, translate_read_errors
-from gala.formats.conventions import UNWRAPPED
+from gala.formats.conventions import unwraps
 from gala.pickled import code_file
 from gala.pickled._originals import keeps_copies, wrap_functions
 from gala.plan import RunPlan
@@ -82,7 +82,7 @@ class Predictor(_PickledWithCode):
             masked=True,
             raw=spec.policy.needs_raw_rows,
             environment_id=self._id,
-            layouts=(trained.observations, trained.actions) if trained else (None, None),
+            order=trained.key_order if trained else spec.environment.key_order,
         )
         self.policy = make_policy(
             adapter.observation_space,
@@ -354,7 +354,7 @@ def _warn_of_normaliser(spec: RunSpec, env: Any) -> None:
 
 
 def _find_spaces(spec: RunSpec, env: Any, environment: Mapping[str, str]) -> EnvironmentSpaces:
-    if spec.environment.conventions >= UNWRAPPED:
+    if unwraps(spec.environment.conventions):
         _warn_of_normaliser(spec, env)
     for wrapper in spec.environment.wrappers or ():
         if wrapper.id == f"{Tokenize.__module__}:{Tokenize.__name__}" and isinstance(env, gymnasium.Env):
@@ -413,7 +413,7 @@ def _compare_spaces(
     remedy = f"apply the run's wrappers: {wrappers}" if wrappers else "use the run's environment and its kwargs"
     for what, old, new, compares_bounds in (
         # Under these conventions, the training had the unlimited bounds of a bypassed NormalizeObservation.
-        ("observations", there.observations, here.observations, env is not None and model.conventions < UNWRAPPED),
+        ("observations", there.observations, here.observations, env is not None and not unwraps(model.conventions)),
         ("actions", there.actions, here.actions, True),
     ):
         if old and new and (difference := describe_difference(old, new, compares_bounds=compares_bounds)):

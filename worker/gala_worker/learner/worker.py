@@ -239,7 +239,7 @@ class Worker:
         me = plan.learner(config.rank)
         agent: Agent | CustomAgent
         if plan.spec.trainer is None:
-            may_unwrap = self._plan_file.may_unwrap(config.output_dir)
+            plan = self._plan_file.adopt_key_order(config.output_dir, config.learner_dir)
             if debugging.is_active():
                 plan = _without_subprocesses(plan)
             agent = Agent(
@@ -247,7 +247,8 @@ class Worker:
                 me,
                 device=self._device,
                 threads=config.threads,
-                may_unwrap=may_unwrap,
+                may_unwrap=self._plan_file.may_unwrap(config.output_dir),
+                may_widen=self._plan_file.may_widen(config.output_dir),
                 watch=watch,
                 run_dir=config.output_dir,
             )

@@ -20,6 +20,7 @@ import torch
 from torch import Tensor, nn
 
 from gala.errors import SimulatorError
+from gala.formats.conventions import KeyOrder
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,6 +36,13 @@ class ModelDescription:
     """JSON: the actor's entries of the environment's observations; see `environments.spaces.layout`."""
     actions: Sequence[Mapping[str, Any]] | None = None
     """Likewise the parts of Dict or Tuple actions."""
+
+    @property
+    def key_order(self) -> KeyOrder:
+        """The entries of the observations and of the actions, where there are several."""
+        keys = ([str(each.get("key")) for each in layout or ()] for layout in (self.observations, self.actions))
+        observations, actions = (tuple(each) if len(each) > 1 else () for each in keys)
+        return observations, actions
 
 
 @dataclass(frozen=True)

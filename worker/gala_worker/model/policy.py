@@ -21,7 +21,7 @@ from torch import Tensor, nn
 
 from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import Problem, SimulatorError, SpecError
-from gala.formats.conventions import ORIGINAL, UNWRAPPED
+from gala.formats.conventions import unwraps
 from gala.spec.policy import GRU, MIN_CRITIC_WIDTH, Critic
 from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.spaces.actions import count_mask_flags
@@ -486,7 +486,7 @@ def make_policy(
         SimulatorError: no policy supports these spaces, or the environment's module has changed torch's default dtype.
         SpecError: the requested network does not suit the observations, or the exploration the actions.
     """
-    if conventions >= UNWRAPPED and policy.normalize_observations is False:  # it was left to the bypassed wrapper
+    if unwraps(conventions) and policy.normalize_observations is False:  # it was left to the bypassed wrapper
         policy = policy.model_copy(update={"normalize_observations": None})
     if (dtype := torch.get_default_dtype()) is not torch.float32:
         raise SimulatorError(
@@ -566,7 +566,6 @@ def make_policy(
         action_space,
         memory=None if policy.chosen_memory is None else policy.chosen_memory.id,
         smallest=actor.smallest,
-        conventions=ORIGINAL if is_soft else conventions,  # GALA-SAC scales every finite range
         further_notes=([f"{num_frozen:,} are frozen and not sent"] if num_frozen else [])
         + ([f"the policy head has the hidden layers {list(policy.head_sizes)}"] if policy.head_sizes else [])
         + ([] if encoders is None else encoders.notes)

@@ -9,27 +9,52 @@ from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
+from gymnasium import spaces
 
-MAX_ACTION_RANGE: Final = 1000.0
-"""A wider range of a Box action stands for "no limit". Scaled to such a range, a new policy's exploration noise would
-be hundreds of units, and one optimiser step would move its mean by whole units."""
-MIN_WIDE_BOUND: Final = 100.0
-"""Robot simulators often declare this where they mean "no limit", and their useful actions are near 1."""
+from gala.errors import SimulatorError
+from gala.formats.conventions import CURRENT, WIDE, widens
+from gala_worker.environments.spaces.actions import MixedSpace
+
+MAX_NARROW_RANGE: Final = 1000.0
+"""Under conventions 2 and 3, a wider range stands for "no limit"."""
+MIN_DOUBTFUL_BOUND: Final = 1e6
+"""From here on, a bound is as likely to stand for "no limit" as to be meant."""
 
 
 def find_scaled_actions(low: npt.ArrayLike, high: npt.ArrayLike, conventions: int) -> npt.NDArray[np.bool_]:
     """Return which dimensions of a Box action are scaled to their bounds.
 
-    Under conventions 1, these are all whose range is finite in float32. Under conventions 2, the range must also be at
-    most `MAX_ACTION_RANGE`, or that many times its distance from zero: [2000, 8000] does not mean "no limit".
+    Under conventions 1, these are all whose range is finite in float32. From 2 on, the range must also be at most
+    `MAX_NARROW_RANGE`, or that many times its distance from zero; from 4 on, bounds below `MIN_DOUBTFUL_BOUND` suffice.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         low, high = np.asarray(low).astype(np.float32), np.asarray(high).astype(np.float32)
         width = high - low
         is_scaled = np.isfinite(width)
         if conventions >= 2:
-            is_scaled &= width / MAX_ACTION_RANGE <= np.maximum(np.abs(np.clip(0.0, low, high)), 1.0)
+            is_narrow = width / MAX_NARROW_RANGE <= np.maximum(np.abs(np.clip(0.0, low, high)), 1.0)
+            is_scaled &= is_narrow | (widens(conventions) & (np.maximum(-low, high) < MIN_DOUBTFUL_BOUND))
     return np.asarray(is_scaled)
+
+
+def has_wide_range(space: spaces.Space[Any]) -> bool:
+    """Return whether a new run's actions need the conventions `WIDE`.
+
+    Raises: SimulatorError if only the user can know whether a range is meant.
+    """
+    space = space.groups[-1] if isinstance(space, MixedSpace) else space
+    if not isinstance(space, spaces.Box):
+        return False
+    low, high = space.low, space.high
+    is_scaled = find_scaled_actions(low, high, WIDE)
+    if (is_doubtful := np.isfinite(low) & np.isfinite(high) & ~is_scaled).any():
+        raise SimulatorError(
+            f"spec.environment: the action bounds {describe_bounds(low[is_doubtful], high[is_doubtful])} may be meant, "
+            'or stand for "no limit". To explore the whole range, add {id: RescaleAction, kwargs: {min_action: -1.0, '
+            "max_action: 1.0}} to spec.environment.wrappers. For no limit, with actions that start near 0, write "
+            "np.inf in the action_space or add {id: ClipAction}; GALA-SAC needs the bounds of the useful actions"
+        )
+    return bool((is_scaled & ~find_scaled_actions(low, high, CURRENT)).any())
 
 
 def compute_action_scaling(
@@ -46,16 +71,6 @@ def compute_action_scaling(
     with np.errstate(over="ignore", invalid="ignore"):
         half = high / 2 - low / 2 if low.dtype == np.float16 else (high - low) / 2
         return np.where(is_scaled, low + half, origin), np.where(is_scaled, half, np.ones_like(low))
-
-
-def describe_wide_bounds(space: Any) -> str:
-    """Return a warning for GALA-SAC, which explores a Box's whole range, if a bound may stand for none; else ""."""
-    if not ((space.low <= -MIN_WIDE_BOUND) & (space.high >= MIN_WIDE_BOUND)).any():
-        return ""
-    return (
-        f"spec.environment: GALA-SAC explores the whole range of the actions, {describe_bounds(space.low, space.high)}"
-        "; if the useful ones are far smaller, give its action_space their bounds"
-    )
 
 
 def describe_bounds(low: npt.ArrayLike, high: npt.ArrayLike) -> str:

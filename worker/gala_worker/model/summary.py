@@ -9,10 +9,9 @@ from typing import Any, NamedTuple
 import gymnasium
 import numpy as np
 
-from gala_worker.environments.spaces.actions import MixedSpace, count_switches
+from gala_worker.environments.spaces.actions import count_switches
 from gala_worker.environments.spaces.observations import describe_encoding
 from gala_worker.environments.spaces.packing import EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
-from gala_worker.model.scaling import describe_bounds, find_scaled_actions
 
 
 class NetworkSummary(NamedTuple):
@@ -34,7 +33,6 @@ def summarise_network(
     *,
     memory: str | None,
     smallest: float,
-    conventions: int,
     further_notes: Sequence[str] = (),
 ) -> NetworkSummary:
     """Describe a network that flattens images with a side shorter than `smallest` pixels."""
@@ -48,15 +46,6 @@ def summarise_network(
         notes.append(f"{subject} are flattened, without convolutions")
     if isinstance(observations, MaskedSpace):
         notes.append("action masks are applied" + " (1 forces a binary action on)" * bool(count_switches(actions)))
-    if isinstance(actions, MixedSpace):
-        actions = actions.groups[-1]
-    if isinstance(actions, gymnasium.spaces.Box):
-        low, high = actions.low, actions.high
-        if (is_wide := np.isfinite(low) & np.isfinite(high) & ~find_scaled_actions(low, high, conventions)).any():
-            notes.append(
-                f'action bounds {describe_bounds(low[is_wide], high[is_wide])} count as "no limit" '
-                "(to explore the whole range, wrap the environment in gymnasium.wrappers.RescaleAction)"
-            )
     return NetworkSummary(name, parameters, "; ".join((*notes, *further_notes)))
 
 

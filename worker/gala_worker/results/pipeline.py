@@ -305,7 +305,7 @@ def write_conventions(run_dir: Path, plan: RunPlan) -> None:
         (run_dir / names.CONVENTIONS_FILE).unlink(missing_ok=True)
     else:
         conventions.write(run_dir, version)
-    if plan.spec.policy.pretrained is not None or version == conventions.UNWRAPPED:
+    if plan.spec.policy.pretrained is not None or version > conventions.CURRENT:
         conventions.write(next(filter(found.get, folders), folders[0]), version, uid=plan.run_uid)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +19,7 @@ from torch import Tensor
 
 from gala import names
 from gala.algorithms import ALGORITHMS
-from gala.formats.conventions import UNWRAPPED
+from gala.formats.conventions import UNWRAPPED, widen
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
 from gala.spec.checks.unused import Findings
@@ -45,7 +46,7 @@ from gala_worker.model.flat import FlatState
 from gala_worker.model.networks.network import Mlp, SmallCnn
 from gala_worker.model.numpy import numpy_mlp
 from gala_worker.model.policy import SoftActorCritic
-from gala_worker.model.scaling import describe_wide_bounds
+from gala_worker.model.scaling import has_wide_range
 from gala_worker.rollout import Collector
 from gala_worker.rollout.rewards import configure_rewards
 from gala_worker.system.hardware.device import choose_compute_type, choose_threads
@@ -114,6 +115,7 @@ class Agent:
         device: torch.device,
         threads: int,
         may_unwrap: bool = False,
+        may_widen: bool = False,
         watch: SimulatorWatch | None = None,
         run_dir: Path | None = None,
     ) -> None:
@@ -122,6 +124,7 @@ class Agent:
         Args:
             threads: the number of threads that this process may use.
             may_unwrap: take the conventions `UNWRAPPED` if the environment has a wrapper that they bypass.
+            may_widen: likewise `WIDE`, for a wide range of actions; and refuse a doubtful one.
         Raises:
             SimulatorError: the simulators or the policy cannot be created.
             UsageError: they cannot fit into the memory, or a replay buffer onto the disk.
@@ -138,6 +141,12 @@ class Agent:
         report_normalisers(environment.id, normalisers)
         bypassed = {each.signal for each in normalisers if not each.obstacle}
         self.conventions = UNWRAPPED if "observation" in bypassed else environment.conventions
+        with ExitStack() as on_refusal:
+            on_refusal.callback(self._simulators.close)
+            is_wide = may_widen and has_wide_range(self._simulators.action_space)
+            on_refusal.pop_all()
+        if is_wide and not ALGORITHMS[plan.spec.algorithm].soft_policy:  # GALA-SAC has always scaled every range
+            self.conventions = widen(self.conventions)
         self._spec = plan.spec.with_conventions(self.conventions)
         if "reward" in bypassed:  # the user may have left the normalisation to the wrapper
             hyperparameters = self._spec.hyperparameters.model_copy(update={"normalize_rewards": True})
@@ -324,7 +333,6 @@ class Agent:
         if self._checks_model:
             yield EvaluationCost(algorithm.plan, self._simulators, counters)
         if isinstance(algorithm, Gala) and algorithm.replay:
-            notify(describe_wide_bounds(self._simulators.action_space))
             yield ReplayPace(algorithm.replay, self._me.rank)
         is_batched = isinstance(self._simulators, VectorSimulators) and self._simulators.is_batched
         if algorithm.mode.could_be_independent and not is_batched:

@@ -21,6 +21,7 @@ from torch import Tensor
 from gala import names
 from gala.errors import CheckpointError, GalaError, RunError, SupersededError, UsageError
 from gala.formats import complaints
+from gala.formats.conventions import widens
 from gala.formats.notices import Kind
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
@@ -143,9 +144,10 @@ class CheckpointManager:
         return "seeded"
 
     def _check_conventions(self, model: Path) -> None:
-        """Raise RunError if the pretrained model has older conventions than this learner, which could not read it."""
+        """Raise RunError if this learner lacks the pretrained model's conventions, since it could not read them."""
         version = self._plan.spec.environment.conventions
-        if (read_conventions(model) or version) < version:
+        found = read_conventions(model) or version
+        if found < version or widens(found) != widens(version):
             raise RunError("spec.policy.pretrained: the model was unreadable when this learner started; restarting")
 
     def check_no_progress_is_lost(self, *, has_peer_state: bool) -> None:

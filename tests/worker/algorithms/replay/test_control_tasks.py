@@ -151,11 +151,10 @@ def test_other_algorithms_learn_from_such_a_density(algorithm, learners):
     assert train(spec | {"algorithm": algorithm, "learners": learners}, tasks.Plasma())[0] > -0.2
 
 
-def test_a_wide_range_of_actions_is_explored_without_a_remark():
+def test_a_wide_range_of_actions_is_explored():
     with VirtualRun(make_spec("Heater", 300, {"simulators": 1})) as run:
         run.train()
         assert score(run, tasks.Heater()) > 17
-        assert "no limit" not in str(run.learners[0].agent._acting.policy.describe())
 
 
 def test_a_run_starts_from_a_cloned_network(tmp_path):

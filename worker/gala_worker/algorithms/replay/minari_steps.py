@@ -137,7 +137,7 @@ class MinariSteps:
     def _scale_actions(self, recorded: Any, size: int) -> Any:
         """Return an episode's actions [T, D] with -1 and 1 for the bounds. Those that are not finite stay so."""
         space: Any = self._adapter.action_space
-        parts = list_parts(self._adapter.environment_action_space)
+        parts = list_parts(self._adapter.ordered_action_space)
         columns = [np.reshape(reduce(operator.getitem, keys, recorded), (size, -1)) for keys, _ in parts]
         actions = np.concatenate(columns, 1, dtype=np.float32).reshape(size, *space.shape)
         middle, scale = compute_action_scaling(space.low, space.high, conventions=1)

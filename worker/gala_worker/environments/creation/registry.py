@@ -27,7 +27,7 @@ from gymnasium.vector import AsyncVectorEnv, AutoresetMode, VectorEnv
 
 from gala import names
 from gala.errors import SimulatorError, describe_exception
-from gala.formats.conventions import UNWRAPPED
+from gala.formats.conventions import unwraps
 from gala.names import ENV_POD_SIMULATORS
 from gala.placement import pods
 from gala.plan import evaluation_index, training_index
@@ -327,7 +327,7 @@ class _Recipe:
         env = Redraw(environment.id, self.seed).attempt(create, create)
         with ExitStack() as unused:
             unused.callback(_close, env, environment.id)
-            bypass_normalisers(env, observations=environment.conventions >= UNWRAPPED)
+            bypass_normalisers(env, observations=unwraps(environment.conventions))
             mode = env.find_autoreset_mode()
             if mode is None and env.is_scene():  # ManiSkill's declares no mode
                 mode = AutoresetMode.SAME_STEP
@@ -350,7 +350,7 @@ class _Recipe:
             with _closing_on_refusal(env, environment.id):
                 if not is_game(env):  # a client without its server may lack its spaces, and is then tried again
                     check_spaces(environment.id, env, "observation_space", "action_space")
-                    bypass_normalisers(env, observations=environment.conventions >= UNWRAPPED)
+                    bypass_normalisers(env, observations=unwraps(environment.conventions))
                 env = add_controller(env, environment)
                 if not is_game(env):
                     return env

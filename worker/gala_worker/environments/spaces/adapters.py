@@ -12,9 +12,10 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
+from gala.formats.conventions import OWN_ORDER, KeyOrder
 from gala_worker.environments.base import Flags, Observations
 from gala_worker.environments.spaces.actions import adapt_actions
-from gala_worker.environments.spaces.layout import Layout, reorder
+from gala_worker.environments.spaces.layout import reorder
 from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, Masks
 from gala_worker.environments.spaces.observations import (
     abbreviate_space,
@@ -39,7 +40,7 @@ class SpaceAdapter:
         masked: bool = False,
         raw: bool = False,
         environment_id: str = "the environment",
-        layouts: tuple[Layout | None, Layout | None] = (None, None),
+        order: KeyOrder = OWN_ORDER,
     ) -> None:
         """Create the adapter for the spaces of one environment.
 
@@ -49,7 +50,7 @@ class SpaceAdapter:
                 found without this.
             raw: `spec.policy.rawObservations`. Such an adapter remembers its last batch, to replace terminal rows.
             environment_id: for messages.
-            layouts: those of a trained policy's observations and actions, whose order of keys then applies.
+            order: that of a trained policy's Dict keys.
         Raises:
             SimulatorError: a space is not supported.
         """
@@ -58,11 +59,12 @@ class SpaceAdapter:
             "masked": masked,
             "raw": raw,
             "environment_id": environment_id,
-            "layouts": layouts,
+            "order": order,
         }
         self.environment_observation_space = observation_space
         self.environment_action_space = action_space
-        observation_space, action_space = map(reorder, (observation_space, action_space), layouts)
+        observation_space, action_space = map(reorder, (observation_space, action_space), order)
+        self.ordered_action_space = action_space
         self._checker = MaskChecker(environment_id, self.environment_action_space, action_space)
         self.has_choices = bool(self._checker.sizes)
         """Without any, a mask may be missing at times, and a mask entry is also an observation."""

@@ -18,7 +18,6 @@ from gala.errors import CheckpointError
 from gala_worker.environments.spaces.observations import walk_space
 from gala_worker.environments.spaces.packing import Keys, list_entries
 from gala_worker.environments.spaces.tokens import VOCABULARY
-from gala_worker.system.notices import notify
 
 Layout = Sequence[Mapping[str, Any]]
 
@@ -47,10 +46,9 @@ def _describe_entry(keys: Keys, space: spaces.Space[Any]) -> dict[str, Any]:
     }
 
 
-def reorder(space: spaces.Space[Any], layout: Layout | None) -> spaces.Space[Any]:
-    """Return the space with the keys of its Dicts in the order of `layout`; unchanged if it lacks one of those."""
+def reorder(space: spaces.Space[Any], names: Sequence[str]) -> spaces.Space[Any]:
+    """Return the space with its entries `names` in that order and others in place; unchanged if it lacks one."""
     places = {"/".join(map(str, keys)): keys for keys, _ in walk_space(space)}
-    names = [str(each.get("key")) for each in layout or ()]
     if not names or not places.keys() >= set(names):
         return space
 
@@ -59,22 +57,13 @@ def reorder(space: spaces.Space[Any], layout: Layout | None) -> spaces.Space[Any
             return spaces.Tuple(arrange(part, (*keys, index)) for index, part in enumerate(inner))
         if not isinstance(inner, spaces.Dict):
             return inner
-        first = [places[name][len(keys)] for name in names if places[name][: len(keys)] == keys]
-        return spaces.Dict([(key, arrange(inner[key], (*keys, key))) for key in dict.fromkeys([*first, *inner])])
+        named = dict.fromkeys(places[name][len(keys)] for name in names if places[name][: len(keys)] == keys)
+        in_turn = iter(named)
+        order = [next(in_turn) if key in named else key for key in inner]
+        return spaces.Dict([(key, arrange(inner[key], (*keys, key))) for key in order])
 
     arranged: spaces.Space[Any] = arrange(space, ())
     return arranged
-
-
-def report_other_order(path: object, what: str, trained: Layout | None, given: Layout | None) -> None:
-    """Log a warning if a model's observations or actions have the environment's entries in another order."""
-    there, here = ([str(each.get("key")) for each in layout or ()] for layout in (trained, given))
-    if there != here and sorted(there) == sorted(here):
-        notify(
-            f"{path} was trained with its {what} in another order, so it may confuse them; give spaces.Dict a list of "
-            f"pairs in the order {', '.join(there)}",
-            source=__name__,
-        )
 
 
 def check_vocabularies(path: object, trained: Layout | None, given: Layout | None) -> None:
