@@ -28,12 +28,16 @@ def test_the_limit_is_the_least_of_the_machine_and_the_cgroups_with_swap(tmp_pat
     assert find_memory_limit(tmp_path, tmp_path) == limit
 
 
+V1_STAT = "rss 9\nshmem 400\ntotal_rss 900\ntotal_shmem 500\n"
+"""The totals include the cgroup's own amounts."""
+
+
 @pytest.mark.parametrize(
     ("cgroup", "files", "free"),
     [
         ("0::/", {"memory.max": "max\n", "memory.stat": "anon 1000\n"}, 8 * 1024),
         ("0::/", {"memory.max": "5000\n", "memory.stat": "anon 1000\nfile 3000\nshmem 500\nanon_thp 9\n"}, 3500),
-        ("4:memory:/", {"memory/memory.limit_in_bytes": "5000", "memory/memory.stat": "rss 9\ntotal_rss 900\n"}, 4100),
+        ("4:memory:/", {"memory/memory.limit_in_bytes": "5000", "memory/memory.stat": V1_STAT}, 3600),
     ],
 )
 def test_free_memory_is_the_limit_less_what_cannot_be_reclaimed(tmp_path, cgroup, files, free):

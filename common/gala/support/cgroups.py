@@ -42,7 +42,9 @@ def find_free_memory(proc: Path = PROC, cgroups: Path = CGROUPS) -> int | None:
     free = [int(size) * 1024 for size in re.findall(r"MemAvailable: +(\d+) kB", read(proc / "meminfo"))]
     for folder in list_folders("memory", proc, cgroups):
         limit = (read(folder / "memory.max") or read(folder / "memory.limit_in_bytes")).strip()
-        used = re.findall(r"^(?:anon|shmem|total_rss|total_shmem) (\d+)$", read(folder / "memory.stat"), re.MULTILINE)
+        stat = read(folder / "memory.stat")
+        kinds = "total_rss|total_shmem" if "total_rss" in stat else "anon|shmem"  # v1 has both `shmem` and its total
+        used = re.findall(rf"^(?:{kinds}) (\d+)$", stat, re.MULTILINE)
         if limit.isdecimal():
             free.append(max(0, int(limit) - sum(map(int, used))))
     return min(free, default=None)
