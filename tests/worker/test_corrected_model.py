@@ -4,6 +4,7 @@ import numpy as np
 import onnxruntime
 import pytest
 import torch
+from gymnasium.spaces import Box
 from gymnasium.vector import SyncVectorEnv
 from gymnasium.wrappers import RescaleAction
 from safetensors import safe_open
@@ -123,3 +124,17 @@ def test_an_onnx_model_takes_the_controllers_action(tmp_path, monkeypatch, algor
     (actions,) = onnxruntime.InferenceSession("oven.onnx").run(["action"], inputs)
     assert actions == pytest.approx(gala.load(run.file, Oven()).predict(observations)[0], abs=0.05)
     assert np.abs(actions - inputs["controller_action"].clip(0, 2000)).max() > 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("dtype", [np.int16, np.uint16])
+def test_an_onnx_model_corrects_short_integers(tmp_path, monkeypatch, dtype):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(Oven, "action_space", Box(0, 2000, (1,), dtype))
+    run = make_run(tmp_path, "proportional", kwargs={"gain": 2000})
+    assert export.main([".", "oven.onnx"]) == 0
+    observations = np.linspace(-0.5, 1, 7, dtype=np.float32)[:, None]
+    inputs = {"observation": observations, "controller_action": (1000 + 2000 * observations).astype(dtype)}
+    (actions,) = onnxruntime.InferenceSession("oven.onnx").run(["action"], inputs)
+    assert (actions.dtype, actions.tolist()) == (dtype, gala.load(run.file, Oven()).predict(observations)[0].tolist())
+    assert (actions != inputs["controller_action"].clip(0, 2000)).any()

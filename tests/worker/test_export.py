@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 import onnx
+import onnx
 import onnxruntime
 import pytest
 import torch
@@ -159,9 +160,9 @@ def test_the_onnx_model_gives_the_same_actions_as_the_policy(
     policy.observe(observations)
     if policy.needs_calibration:
         policy.measure_images([observations])
-    model = onnxruntime.InferenceSession(
-        to_bytes(make_onnx(policy, row_space, simulators.environment_action_space)), providers=["CPUExecutionProvider"]
-    )
+    content = to_bytes(make_onnx(policy, row_space, simulators.environment_action_space))
+    model, written = onnxruntime.InferenceSession(content), onnx.load_from_string(content)
+    assert written.ir_version == onnx.helper.find_min_ir_version_for(written.opset_import)  # old runtimes check both
 
     memory = ()
     if policy.memory is not None:

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 
 OPSET: Final = 18
 """The oldest ONNX operator set that torch writes natively, so that old runtimes can load the model."""
+IR_VERSION: Final = 8
+"""The version of the file format that came with `OPSET`. torch writes 10, which onnxruntime reads only from 1.18 on."""
 INPUTS_KEY: Final = "inputs"
 """The metadata that describe each input: its `description`, and the `entries` of the observation that it holds."""
 _OTHER_INPUTS: Final = {
@@ -78,7 +80,8 @@ class _Correction(NamedTuple):
         """Return the nearest actions [B, ...] of the space, in its dtype."""
         low, high = torch.tensor(self.space.low), torch.tensor(self.space.high)
         whole = action if low.is_floating_point() or not action.is_floating_point() else action.round()
-        return whole.clamp(low.to(action.dtype), high.to(action.dtype)).to(low.dtype)
+        dtype = action.dtype if action.is_floating_point() else torch.int64  # runtimes cannot clamp all narrower ones
+        return whole.to(dtype).clamp(low.to(dtype), high.to(dtype)).to(low.dtype)
 
     def apply(self, action: Tensor, correction: Tensor) -> Tensor:
         """Return the controller's actions [B, ...] with the policy's corrections, as `Correction.apply` does."""
@@ -271,7 +274,7 @@ def make_onnx(
     assert program is not None
     NameFixPass()(program.model)  # an intermediate value may have the same name as an input
     ClearMetadataAndDocStringPass()(program.model)  # removes source locations, which contain this machine's paths
-    program.model.metadata_props[INPUTS_KEY] = json.dumps(inputs)
+    program.model.ir_version, program.model.metadata_props[INPUTS_KEY] = IR_VERSION, json.dumps(inputs)
     for value in program.model.graph.inputs:
         value.doc_string = inputs[str(value.name)]["description"]
         if value.name == "binary_mask" and value.name in other_inputs:
