@@ -12,7 +12,6 @@ from typing import Any
 
 import numpy as np
 import onnx
-import onnx
 import onnxruntime
 import pytest
 import torch
