@@ -23,6 +23,7 @@ from gala.display.console import create_console, print_line
 from gala.errors import FinishedError, GalaError, RunError, UsageError, require_training
 from gala.local.job_commands import JobCommand
 from gala.pickled import code_file
+from gala.processes.signals import is_submitits
 from gala.run_folder.rundir import RunDirectory
 from gala.support.arguments import spell_for_python
 
@@ -119,5 +120,9 @@ def train(
     received = signal.Signals(code - 128)
     if received is signal.SIGINT:
         raise KeyboardInterrupt(f"gala.train with name={run.metadata.name!r} and without force resumes the run")
+    if is_submitits(received):  # it would store an exception as the result of a job that may come back
+        while os.environ.get("SUBMITIT_EXECUTOR") == "slurm":  # Slurm does not requeue a job that has ended by itself
+            signal.pause()
+        raise SystemExit(code)
     signal.raise_signal(received)  # the launcher has only delayed it; by default it ends the program
     raise RunError(f"run {run.metadata.name} was stopped by {received.name}")

@@ -19,9 +19,15 @@ DUPLICATE_SECONDS: Final = 0.5
 """A signal repeated within this time counts once: timeout(1) signals both its child and their process group."""
 
 
+def is_submitits(number: int) -> bool:
+    """Return whether submitit handles a signal. It ignores SIGTERM, and at its warning it requeues the job at once."""
+    return str(getattr(signal.getsignal(number), "__module__", "")).startswith("submitit.")
+
+
 class Interrupts:
     """A context manager that collects SIGINT, SIGTERM, SIGHUP and, unless the program handles them, `WARNING_SIGNALS`.
 
+    submitit's warning is collected too, and reaches it when the block has ended, and so has saved its work.
     Only the main thread can handle signals. On any other, nothing is collected and `wait` only sleeps.
     """
 
@@ -51,7 +57,8 @@ class Interrupts:
         # The interpreter's C handler writes to this socket. Waking through a lock (threading.Event) can deadlock if the
         # signal arrives while the main thread holds it.
         self._previous_wakeup = signal.set_wakeup_fd(self._writer.fileno())
-        for number in (*STOP_SIGNALS, *(it for it in WARNING_SIGNALS if signal.getsignal(it) == signal.SIG_DFL)):
+        warnings = (it for it in WARNING_SIGNALS if signal.getsignal(it) == signal.SIG_DFL or is_submitits(it))
+        for number in (*STOP_SIGNALS, *warnings):
             if number in _HANGUP and signal.getsignal(number) == signal.SIG_IGN:
                 continue  # nohup
             self._previous[number] = signal.signal(number, self._receive)
@@ -68,6 +75,8 @@ class Interrupts:
             self._previous_wakeup = None
         self._reader.close()
         self._writer.close()
+        for number in filter(is_submitits, dict.fromkeys(self.received) if error is None else ()):
+            signal.raise_signal(number)
 
     def wait(self, seconds: float) -> None:
         """Sleep for `seconds`, or until a signal arrives."""
