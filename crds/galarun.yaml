@@ -64,7 +64,7 @@ spec:
       description: Mean greedy return of the final model.
     - name: Algorithm
       type: string
-      jsonPath: .spec.algorithm
+      jsonPath: .status.algorithm
       priority: 1
       description: The algorithm.
     - name: Trainer
@@ -206,7 +206,8 @@ spec:
               message: 'needs spec.environment.controller, and no custom trainer; declare the controller to compare with,
                 such as {id: zero}, or remove it'
               fieldPath: .evaluation.failIfWorse
-            - rule: has(self.trainer) == (self.algorithm == 'GALA')
+            - rule: 'has(self.trainer) == (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true :
+                false)'
               message: 'must be set for algorithm GALA, and for no other; algorithm: GALA trains with a custom class, the
                 others with a policy in an environment'
               fieldPath: .trainer
@@ -230,34 +231,46 @@ spec:
             - rule: self.runPolicy.minLearners <= self.learners
               message: 'must be at most spec.learners; lower it or raise spec.learners: the run could never have that many'
               fieldPath: .runPolicy.minLearners
-            - rule: '!(self.algorithm in [''A3C'', ''IMPALA'']) || self.learners >= 2'
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''A3C'', ''IMPALA''] : false) || self.learners >= 2'
               message: 'must be at least 2 for this algorithm; rank 0 is the server or learner and has no simulators: count
-                it and at least one more'
+                it and at least one more, such as 4'
               fieldPath: .learners
-            - rule: '!has(self.worker.cpuRoles) || self.worker.cpuRoles.all(role, self.algorithm == (role == ''actor'' ? ''IMPALA''
-                : ''A3C''))'
+            - rule: '!has(self.worker.cpuRoles) || self.worker.cpuRoles.all(role, has(self.algorithm) && self.algorithm ==
+                (role == ''actor'' ? ''IMPALA'' : ''A3C''))'
               message: 'must name roles of the algorithm: actor for IMPALA, server for A3C; remove it; to train without GPUs,
                 set spec.worker.gpus to 0'
               fieldPath: .worker.cpuRoles
-            - rule: '!(self.algorithm in [''A2C'', ''PPO'']) || !has(self.gossip.tls.secretName)'
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''A2C'', ''PPO''] : false) || !has(self.gossip.tls.secretName)'
               message: 'must be unset for algorithm A2C and PPO; encrypt the network itself, or use another algorithm: torch.distributed
                 has no TLS'
               fieldPath: .gossip.tls.secretName
-            - rule: '!(self.algorithm in [''A2C'', ''PPO'']) || !has(self.gossip.tls.enabled) || !self.gossip.tls.enabled'
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''A2C'', ''PPO''] : false) || !has(self.gossip.tls.enabled)
+                || !self.gossip.tls.enabled'
               message: 'must not be true for algorithm A2C and PPO; encrypt the network itself, or use another algorithm:
                 torch.distributed has no TLS'
               fieldPath: .gossip.tls.enabled
-            - rule: '!(self.algorithm in [''GALA-PPO'', ''PPO'']) || !has(self.environment) || !has(self.hyperparameters.rolloutLength)
-                || !has(self.hyperparameters.minibatches) || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength
-                * self.environment.simulators'
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''GALA-PPO'', ''PPO''] : has(self.trainer) ? false : (has(self.experience)
+                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
+                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
+                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true) || !has(self.environment) || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)
+                || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators'
               message: 'must be at most rolloutLength x simulators, or stepsPerUpdate; lower it: a minibatch needs at least
                 one step'
               fieldPath: .hyperparameters.minibatches
-            - rule: '!has(self.hyperparameters.targetKl) || self.algorithm in [''GALA-PPO'', ''PPO'']'
+            - rule: '!has(self.hyperparameters.targetKl) || (has(self.algorithm) ? self.algorithm in [''GALA-PPO'', ''PPO'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true)'
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms make one step
                 per rollout'
               fieldPath: .hyperparameters.targetKl
-            - rule: '!has(self.hyperparameters.auxiliaryCoefficient) || self.algorithm in [''GALA-PPO'', ''PPO'']'
+            - rule: '!has(self.hyperparameters.auxiliaryCoefficient) || (has(self.algorithm) ? self.algorithm in [''GALA-PPO'',
+                ''PPO''] : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true)'
               message: 'must be unset except for algorithm GALA-PPO and PPO; remove it: the other algorithms do not keep their
                 observations'
               fieldPath: .hyperparameters.auxiliaryCoefficient
@@ -270,29 +283,45 @@ spec:
               message: 'must not be true with environment.controller.correction; remove one of the two: a stored step has
                 the controller''s action only for its own goal'
               fieldPath: .hyperparameters.hindsight
-            - rule: '!has(self.experience) || size(self.experience) == 0 || self.algorithm == ''GALA-SAC'''
+            - rule: '!has(self.experience) || size(self.experience) == 0 || (has(self.algorithm) ? self.algorithm in [''GALA-SAC'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
               message: 'must be unset except for algorithm GALA-SAC; remove it: the other algorithms learn only from the steps
                 of their present policy'
               fieldPath: .experience
-            - rule: self.algorithm != 'GALA-SAC' || !(self.policy.recurrent)
+            - rule: '!(self.policy.recurrent) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
               message: must be false for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
                 gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.recurrent
-            - rule: self.algorithm != 'GALA-SAC' || !(has(self.policy.memory))
+            - rule: '!(has(self.policy.memory)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
               message: must be unset for algorithm GALA-SAC; use GALA-PPO, or stack the last observations with the wrapper
                 gymnasium.wrappers:FrameStackObservation
               fieldPath: .policy.memory
-            - rule: self.algorithm != 'GALA-SAC' || !(has(self.policy.stateDependentExploration))
+            - rule: '!(has(self.policy.stateDependentExploration)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? true : false)'
               message: 'must be unset for algorithm GALA-SAC; remove it: the policy learns a standard deviation for each state'
               fieldPath: .policy.stateDependentExploration
-            - rule: self.algorithm != 'GALA-SAC' || !(has(self.gossip.maxStaleness))
+            - rule: '!(has(self.gossip.maxStaleness)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
                 within their updates'
               fieldPath: .gossip.maxStaleness
-            - rule: self.algorithm != 'GALA-SAC' || !(self.gossip.everyUpdates > 1)
+            - rule: '!(self.gossip.everyUpdates > 1) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
               message: must be 1 for algorithm GALA-SAC; remove it, and limit the traffic with gossip.maxBytesPerSecond
               fieldPath: .gossip.everyUpdates
-            - rule: self.algorithm != 'GALA-SAC' || !(has(self.diagnostics.everyUpdates))
+            - rule: '!(has(self.diagnostics.everyUpdates)) || !(has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer)
+                ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight)
+                || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false)'
               message: 'must be unset for algorithm GALA-SAC; remove it, or use GALA-PPO: these learners exchange parameters
                 within their updates'
               fieldPath: .diagnostics.everyUpdates
@@ -306,10 +335,35 @@ spec:
               message: 'must be greater than 0 and less than spec.totalSteps when evaluation.patience is set; lower it, or
                 set it if it is 0: patience counts periodic evaluations'
               fieldPath: .evaluation.everySteps
-            - rule: '!(self.algorithm in [''A2C'', ''PPO'', ''IMPALA'']) || self.runPolicy.suspend || oldSelf.runPolicy.suspend
-                || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
+            - rule: '!(has(self.algorithm) ? self.algorithm in [''A2C'', ''PPO'', ''IMPALA''] : false) || self.runPolicy.suspend
+                || oldSelf.runPolicy.suspend || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
               message: 'all workers of A2C, PPO, IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
                 wait until the run is Suspended, change them, and resume it'
+            - rule: '(has(self.algorithm) ? self.algorithm in [''GALA-A2C''] : has(self.trainer) ? false : (has(self.experience)
+                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
+                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
+                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? true : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-A2C''] : has(oldSelf.trainer) ?
+                false : (has(oldSelf.experience) && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight)
+                && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep)
+                ? false : has(oldSelf.environment) && oldSelf.environment.id != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? true : false) && (has(self.algorithm) ? self.algorithm in [''GALA-PPO''] : has(self.trainer) ? false : (has(self.experience)
+                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
+                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
+                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-PPO''] : has(oldSelf.trainer) ?
+                false : (has(oldSelf.experience) && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight)
+                && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep)
+                ? false : has(oldSelf.environment) && oldSelf.environment.id != ''Blackjack'' && oldSelf.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+                ? false : true) && (has(self.algorithm) ? self.algorithm in [''GALA-SAC''] : has(self.trainer) ? false : (has(self.experience)
+                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
+                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? true : false) ==
+                (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-SAC''] : has(oldSelf.trainer) ? false : (has(oldSelf.experience)
+                && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight)
+                || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep) ? true :
+                false)'
+              message: 'is immutable, also where other fields choose it: make a new run with another name to change it'
+              fieldPath: .algorithm
             - rule: has(self.environment) == has(oldSelf.environment)
               message: 'environment is immutable: make a new run with another name to change it'
               fieldPath: .environment
@@ -325,9 +379,9 @@ spec:
                 description: 'GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer,
                   for bounded continuous actions. GALA: the same with a custom trainer. A2C, PPO: learners average their gradients
                   at every step. A3C: rank 0 is a parameter server that the others push gradients to. IMPALA: rank 0 learns
-                  from the rollouts of the others, its actors.'
+                  from the rollouts of the others, its actors. Unset = GALA with a trainer; GALA-SAC with experience, hindsight,
+                  bufferSteps or gradientStepsPerStep; GALA-A2C for Atari; otherwise GALA-PPO.'
                 type: string
-                default: GALA-A2C
                 enum:
                 - GALA-A2C
                 - GALA-PPO
@@ -518,9 +572,10 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
               learners:
                 description: 'Number of workers: the actor-learners in the ring. For A3C and IMPALA it includes rank 0, the
-                  server or learner. It is the scale subresource and may change while the run is active.'
+                  server or learner, so a cluster needs it set, and `gala run` takes 4. It is the scale subresource and may
+                  change while the run is active.'
                 type: integer
-                default: 4
+                default: 1
                 minimum: 1
                 maximum: 1024
               totalSteps:
@@ -932,7 +987,6 @@ spec:
                   activation: tanh
                   recurrent: false
                   initialLogStd: 0.0
-                  normalizeImages: false
                 x-kubernetes-validations:
                 - rule: self == oldSelf
                   message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
@@ -1160,9 +1214,9 @@ spec:
                     type: boolean
                   normalizeImages:
                     description: Normalise nature-32's input by the mean image and standard deviation of random play. Learning
-                      starts sooner when small objects move on a bright background, as in Pong.
+                      starts sooner when small objects move on a bright background, as in Pong. Unset = on for the screen
+                      of an Atari game.
                     type: boolean
-                    default: false
                   pretrained:
                     description: 'Another run''s model to initialise the parameters from: the path of its model.safetensors
                       on the learners'' file system, or the URI of a stored run or model, such as s3://bucket/runs/pong. A
@@ -4091,6 +4145,9 @@ spec:
               disagreement:
                 description: Largest relative distance between a learner's parameters and a neighbour's.
                 type: number
+              algorithm:
+                description: 'The algorithm: spec.algorithm, or the one that suits the task.'
+                type: string
               conventions:
                 description: Version of the rules by which the environment's spaces become a network and actions. A run keeps
                   the one that it started with; absent = 1.

@@ -18,6 +18,7 @@ spec:
   seed: 1
   precision: float32
   topology: {type: Ring, peers: 1}
+  policy: {normalizeImages: false}
   gossip:
     mixing: plain-average     # the paper's Algorithm 1: no correction of late messages, no momentum, no relay
   hyperparameters:

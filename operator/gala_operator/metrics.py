@@ -17,6 +17,7 @@ from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
 from gala.crd.status_schema import STATES, RunStatus
+from gala.spec.defaults import choose_algorithm
 from gala.support.safe_json import mapping, text
 from gala_operator.kube.cache import Cache
 
@@ -143,7 +144,7 @@ class _RunCollector(Collector):
             states[state] += 1
             spec = mapping(run.document, "spec")
             environment = text(spec, "environment", "id") or text(spec, "trainer", "id")
-            info.add_metric([*key, run.identity, environment, text(spec, "algorithm"), state], 1)
+            info.add_metric([*key, run.identity, environment, choose_algorithm(spec), state], 1)
             learner_states = collections.Counter(entry.state or "unknown" for entry in run.recorded.learner_statuses)
             for learner_state, count in learner_states.items():
                 learners.add_metric([*key, learner_state], count)

@@ -12,11 +12,12 @@ from typing import Any, Final
 import yaml
 
 from gala import names
-from gala.algorithms import select_algorithms
+from gala.algorithms import GALA_A2C, GALA_PPO, GALA_SAC, select_algorithms
 from gala.crd import admission_rules, status_schema
 from gala.crd.status_schema import STATES
 from gala.spec import GalaRun
 from gala.spec.base import RFC1035_LABEL
+from gala.spec.defaults import build_algorithm_test
 from gala.spec.parsing import schema
 from gala.spec.parsing.schema import Schema
 from gala.spec.run import MAX_GENERATE_NAME
@@ -24,12 +25,20 @@ from gala.spec.run import MAX_GENERATE_NAME
 _ORDER: Final = ("description", "type", "nullable", "default", "enum", "required", "minimum", "maximum")
 _SHARING: Final = select_algorithms(lambda traits: traits.shares_hyperparameters)
 _COMMON_FIELDS_RULE: Final = {
-    "rule": f"!(self.algorithm in {_SHARING}) || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
+    "rule": f"!{build_algorithm_test(_SHARING)} || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
     " || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)",
     "message": f"all workers of {', '.join(_SHARING)} must have the same hyperparameters and precision: set"
     " runPolicy.suspend, wait until the run is Suspended, change them, and resume it",
 }
 """A restarted worker reads the current spec, so a change in a running run would make the workers differ."""
+_CHOSEN_ALGORITHM_RULE: Final = {
+    "rule": " && ".join(
+        f"{build_algorithm_test(each)} == {build_algorithm_test(each, 'oldSelf')}"
+        for each in ([GALA_A2C], [GALA_PPO], [GALA_SAC])
+    ),
+    "message": "is immutable, also where other fields choose it: make a new run with another name to change it",
+    "fieldPath": ".algorithm",
+}
 _ENVIRONMENT_PRESENCE_RULE: Final = {
     "rule": "has(self.environment) == has(oldSelf.environment)",
     "message": "environment is immutable: make a new run with another name to change it",
@@ -103,6 +112,7 @@ def _build_schema() -> Schema:
     spec["x-kubernetes-validations"] = [
         *spec["x-kubernetes-validations"],
         _COMMON_FIELDS_RULE,
+        _CHOSEN_ALGORITHM_RULE,
         _ENVIRONMENT_PRESENCE_RULE,
         *_PLACEMENT_RULES,
     ]
@@ -170,7 +180,7 @@ def _build_columns() -> list[dict[str, Any]]:
         ("Return", "number", ".status.meanReturn", 0, "Mean return of the latest episodes."),
         ("Environment", "string", ".spec['environment','trainer'].id", 0, "The environment, or else the trainer."),
         ("Score", "number", ".status.finalModel.meanReturn", 1, "Mean greedy return of the final model."),
-        ("Algorithm", "string", ".spec.algorithm", 1, "The algorithm."),
+        ("Algorithm", "string", ".status.algorithm", 1, "The algorithm."),
         ("Trainer", "string", ".spec.trainer.id", 1, "The custom trainer, if any."),
         ("Topology", "string", ".spec.topology.type", 1, "The gossip topology."),
         ("Message", "string", ".status.message", 1, "Explanation of the state."),

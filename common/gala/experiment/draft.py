@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from gala import spec
 from gala.algorithms import ALGORITHMS
 from gala.errors import Problem, SpecError
+from gala.spec.defaults import choose_algorithm, choose_learners
 
 TOTAL_SIMULATORS: Final = "totalSimulators"
 """An alternative to environment.simulators: the sum over all acting ranks."""
@@ -56,10 +56,10 @@ class Draft:
             raise SpecError(
                 [Problem(path=each, message=f"cannot be set together with {total_origin}", remedy="omit one of them")]
             )
-        algorithm, learners = self._value("algorithm"), self._value("learners")
+        algorithm, learners = choose_algorithm(self.spec), choose_learners(self.spec)
         if type(total) is not int or total < 1:
             return
-        if type(learners) is not int or not isinstance(algorithm, str) or algorithm not in ALGORITHMS:
+        if type(learners) is not int or algorithm not in ALGORITHMS:
             del self.spec[TOTAL_SIMULATORS]  # validation reports the invalid learners or algorithm
             return
         origin = self._origins[(TOTAL_SIMULATORS,)]
@@ -84,11 +84,6 @@ class Draft:
         if parts[0] != "spec":
             return problem
         return replace(problem, path=self._origin(tuple(part.partition("[")[0] for part in parts[1:])))
-
-    def _value(self, field: str) -> Any:
-        """Return a top-level field, or its default if it is absent or null, as in any GalaRun."""
-        given = self.spec.get(field)
-        return spec.RunSpec.model_fields[field].default if given is None else given
 
     def _put(self, target: dict[str, Any], path: Path, value: Any, origin: str) -> None:
         key = path[-1]

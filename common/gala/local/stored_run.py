@@ -19,6 +19,7 @@ from gala.local.admission import foreign_directory_error
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.spec import GalaRun, RunSpec
+from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.storage.format import layout
 from gala.storage.format.claims import suggest_other_name
 from gala.storage.writer.restoring import refuse_separate_history
@@ -62,6 +63,7 @@ class StoredRun:
             )
         if stored is not None and not is_unrelated:  # before the lease, so that a refused folder takes nothing over
             refuse_separate_history(files, stored, directory.path)
+        run = run if stored is None else keep_former_defaults(run, stored.spec)
         self.uid = stored.uids[-1] if stored else record.uid if record else str(uuid.uuid4())
         """The uid for the run, if it is new to the folder."""
         self._lease = storage.acquire(

@@ -20,7 +20,6 @@ from gala.remote import code
 from gala.remote.availability import check_availability
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.view import RunView
-from gala.spec.checks.advice import describe_default_algorithm
 from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.code import identify
 from gala.spec.parsing import loader
@@ -129,9 +128,8 @@ def submit_run(
         echo(f"warning: if {replaced.storage_uri} holds checkpoints, the new run continues from them")
     where = f"in namespace {cluster.namespace}"
     if before is None:
-        if warning := describe_default_algorithm(spec.parse(body).spec):  # the API server has filled it in
-            echo(f"warning: {warning}")
-        return after, f"{name} submitted {where}"
+        chosen = "" if "algorithm" in after.spec else f", with algorithm {after.algorithm}"
+        return after, f"{name} submitted {where}{chosen}"
     if before.refusal or _resumes_before_suspended(before, after):
         _check_verdict(cluster, after)
     if after.generation != before.generation:

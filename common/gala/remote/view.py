@@ -9,7 +9,6 @@ from functools import cached_property
 from typing import Any, Final
 
 from gala import names
-from gala.algorithms import GALA_A2C
 from gala.crd.status_schema import ENDED, GPU_UNUSED, ConditionType, LastFailure, LearnerStatus, RunStatus
 from gala.display.bottleneck import find_bottleneck
 from gala.display.remarks import describe_setup, list_remarks
@@ -33,6 +32,7 @@ from gala.formats.ring_split import SPLIT
 from gala.formats.worker_status import TimeShares, read_fraction
 from gala.run_folder.summaries import describe_controller, format_info
 from gala.spec import GalaRun, parse
+from gala.spec.defaults import choose_algorithm
 from gala.support.safe_json import count as integer
 from gala.support.safe_json import iso_time, items, mapping, number, text
 
@@ -92,7 +92,7 @@ class RunView:
     @property
     def algorithm(self) -> str:
         """The algorithm's name."""
-        return _text(self.spec, "algorithm") or GALA_A2C
+        return _text(self.spec, "algorithm") or choose_algorithm(self.spec)
 
     @property
     def task_id(self) -> str:

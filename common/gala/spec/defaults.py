@@ -1,4 +1,4 @@
-"""The hyperparameter defaults of a document, which depend on its algorithm and, for PPO, on what it trains on.
+"""The defaults that depend on a document's other fields: its algorithm, its network's inputs and its hyperparameters.
 
 The operator cannot create an environment, so the choice rests on the document alone.
 """
@@ -6,11 +6,11 @@ The operator cannot create an environment, so the choice rests on the document a
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS, VECTOR_PPO_DEFAULTS
+from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, GALA_PPO, GALA_SAC, UNKNOWN, VECTOR_PPO_DEFAULTS
 from gala.support.safe_json import at, count, text
 
 DEFAULT_SIMULATORS: Final = 16
@@ -19,6 +19,8 @@ MIN_MINIBATCHES: Final = 4
 MIN_DERIVED_ROLLOUT: Final = 16
 """The least rollout that follows from `stepsPerUpdate`. An advantage has only the rewards within its rollout."""
 
+_OF_REPLAY: Final = ("bufferSteps", "gradientStepsPerStep")
+"""The hyperparameters, besides hindsight, that ask for a replay buffer."""
 _GAMES: Final = """
     Adventure AirRaid Alien Amidar Assault Asterix Asteroids Atlantis Atlantis2 Backgammon BankHeist BasicMath
     BattleZone BeamRider Berzerk Blackjack Bowling Boxing Breakout Carnival Casino Centipede ChopperCommand
@@ -39,6 +41,48 @@ _ATARI: Final = re.compile(
 def names_atari_game(environment_id: str) -> bool:
     """Return whether an id is that of an Atari game. `Blackjack` alone is Gymnasium's card game."""
     return _ATARI.fullmatch(environment_id) is not None and environment_id != "Blackjack"
+
+
+def choose_algorithm(spec: Mapping[str, Any]) -> str:
+    """Return the algorithm that a spec names, or else the one that suits it. The spec need not be valid."""
+    if name := text(spec, "algorithm"):
+        return name
+    if at(spec, "trainer") is not None:
+        return GALA
+    if at(spec, "experience") or any(at(spec, "hyperparameters", key) for key in ("hindsight", *_OF_REPLAY)):
+        return GALA_SAC
+    return GALA_A2C if names_atari_game(text(spec, "environment", "id")) else GALA_PPO
+
+
+def choose_learners(spec: Mapping[str, Any]) -> Any:
+    """Return a spec's `learners`, which need not be valid, or else the default. An API server always fills in 1."""
+    default = 1 if ALGORITHMS.get(choose_algorithm(spec), UNKNOWN).server_role is None else 4
+    return default if spec.get("learners") is None else spec["learners"]
+
+
+def build_algorithm_test(algorithms: Collection[str], spec: str = "self") -> str:
+    """Return the CEL for "`choose_algorithm` gives one of these". An API server can fill in only constant defaults."""
+    hyper = f"{spec}.hyperparameters"
+    replays = [
+        f"(has({spec}.experience) && size({spec}.experience) > 0)",
+        f"(has({hyper}.hindsight) && {hyper}.hindsight)",
+        *(f"has({hyper}.{key})" for key in _OF_REPLAY),
+    ]
+    game = f"{spec}.environment.id"
+    is_atari = f"has({spec}.environment) && {game} != 'Blackjack' && {game}.matches('^{_ATARI.pattern}$')"
+    test = str(GALA_PPO in algorithms).lower()
+    for name, condition in ((GALA_A2C, is_atari), (GALA_SAC, " || ".join(replays)), (GALA, f"has({spec}.trainer)")):
+        if (answer := str(name in algorithms).lower()) != test:
+            test = f"{condition} ? {answer} : {test}"
+    return f"(has({spec}.algorithm) ? {spec}.algorithm in {list(algorithms)} : {test})"
+
+
+def shows_atari_screen(spec: Mapping[str, Any]) -> bool:
+    """Return whether a spec, which need not be valid, gives the built-in network the images of an Atari game."""
+    game, policy = text(spec, "environment", "id"), at(spec, "policy")
+    is_ram = "-ram" in game or at(spec, "environment", "kwargs", "obs_type") == "ram"
+    is_built_in = at(policy, "network") in (None, "auto", "nature-32") and not at(policy, "encoders")
+    return names_atari_game(game) and not is_ram and is_built_in and at(spec, "trainer") is None
 
 
 def trains_on_images(spec: Mapping[str, Any]) -> bool:

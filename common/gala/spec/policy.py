@@ -17,6 +17,7 @@ from gala.spec.base import (
     Section,
     Switch,
 )
+from gala.spec.parsing.schema import BY_ALGORITHM
 
 MIN_CRITIC_WIDTH: Final = 128
 """The least default width of a layer of GALA-SAC's critics, which need more units than its actor."""
@@ -176,7 +177,9 @@ class Policy(Section):
     normalize_images: Switch = Field(
         default=False,
         description="Normalise nature-32's input by the mean image and standard deviation of random play. Learning"
-        " starts sooner when small objects move on a bright background, as in Pong.",
+        " starts sooner when small objects move on a bright background, as in Pong. Unset ="
+        " on for the screen of an Atari game.",
+        json_schema_extra={BY_ALGORITHM: True},
     )
     pretrained: Annotated[str, StringConstraints(min_length=1, max_length=4096)] | None = Field(
         default=None,

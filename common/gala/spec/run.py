@@ -18,7 +18,7 @@ from pydantic import Field, StringConstraints, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA, GALA_A2C, select_algorithms
+from gala.algorithms import ALGORITHMS, GALA, GALA_PPO, select_algorithms
 from gala.errors import Problem, SpecError
 from gala.spec.base import (
     CUSTOM_CLASS,
@@ -36,7 +36,14 @@ from gala.spec.base import (
     Switch,
 )
 from gala.spec.code import Code
-from gala.spec.defaults import choose_defaults, derive_rollout_length
+from gala.spec.defaults import (
+    build_algorithm_test,
+    choose_algorithm,
+    choose_defaults,
+    choose_learners,
+    derive_rollout_length,
+    shows_atari_screen,
+)
 from gala.spec.environment import Environment
 from gala.spec.evaluation import Evaluation
 from gala.spec.experience import Experience
@@ -44,6 +51,7 @@ from gala.spec.gossip import Gossip, Topology
 from gala.spec.hooks import Callbacks, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
 from gala.spec.parsing import loader, problems
+from gala.spec.parsing.schema import BY_ALGORITHM
 from gala.spec.pod.worker import CheckpointVolume, PodMetadata, Worker
 from gala.spec.policy import Policy, Trainer
 from gala.spec.storage import Storage
@@ -187,11 +195,10 @@ def _exclude_with(
     algorithms: list[str], path: str, is_set: Callable[[Any], object], cel: str, message: str, remedy: str
 ) -> Rule:
     """Return the rule that `algorithms` do not take a setting. `is_set` and `cel` tell whether a spec has it."""
-    is_other = " && ".join(f"self.algorithm != '{name}'" for name in algorithms)
     return Rule(
         path=path,
         holds=lambda spec: spec.algorithm not in algorithms or not is_set(spec),
-        cel=f"{is_other} || !({cel})",
+        cel=f"!({cel}) || !{build_algorithm_test(algorithms)}",
         message=f"{message} for algorithm {' and '.join(algorithms)}",
         remedy=remedy,
     )
@@ -207,12 +214,14 @@ class RunSpec(Section):
     """The algorithm, environment and settings of the training run."""
 
     algorithm: Literal["GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA", "A2C", "PPO", "A3C", "IMPALA"] = Field(
-        default=GALA_A2C,
+        default=GALA_PPO,
         description="GALA-A2C, GALA-PPO: learners gossip their parameters. GALA-SAC: the same with a replay buffer, for"
         " bounded continuous actions. GALA: the same with a custom trainer."
         " A2C, PPO: learners average their gradients at every step. A3C: rank 0 is a parameter server that the others"
-        " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors.",
-        json_schema_extra=IMMUTABLE,
+        " push gradients to. IMPALA: rank 0 learns from the rollouts of the others, its actors."
+        " Unset = GALA with a trainer; GALA-SAC with experience, hindsight, bufferSteps or gradientStepsPerStep;"
+        " GALA-A2C for Atari; otherwise GALA-PPO.",
+        json_schema_extra=IMMUTABLE | {BY_ALGORITHM: True},
     )
     environment: Environment = Field(
         description="The Gymnasium environment to train in. Optional with a custom trainer.",
@@ -224,9 +233,10 @@ class RunSpec(Section):
         json_schema_extra=IMMUTABLE,
     )
     learners: Annotated[Integer, Field(ge=1, le=names.MAX_LEARNERS)] = Field(
-        default=4,
+        default=1,
         description="Number of workers: the actor-learners in the ring. For A3C and IMPALA it includes rank 0, the"
-        " server or learner. It is the scale subresource and may change while the run is active.",
+        " server or learner, so a cluster needs it set, and `gala run` takes 4."
+        " It is the scale subresource and may change while the run is active.",
     )
     total_steps: Steps = Field(
         default=40_000_000,
@@ -328,7 +338,7 @@ class RunSpec(Section):
         Rule(
             path="trainer",
             holds=lambda spec: (spec.trainer is not None) == (spec.algorithm == GALA),
-            cel="has(self.trainer) == (self.algorithm == 'GALA')",
+            cel=f"has(self.trainer) == {build_algorithm_test([GALA])}",
             message="must be set for algorithm GALA, and for no other",
             remedy="algorithm: GALA trains with a custom class, the others with a policy in an environment",
         ),
@@ -382,9 +392,9 @@ class RunSpec(Section):
         Rule(
             path="learners",
             holds=lambda spec: spec.algorithm not in _WITH_SERVER or spec.learners >= 2,
-            cel=f"!(self.algorithm in {_WITH_SERVER}) || self.learners >= 2",
+            cel=f"!{build_algorithm_test(_WITH_SERVER)} || self.learners >= 2",
             message="must be at least 2 for this algorithm",
-            remedy="rank 0 is the server or learner and has no simulators: count it and at least one more",
+            remedy="rank 0 is the server or learner and has no simulators: count it and at least one more, such as 4",
         ),
         Rule(
             path="worker.cpuRoles",
@@ -392,21 +402,22 @@ class RunSpec(Section):
                 set(spec.worker.cpu_roles or ()) <= {ALGORITHMS[spec.algorithm].role(rank) for rank in (0, 1)}
             ),
             cel="!has(self.worker.cpuRoles)"
-            " || self.worker.cpuRoles.all(role, self.algorithm == (role == 'actor' ? 'IMPALA' : 'A3C'))",
+            " || self.worker.cpuRoles.all(role, has(self.algorithm)"
+            " && self.algorithm == (role == 'actor' ? 'IMPALA' : 'A3C'))",
             message="must name roles of the algorithm: actor for IMPALA, server for A3C",
             remedy="remove it; to train without GPUs, set spec.worker.gpus to 0",
         ),
         Rule(
             path="gossip.tls.secretName",
             holds=lambda spec: spec.algorithm not in _WITHOUT_TLS or spec.gossip.tls.secret_name is None,
-            cel=f"!(self.algorithm in {_WITHOUT_TLS}) || !has(self.gossip.tls.secretName)",
+            cel=f"!{build_algorithm_test(_WITHOUT_TLS)} || !has(self.gossip.tls.secretName)",
             message=f"must be unset for algorithm {' and '.join(_WITHOUT_TLS)}",
             remedy="encrypt the network itself, or use another algorithm: torch.distributed has no TLS",
         ),
         Rule(
             path="gossip.tls.enabled",
             holds=lambda spec: spec.algorithm not in _WITHOUT_TLS or not spec.gossip.tls.enabled,
-            cel=f"!(self.algorithm in {_WITHOUT_TLS}) || !has(self.gossip.tls.enabled) || !self.gossip.tls.enabled",
+            cel=f"!{build_algorithm_test(_WITHOUT_TLS)} || !has(self.gossip.tls.enabled) || !self.gossip.tls.enabled",
             message=f"must not be true for algorithm {' and '.join(_WITHOUT_TLS)}",
             remedy="encrypt the network itself, or use another algorithm: torch.distributed has no TLS",
         ),
@@ -416,7 +427,7 @@ class RunSpec(Section):
                 spec.algorithm not in _WITH_PPO
                 or spec.hyperparameters.minibatches <= spec.hyperparameters.rollout_length * spec.environment.simulators
             ),
-            cel=f"!(self.algorithm in {_WITH_PPO}) || !has(self.environment)"
+            cel=f"!{build_algorithm_test(_WITH_PPO)} || !has(self.environment)"
             " || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)"
             " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators",
             message="must be at most rolloutLength x simulators, or stepsPerUpdate",
@@ -425,14 +436,14 @@ class RunSpec(Section):
         Rule(
             path="hyperparameters.targetKl",
             holds=lambda spec: spec.hyperparameters.target_kl is None or spec.algorithm in _WITH_PPO,
-            cel=f"!has(self.hyperparameters.targetKl) || self.algorithm in {_WITH_PPO}",
+            cel=f"!has(self.hyperparameters.targetKl) || {build_algorithm_test(_WITH_PPO)}",
             message=f"must be unset except for algorithm {' and '.join(_WITH_PPO)}",
             remedy="remove it: the other algorithms make one step per rollout",
         ),
         Rule(
             path="hyperparameters.auxiliaryCoefficient",
             holds=lambda spec: spec.hyperparameters.auxiliary_coefficient is None or spec.algorithm in _WITH_PPO,
-            cel=f"!has(self.hyperparameters.auxiliaryCoefficient) || self.algorithm in {_WITH_PPO}",
+            cel=f"!has(self.hyperparameters.auxiliaryCoefficient) || {build_algorithm_test(_WITH_PPO)}",
             message=f"must be unset except for algorithm {' and '.join(_WITH_PPO)}",
             remedy="remove it: the other algorithms do not keep their observations",
         ),
@@ -457,8 +468,7 @@ class RunSpec(Section):
         Rule(
             path="experience",
             holds=lambda spec: spec.experience is None or spec.algorithm in _WITH_REPLAY,
-            cel="!has(self.experience) || size(self.experience) == 0"
-            + "".join(f" || self.algorithm == '{name}'" for name in _WITH_REPLAY),
+            cel=f"!has(self.experience) || size(self.experience) == 0 || {build_algorithm_test(_WITH_REPLAY)}",
             message=f"must be unset except for algorithm {' and '.join(_WITH_REPLAY)}",
             remedy="remove it: the other algorithms learn only from the steps of their present policy",
         ),
@@ -516,7 +526,7 @@ class RunSpec(Section):
 
     @classmethod
     def fill_defaults(cls, data: Mapping[Any, Any]) -> Mapping[Any, Any]:
-        """Fill in the algorithm's own defaults for hyperparameters that are not set.
+        """Fill in the defaults of `gala.spec.defaults` for the fields that are not set.
 
         A run with a custom trainer and no environment uses the trainer's id as its environment id.
         """
@@ -524,7 +534,13 @@ class RunSpec(Section):
             trainer_id = trainer.get("id") if isinstance(trainer, Mapping) else None
             is_valid = isinstance(trainer_id, str) and re.fullmatch(CUSTOM_CLASS, trainer_id)
             data = {**data, "environment": {"id": trainer_id if is_valid else "unknown"}}
-        name, given = data.get("algorithm"), data.get("hyperparameters")
+        data, policy = (
+            {"algorithm": choose_algorithm(data), "learners": choose_learners(data), **data},
+            data.get("policy", {}),
+        )
+        if shows_atari_screen(data) and isinstance(policy, Mapping) and policy.get("normalizeImages") is None:
+            data["policy"] = {**policy, "normalizeImages": True}
+        name, given = data["algorithm"], data.get("hyperparameters")
         if not (isinstance(name, str) and name in ALGORITHMS and (given is None or isinstance(given, Mapping))):
             return data
         defaults = {to_camel(key): value for key, value in choose_defaults(data).items()}
@@ -536,7 +552,7 @@ def immutable_fields(section: type[Section] = RunSpec) -> tuple[str, ...]:
     """Return the dotted paths of the immutable fields. Checkpoints are incompatible between runs that differ in one."""
     found: list[str] = []
     for field in section.model_fields.values():
-        if field.json_schema_extra == IMMUTABLE:
+        if isinstance(extra := field.json_schema_extra, dict) and IMMUTABLE.items() <= extra.items():
             found.append(str(field.alias))
         elif isinstance(field.annotation, type) and issubclass(field.annotation, Section):
             found += (f"{field.alias}.{path}" for path in immutable_fields(field.annotation))
@@ -610,9 +626,11 @@ def parse(data: Mapping[str, Any], *, unknown: Literal["forbid", "ignore"] = "fo
     if found:
         raise SpecError(found)
     # `fill_defaults` makes these look set, but `checks.former_defaults` must know whether the document sets them.
-    for name in ALGORITHMS[run.spec.algorithm].former_defaults:
-        if safe_json.at(data, "spec", "hyperparameters", to_camel(name)) is None:
-            run.spec.hyperparameters.model_fields_set.discard(name)
+    spec = run.spec
+    for section, path in ((spec, ()), (spec.policy, ("policy",)), (spec.hyperparameters, ("hyperparameters",))):
+        for name, value in section:
+            if safe_json.at(data, "spec", *path, to_camel(name)) is None and not isinstance(value, Section | None):
+                section.model_fields_set.discard(name)
     return run
 
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from gala import names
-from gala.algorithms import ALGORITHMS, GALA_PPO
+from gala.algorithms import ALGORITHMS
 from gala.spec.batch import FIELD, derive_batch
 from gala.spec.checks.unused import describe_unused_fields
-from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults, names_atari_game
+from gala.spec.defaults import MIN_DERIVED_ROLLOUT, choose_defaults
 from gala.spec.learning import DEFAULT_GRADIENT_STEPS, FIRST_STEPS, count_warm_up
 from gala.spec.mode import Traits, choose_mode
 from gala.spec.run import GalaRun, RunSpec
-from gala.support.arguments import spell_fields
 
 MIN_PPO_UPDATES: Final = 10
 MIN_UPDATES: Final = 100
@@ -42,19 +41,8 @@ def list_warnings(run: GalaRun, *, in_cluster: bool = False) -> list[str]:
 
 def list_training_advice(spec: RunSpec) -> list[str]:
     """Return the warnings about settings that have no effect, or with which a run is unlikely to learn."""
-    warnings = describe_default_algorithm(spec), _describe_few_updates(spec), *describe_unused_fields(spec)
+    warnings = _describe_few_updates(spec), *describe_unused_fields(spec)
     return list(filter(None, warnings))
-
-
-def describe_default_algorithm(spec: RunSpec) -> str:
-    """Return a warning if the document names no algorithm outside Atari; else "". A stored spec always names one."""
-    if "algorithm" in spec.model_fields_set or names_atari_game(spec.environment.id):
-        return ""
-    better = spell_fields({"algorithm": GALA_PPO})
-    return (
-        f"spec.algorithm: is not set, so the run uses {spec.algorithm}, whose defaults are for Atari; for other tasks"
-        f" use {better} with its own hyperparameters, or name {spec.algorithm} to keep it"
-    )
 
 
 def _describe_few_updates(spec: RunSpec) -> str:

@@ -1,16 +1,23 @@
 """Defaults that an earlier version of GALA gave to new runs.
 
-A document that leaves such a hyperparameter unset would change its run when GALA is upgraded. So a run whose plan has
+A document that leaves such a field unset would change its run when GALA is upgraded. So a run whose plan has
 the former default keeps it, until the document sets the field.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable
+from typing import Final
 
-from gala.algorithms import ALGORITHMS
+from gala.algorithms import ALGORITHMS, GALA_A2C
 from gala.spec.defaults import choose_defaults
-from gala.spec.run import GalaRun, RunSpec
+from gala.spec.parsing import loader
+from gala.spec.run import GalaRun, RunSpec, parse
+from gala.support.safe_json import at
+
+FORMER_FIELDS: Final = {("algorithm",): GALA_A2C, ("learners",): 4, ("policy", "normalizeImages"): False}
+"""The former defaults that do not depend on the algorithm, by path. An API server has written them into its runs."""
 
 
 def list_changed_defaults(spec: RunSpec) -> list[str]:
@@ -52,6 +59,22 @@ def with_former_defaults(run: GalaRun) -> GalaRun:
 
 
 def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
-    """Return a parsed run with those former defaults that `started` has, the spec of the run that it continues."""
-    kept = set(list_unset_fields(run.spec)).intersection(find_former_defaults(started))
-    return run.model_copy(update={"spec": set_former_defaults(run.spec, kept)})
+    """Return a parsed run with those former defaults that `started` has, the spec of the run that it continues.
+
+    Raises: SpecError if the document's other fields do not allow them.
+    """
+    spec = _keep_former_fields(run, started)
+    kept = set(list_unset_fields(spec)).intersection(find_former_defaults(started))
+    return run.model_copy(update={"spec": set_former_defaults(spec, kept)})
+
+
+def _keep_former_fields(run: GalaRun, started: RunSpec) -> RunSpec:
+    """Parse the document again with those of `FORMER_FIELDS` that it lacks, since other defaults follow from them."""
+    document = run.model_dump(mode="json", by_alias=True, exclude_unset=True)
+    before, now = (each.model_dump(mode="json", by_alias=True) for each in (started, run.spec))
+    kept = [
+        f"spec.{'.'.join(path)}={json.dumps(former)}"
+        for path, former in FORMER_FIELDS.items()
+        if at(before, *path) == former != at(now, *path) and at(document, "spec", *path) is None
+    ]
+    return parse(loader.override(document, kept)).spec if kept else run.spec

@@ -15,7 +15,7 @@ from pydantic import BaseModel
 Schema = dict[str, Any]
 
 BY_ALGORITHM: Final = "x-gala-by-algorithm"
-"""Marks a field whose default depends on the algorithm. The plain schema gives it no default."""
+"""Marks a field whose default depends on the algorithm or the task. The plain schema gives it no default."""
 
 _RULES: Final = "x-kubernetes-validations"
 _NUMBER: Final = {"ge": "minimum", "gt": "exclusiveMinimum", "le": "maximum", "lt": "exclusiveMaximum"}

@@ -149,6 +149,7 @@ def _build_common_fields(
     asked, version = ctx.spec.learners, ctx.plan.spec.environment.conventions
     ready = sum(learner.ready for learner in learners)
     planned = RunStatus(
+        algorithm=ctx.spec.algorithm,
         learners=asked,
         conventions=None if version == conventions.ORIGINAL else version,
         original_uid=ctx.recorded.original_uid,

@@ -168,7 +168,7 @@ def _check_plans(plans: Sequence[TrunkPlan], policy: Policy) -> None:
                 path="spec.policy.normalizeImages",
                 value=True,
                 message=f"needs nature-32 and uint8 images, got {found}",
-                remedy="remove it",
+                remedy="set it to false",
             )
         )
     if problems:
