@@ -16,13 +16,16 @@ def make_folder(path: Path) -> None:
         raise NotADirectoryError(errno.ENOTDIR, f"{error.filename} is not a folder", error.filename) from error
 
 
-def replace(path: Path, data: bytes, *, durable: bool = True) -> None:
+def replace(path: Path, data: bytes, *, durable: bool = True, private: bool = False) -> None:
     """Replace the file at `path` atomically: a reader gets either all of the old content or all of `data`.
 
     With `durable`, this also holds after a power failure, and `data` is on disk on return. It costs an fsync.
+    With `private`, only the owner can read the file.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.partial")
     try:
+        if private:
+            temporary.touch(0o600)
         if durable:
             write_file(temporary, data)
         else:
