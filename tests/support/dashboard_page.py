@@ -66,6 +66,7 @@ def open_page(url: str, *, width: int = 1280, height: int = 800) -> Iterator[Pag
 
     expect.set_options(timeout=1000 * PATIENCE_SECONDS)
     problems: list[str] = []
+    place = url.partition("?")[0]
     with (
         sync_playwright() as playwright,
         playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS, timeout=1000 * PATIENCE_SECONDS) as browser,
@@ -74,7 +75,7 @@ def open_page(url: str, *, width: int = 1280, height: int = 800) -> Iterator[Pag
         page.set_default_timeout(1000 * PATIENCE_SECONDS)
         page.on("pageerror", lambda error: problems.append(str(error)))
         page.on("console", lambda line: problems.append(line.text) if "Security Policy" in line.text else None)
-        page.on("request", lambda it: None if it.url.startswith((url, "data:")) else problems.append(it.url))
+        page.on("request", lambda it: None if it.url.startswith((place, "data:")) else problems.append(it.url))
         page.goto(url)
         try:
             yield page

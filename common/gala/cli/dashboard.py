@@ -66,9 +66,10 @@ def dashboard(
             note = str(error)
         with listen(sources, port, note) as server, Interrupts() as interrupts:
             threading.Thread(target=server.serve_forever, args=(0.1,), name="dashboard", daemon=True).start()
-            typer.echo(f"The dashboard is at {server.url} (Ctrl-C stops it)")
+            typer.echo(f"The dashboard is at {server.url}?token={server.token.value} (Ctrl-C stops it)")
             if not no_browser and sys.stdout.isatty() and _has_desktop():
-                threading.Thread(target=webbrowser.open, args=(server.url,), daemon=True).start()  # it may block
+                url = f"{server.url}?token={server.token.issue_single_use()}"
+                threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()  # it may block
             while not interrupts.received:
                 interrupts.wait(60)
             server.shutdown()

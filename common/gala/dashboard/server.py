@@ -1,4 +1,6 @@
-"""The dashboard's HTTP server. It listens on loopback and answers only GET. Its routes are private to its page.
+"""The dashboard's HTTP server. It listens on loopback and answers only GET, with its token.
+
+Its routes are private to its page:
 
     /, /static/NAME                            the page
     /api/sources                               the sources, and the reason why there is no cluster
@@ -35,6 +37,7 @@ from gala.dashboard.refresher import Refresher
 from gala.errors import GalaError, NotFoundError, UnreachableError, UsageError
 from gala.processes.ports import LOOPBACK
 from gala.report import metrics
+from gala.support.page_token import REFUSAL, PageToken
 
 DEFAULT_PORTS: Final = range(7080, 7180)
 STATIC: Final = Path(__file__).with_name("static")
@@ -61,6 +64,7 @@ class DashboardServer(ThreadingHTTPServer):
         self.note = note
         """The reason why there is no cluster among the sources."""
         self.refresher = Refresher()
+        self.token = PageToken()
         self.static_files = {
             f"/static/{file.relative_to(STATIC).as_posix()}": file
             for file in STATIC.rglob("*")
@@ -89,6 +93,7 @@ def listen(sources: Mapping[str, Source], port: int | None, note: str = "") -> D
 class _Handler(BaseHTTPRequestHandler):
     server: DashboardServer
     timeout = 60
+    _cookie: str | None = None
 
     def handle(self) -> None:
         with contextlib.suppress(ConnectionError):  # the user has left the page
@@ -101,6 +106,8 @@ class _Handler(BaseHTTPRequestHandler):
         path, _, query = self.path.partition("?")
         if not _LOCAL_HOST.fullmatch(self.headers.get("Host", "")):
             self._send_text(HTTPStatus.FORBIDDEN, f"the dashboard answers only at {self.server.url}")
+        elif not self._admit(query):
+            self._send_text(HTTPStatus.UNAUTHORIZED, REFUSAL)
         elif file := self.server.static_files.get(path):
             self._send_file(file, f"{_STATIC_TYPES[file.suffix]}; charset=utf-8", _PAGE_POLICY)
         elif self.headers.get("Sec-Fetch-Site", "none") not in ("same-origin", "none"):
@@ -113,6 +120,10 @@ class _Handler(BaseHTTPRequestHandler):
                 self._answer(path, query)
             except GalaError as error:
                 self._send_text(HTTPStatus.NOT_FOUND, str(error))
+
+    def _admit(self, query: str) -> bool:
+        self._cookie = self.server.token.admit(query, self.headers["Host"], self.headers.get("Cookie", ""))
+        return self._cookie is not None
 
     def _answer(self, path: str, encoded: str) -> None:
         pairs = parse_qsl(encoded)
@@ -188,6 +199,8 @@ class _Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Security-Policy", policy)
         self.send_header("X-Content-Type-Options", "nosniff")
         self.send_header("Cache-Control", "no-store")
+        if self._cookie:
+            self.send_header("Set-Cookie", self._cookie)
 
 
 def _compare(runs: Sequence[tuple[Source, str]], metric: str, x: str) -> Comparison:

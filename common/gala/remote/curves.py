@@ -6,9 +6,10 @@ import importlib
 import importlib.util
 import re
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
 from gala import names, storage
 from gala.errors import GalaError, RunError, UsageError
@@ -17,6 +18,7 @@ from gala.remote import fetch
 from gala.remote.client import RemoteCluster
 from gala.remote.files import live, stored
 from gala.remote.view import RunView
+from gala.support.page_token import REFUSAL, PageToken
 
 REFRESH_SECONDS: Final = 5.0
 """Interval between downloads, and between TensorBoard's reads of the files."""
@@ -186,7 +188,8 @@ def _has_events(folder: Path) -> bool:
 def _start_server(folder: Path, port: int | None, echo: Echo) -> None:
     """Start TensorBoard on threads that end with this process. Without `port`, it takes a free one from 6006 on."""
     program = importlib.import_module("tensorboard.program")  # an optional dependency without type information
-    server = program.TensorBoard()
+    token, listen = PageToken(), program.create_port_scanning_werkzeug_server
+    server = program.TensorBoard(server_class=lambda app, flags: listen(_guard(app, token), flags))
     # A restarted learner begins a new file, whose predecessor may still arrive from the storage: hence multifile.
     options = ["--logdir", str(folder), "--host", HOST, "--load_fast", "false", "--reload_multifile", "true"]
     options += ["--reload_multifile_inactive_secs", "-1", "--reload_interval", f"{REFRESH_SECONDS:g}"]
@@ -196,4 +199,21 @@ def _start_server(folder: Path, port: int | None, echo: Echo) -> None:
     except (program.TensorBoardServerException, OSError) as error:
         reason = getattr(error, "msg", error)
         raise UsageError(f"TensorBoard cannot start: {reason}; choose another --port") from error
-    echo(f"TensorBoard is at {url} (Ctrl-C stops it)")
+    echo(f"TensorBoard is at {url}?token={token.value} (Ctrl-C stops it)")
+
+
+def _guard(app: WSGIApplication, token: PageToken) -> WSGIApplication:
+    """Return `app` for the holders of the token only."""
+
+    def guarded(request: WSGIEnvironment, respond: StartResponse) -> Iterable[bytes]:
+        cookie = token.admit(*(request.get(key, "") for key in ("QUERY_STRING", "HTTP_HOST", "HTTP_COOKIE")))
+        if cookie is None:
+            respond("401 Unauthorized", [("Content-Type", "text/plain")])
+            return [f"{REFUSAL}\n".encode()]
+
+        def respond_with_cookie(status: str, headers: list[tuple[str, str]], error: Any = None) -> Any:
+            return respond(status, [*headers, ("Set-Cookie", cookie)], error)
+
+        return app(request, respond_with_cookie)
+
+    return guarded

@@ -118,6 +118,13 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
         page.get_by_label("Select experiment rates").check()
         page.get_by_role("button", name="Compare 6 runs").click()
 
+        expect(page.locator("#differences")).to_be_visible()
+        link = page.url
+        assert "token" not in link
+        page.context.clear_cookies()  # as for whoever gets the link
+        assert page.reload().status == 401
+        page.goto(url)
+        page.goto(link)
         expect(page.locator("#differences th").nth(2)).to_have_text("hyperparameters.learningRate")
         rows = [row.split("\t") for row in page.locator("#differences tbody tr").all_inner_texts()]
         assert [(row[0], f"rate {row[2]}", row[3]) for row in rows] == [(str(n), it.label, "2") for n, _, it in ranks]

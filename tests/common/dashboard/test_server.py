@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import re
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -17,6 +18,7 @@ from gala.dashboard import refresher
 from gala.dashboard.folders import FolderSource
 from gala.dashboard.server import listen
 from gala.errors import UnreachableError
+from gala.support.page_token import PageToken
 from remote_cluster import Gala
 from synthetic_run import SyntheticRun
 from waiting import eventually
@@ -35,7 +37,10 @@ def ask(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Request]:
 
         def request(path: str, method: str = "GET", **headers: str) -> tuple[http.client.HTTPResponse, bytes]:
             with contextlib.closing(http.client.HTTPConnection(*server.server_address)) as connection:
-                connection.request(method, path, headers=headers)
+                port = "".join(re.findall(r":(\d+)$", headers.get("Host", f":{server.server_port}")))
+                connection.request(
+                    method, path, headers={"Cookie": f"gala-token-{port}={server.token.value}"} | headers
+                )
                 response = connection.getresponse()
                 return response, response.read()
 
@@ -54,6 +59,25 @@ def test_only_local_hosts_and_the_page_itself_are_answered(ask: Request) -> None
     for site, status in {"same-origin": 200, "same-site": 403, "cross-site": 403}.items():
         assert ask("/api/sources", **{"Sec-Fetch-Site": site})[0].status == status
     assert ask("/api/sources", "POST")[0].status == 501
+
+
+def test_nothing_is_served_without_the_token_which_the_address_or_a_cookie_gives(ask: Request) -> None:
+    cookie, *attributes = ask("/")[0].headers["Set-Cookie"].split("; ")
+    name, token = cookie.split("=")
+    assert "HttpOnly" in attributes
+    for path in ("/?", "/api/sources?", "/api/log?source=local&run=pong&rank=0&", f"{result('report.html')}&"):
+        for query, cookies in (("", ""), ("token=", f"{name}="), ("token=%C3%A9", f"{name}={token[::-1]}")):
+            response, body = ask(path + query, Cookie=cookies)
+            assert (response.status, response.headers["Set-Cookie"], token.encode() in body) == (401, None, False)
+    assert ask(f"/api/sources?token={token}", Cookie=f"{name}=outdated")[0].status == 200
+    assert ask("/api/sources", Cookie=f'other="a b"; {cookie}')[0].status == 200
+
+
+def test_the_token_for_the_browser_works_once() -> None:
+    token = PageToken()
+    query = f"token={token.issue_single_use()}"
+    assert token.value in token.admit(query, "localhost:7080", "")
+    assert token.admit(query, "localhost:7080", "") is None
 
 
 def test_only_the_page_the_report_and_videos_are_served(ask: Request, tmp_path: Path) -> None:

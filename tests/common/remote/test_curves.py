@@ -52,13 +52,13 @@ def start(*arguments: str, scratch: Path) -> Iterator[subprocess.Popen[str]]:
 def read_url(process: subprocess.Popen[str]) -> str:
     assert process.stdout is not None
     line = process.stdout.readline()
-    found = re.search(r"http://127\.0\.0\.1:\d+/", line)
+    found = re.search(r"http://127\.0\.0\.1:\d+/\?token=\w+", line)
     assert found, line
     return found[0]
 
 
 def read_returns(url: str, rank: int) -> list[float]:
-    query = f"{url}data/plugin/scalars/scalars?run=learner-{rank}/tensorboard&tag=return/training"
+    query = url.replace("?", f"data/plugin/scalars/scalars?run=learner-{rank}/tensorboard&tag=return/training&")
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(query, timeout=30) as response:
             return [value for _, _, value in json.load(response)]
@@ -83,6 +83,14 @@ def test_the_curves_grow_and_outlast_an_outage_of_the_api_server(
     with start("pole", "--port", "0", scratch=tmp_path / "tmp") as process:
         url = read_url(process)
         eventually(lambda: read_returns(url, 1) == [101])
+        browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+        runs = f"{url.partition('?')[0]}data/runs"
+        with pytest.raises(urllib.error.HTTPError, match="401") as refused:
+            browser.open(runs)
+        refused.value.close()
+        browser.open(url).close()
+        with browser.open(runs) as response:
+            assert "learner-1/tensorboard" in json.load(response)
         cluster.answers += [(503, {"message": "restarting"})] * 2
         eventually(lambda: not cluster.answers)
         learners.train(200)

@@ -63,6 +63,7 @@ async function load(url) {
   pending.add(url);
   try {
     const response = await fetch(url);
+    if (response.status === 401) throw new Error("another dashboard has this port now");
     const body = await response.text();
     if (body !== before?.body) {
       answers.set(url, { body, ...(response.ok ? JSON.parse(body) : { error: { message: body.trim() } }) });
@@ -102,7 +103,7 @@ function draw() {
   const isAtEnd = !log || log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
   const offline =
     isOffline &&
-    banner("bad", "The dashboard has stopped.", "This is the last known state. Start gala dashboard again.");
+    banner("bad", "The dashboard has stopped.", "This is the last known state. Start gala dashboard again, and open its new address.");
   render(
     main,
     html("div", { class: "banners" }, offline),
@@ -194,5 +195,7 @@ addEventListener("hashchange", () => {
 });
 document.addEventListener("visibilitychange", refresh);
 setInterval(() => document.hidden || poll(), POLL_MILLISECONDS);
+// A cookie has the token by now, and a link that the user copies must not.
+history.replaceState(null, "", `/${location.hash}`);
 applyTheme();
 refresh();
