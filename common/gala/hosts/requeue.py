@@ -56,9 +56,19 @@ def find_job() -> str:
 
 
 def count_restarts() -> int:
-    """Return how often Slurm has started this job before."""
-    text = os.environ.get("SLURM_RESTART_COUNT", "")
-    return int(text) if find_job() and text.isdecimal() else 0
+    """Return how often Slurm has started this job before. Without its answer, see `is_count_known`."""
+    if not find_job():
+        return 0
+    text, answer = os.environ.get("SLURM_RESTART_COUNT", ""), slurm_commands.read_restarts(find_job())
+    return answer if answer is not None else int(text) if text.isdecimal() else 0
+
+
+def is_count_known() -> bool:
+    """Return whether `count_restarts` is certain, and not just a variable that the job may have inherited.
+
+    Slurm sets SLURM_RESTART_COUNT only after a requeue. A job's first start keeps that of the job that submitted it.
+    """
+    return not count_restarts() or slurm_commands.read_restarts(find_job()) is not None
 
 
 def list_advice() -> list[str]:

@@ -133,7 +133,8 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
         return None
     # srun's port tells equal job ids apart, as of two clusters, but it has one for each part of a heterogeneous job.
     origin = "CLUSTER_NAME" if "SLURM_HET_SIZE" in os.environ else "SRUN_COMM_PORT"
-    step = ".".join(os.environ.get(f"SLURM_{name}", "0") for name in ("JOB_ID", "RESTART_COUNT", "STEP_ID", origin))
+    job, *rest_of_step = (os.environ.get(f"SLURM_{name}", "0") for name in ("JOB_ID", "STEP_ID", origin))
+    step = ".".join([job, str(requeue.count_restarts()), *rest_of_step])
     within = Path(f"{names.SLURM_PREFIX}{os.getuid()}", step)
     home = Path(os.path.expanduser("~/.cache/gala/slurm"), step)  # noqa: PTH111 - never raises
     folder, key = run_dir / within, hashlib.sha256(ascii((str(run_dir), document)).encode()).hexdigest()[:16]
@@ -169,7 +170,7 @@ def meet(run_dir: Path, document: str, report: Callable[[str], None]) -> Group |
     except OSError as error:
         raise UsageError(f"cannot write to {folder}: {error.strerror}; choose another folder with --output") from error
     if is_leader:
-        job, nodes = os.environ.get("SLURM_JOB_ID"), os.environ.get("SLURM_STEP_NODELIST")
+        nodes = os.environ.get("SLURM_STEP_NODELIST")
         rest = "; the others train apart, with another name, spec or --output" * (len(group + missing) < int(size))
         report(f"Slurm job {job} on {nodes}: {run_dir.name} gets {len(group)} of its {size} tasks{rest}")
         if missing:

@@ -110,15 +110,18 @@ class JobCommand:
 
     def _protect(self, directory: RunDirectory) -> None:
         """Refuse to replace a newer run of another job: an unchanged program would first have resumed its own."""
-        other = _read_record(directory)
-        for file in () if _has_job(other) else self._list_earlier(self._task, ".command-" + "?" * 16):
+        other, is_known = _read_record(directory), requeue.is_count_known()
+        earlier = (self._list_earlier if is_known else self._list)(self._task, ".command-" + "?" * 16)
+        for file in earlier if other.uid and not _has_job(other) else ():
             own = _read_record(RunDirectory(self._output / (name := _name_run(file))))
             is_waiting = own.state not in ("finished", "failed") and not self._mark(file).exists()
-            if is_waiting and _has_job(own) and own.start_time < other.start_time:
+            may_repeat = not is_known and file.name.startswith(self._prefix) and not self._mark(file).exists()
+            if may_repeat or (is_waiting and _has_job(own) and own.start_time < other.start_time):
+                state = "is requeued" if is_known else "may be requeued (scontrol does not answer)"
                 raise UsageError(
-                    f"job {requeue.find_job()} is requeued, but has not resumed its run {name}, so "
-                    f"{spell_switch('force')} does not replace the newer run {directory.path}; if the job's program "
-                    f"was edited, resume with gala run {RunDirectory(self._output / name).spec_file}"
+                    f"job {requeue.find_job()} {state}, but has not resumed its run {name}, so "
+                    f"{spell_switch('force')} does not replace the other run {directory.path}; if the job's program "
+                    f"or file was edited, resume with gala run {RunDirectory(self._output / name).spec_file}"
                 )
 
     def _mark(self, file: Path) -> Path:

@@ -220,8 +220,9 @@ def _record_command(directory: RunDirectory, run: GalaRun, *, force: bool) -> tu
     entries = record.jobs if record and record.jobs else [safe_json.text(directory.read_leader(), "job")]
     jobs = {each.partition(".")[0]: each for each in entries if each}
     job, restarts = requeue.find_job(), requeue.count_restarts()
-    start, last = f"{job}.{restarts}", jobs.get(job, "")
-    is_same_start = last.removesuffix("+") == start
+    is_known = requeue.is_count_known()  # if not, every later command counts as one after a requeue
+    start, last = f"{job}.{restarts if is_known else 0}", jobs.get(job, "")
+    is_same_start = is_known and last.removesuffix("+") == start
     if job and (force or not last):
         jobs[job] = start + "+" * is_same_start
     is_repeated = bool(force and restarts and last and not is_same_start)
@@ -273,6 +274,8 @@ class Launcher(LaunchOptions):
             except BaseException as error:
                 if isinstance(error, GalaError):
                     session.record_failure(error)
+                elif isinstance(error, SystemExit) and session.record.state == "running" and not self.debug:
+                    session.write_record("stopped")  # by the program's own signal handler, or its callback
                 completion.shut_down(session)
                 raise
             finally:

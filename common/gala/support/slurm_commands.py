@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import re
 import subprocess
 from typing import Final
 
@@ -20,6 +22,17 @@ def find_batch_host(job: str) -> str:
         line.split() for line in (_call("squeue", "--noheader", f"--jobs={job}", "--format=%A %B") or "").splitlines()
     )
     return next((row[-1] for row in rows if row[:1] == [job]), "")
+
+
+@functools.cache
+def read_restarts(job: str) -> int | None:
+    """Return the restart count of this process's job; None if Slurm does not say.
+
+    A requeue raises it at once, so only the first answer counts, and none about a job that is ending.
+    """
+    fields = rf"^JobId={re.escape(job)} .* JobState=(?:RUNNING|CONFIGURING|SIGNALING) .* Restarts=(\d+) "
+    found = re.search(fields, _call("scontrol", "--oneliner", "show", "job", job) or "", re.MULTILINE)
+    return int(found[1]) if found else None
 
 
 def read_batch_script(job: str) -> str:

@@ -64,6 +64,25 @@ def test_a_file_that_was_edited_for_the_next_experiment_is_not_read_again(machin
         assert (machine.uid(), machine.record()["state"], record.read_text()) == (uid, "finished", finished)
 
 
+@pytest.mark.parametrize(
+    ("answers", "code", "words"), [((0, 1), 0, "changed file is ignored"), ((None, None), 2, "may be requeued")]
+)
+def test_an_inherited_restart_count_does_not_let_an_edited_file_replace_a_run(machine, slurm, answers, code, words):
+    slurm.set(RESTART_COUNT=1)
+    slurm.answer(answers[0])
+    machine.script("all", "finish")
+    machine.wait_for_exit(machine.gala("--force"), 0)
+    edit(machine, "name: pole", "name: next")
+    slurm.set(JOB_ID=8)
+    machine.wait_for_exit(machine.gala(), 0)
+    finished = (record := machine.run.with_name("next") / "run.json").read_text()
+
+    slurm.set(JOB_ID=7)
+    slurm.answer(answers[1])
+    assert words in machine.wait_for_exit(machine.gala("--force"), code)
+    assert record.read_text() == finished
+
+
 @pytest.mark.parametrize("origin", ["gala.sbatch", "0.7.0"])
 def test_a_requeue_keeps_the_changes_that_the_run_has_accepted(machine, slurm, origin):
     def extend():
@@ -284,3 +303,12 @@ def test_a_task_that_the_job_has_gained_joins_a_ring(slurm, tmp_path, learners, 
     JobCommand("gala run", tmp_path).record(data := describe("a", learners=learners), spec.parse(data))
     slurm.set(RESTART_COUNT=1, STEP_NUM_TASKS=2, PROCID=1)
     assert recall(tmp_path, "x") == run
+
+
+def test_a_program_that_exits_while_it_trains_leaves_its_run_stopped(machine, slurm, python):
+    def leave(run):
+        if machine.record()["workerPids"]:
+            sys.exit(0)  # as its own handler of a warning may
+
+    python(lambda: train_endlessly(machine, "pole.yaml", callback=leave))
+    assert machine.record()["state"] == "stopped"

@@ -14,6 +14,12 @@ from local_run import a_run
 from waiting import eventually
 
 
+@pytest.fixture(autouse=True)
+def no_scontrol(monkeypatch):
+    """The variables alone describe the job."""
+    monkeypatch.setattr("gala.support.slurm_commands.read_restarts", lambda job: None)
+
+
 @pytest.fixture
 def meet(tmp_path, monkeypatch):
     """A function that lets one of two tasks arrive. `meanwhile` is called while it waits, after which it gives up."""

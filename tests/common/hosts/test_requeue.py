@@ -172,6 +172,35 @@ def test_force_starts_each_run_over_once_for_a_job(machine, slurm):
     assert start("a", 7, 2) == of_another_job
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("inherited", "answers"),
+    [(1, (0, 1)), (2, (0, 1)), (1, (None, None)), (1, (None, 1)), (1, (0, None)), (2, (None, None))],
+)
+def test_force_is_not_repeated_in_a_job_that_has_inherited_a_restart_count(machine, slurm, inherited, answers):
+    slurm.set(JOB_ID=6)
+    train_and_stop(machine)
+    uids = [machine.uid()]
+    for variable, answer in zip((inherited, 1), answers, strict=True):
+        slurm.set(JOB_ID=7, RESTART_COUNT=variable)
+        slurm.answer(answer)
+        train_and_stop(machine, "--force")
+        uids.append(machine.uid())
+    assert uids[0] != uids[1] == uids[2]
+
+
+def test_the_batch_file_gives_its_tasks_the_jobs_own_restart_count(slurm, tmp_path):
+    slurm.set(RESTART_COUNT=3)
+    slurm.answer(0)
+    leave_killed(tmp_path / "runs/a")
+    assert end_script(slurm, "exit $((10 + SLURM_RESTART_COUNT))") == (10, REQUEUED)
+
+
+def test_the_processes_of_a_start_that_is_ending_do_not_count_its_requeue(slurm):
+    slurm.answer(1, "COMPLETING")
+    assert requeue.count_restarts() == 0
+
+
 def test_force_holds_throughout_the_start_in_which_a_job_first_has_the_run(machine, slurm):
     machine.script("all", "finish")
     uids = []

@@ -2,6 +2,8 @@
 
 import os
 
+from gala.support import slurm_commands
+
 OLD_BATCH_FILE = """#!/bin/bash
 srun --no-kill --kill-on-bad-exit=0 --wait=0 --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" gala run galarun.yaml "$@"
 code=$?
@@ -22,7 +24,9 @@ class FakeSlurm:
         (self.folder / "calls").touch()
         monkeypatch.setenv("PATH", str(self.folder), prepend=os.pathsep)
         self.install("squeue", "echo RUNNING")
-        self.install("scontrol", f'cd {self.folder}; if [ $1 = write ]; then cat script; else echo "$@" >> calls; fi')
+        answers = 'write) cat script;; --oneliner) echo "JobId=$4 $(cat job)";; *) echo "$@" >> calls;;'
+        self.install("scontrol", f"cd {self.folder}; case $1 in {answers} esac")
+        self.answer(0)
         self.set(JOB_ID=7)
 
     def install(self, command, script):
@@ -32,6 +36,14 @@ class FakeSlurm:
     def set(self, **variables):
         for name, value in variables.items():
             self._patch.setenv(f"SLURM_{name}", str(value))
+        if "RESTART_COUNT" in variables:
+            self.answer(variables["RESTART_COUNT"])
+
+    def answer(self, restarts, state="RUNNING"):
+        """Let a new process of the job get this restart count from `scontrol`, whatever the variable says."""
+        fields = f"JobName=gala JobState={state} Reason=None Requeue=1 Restarts={restarts} BatchFlag=1"
+        (self.folder / "job").write_text("" if restarts is None else fields)
+        slurm_commands.read_restarts.cache_clear()
 
     @property
     def calls(self):
