@@ -17,6 +17,7 @@ from gymnasium.vector.utils import concatenate, create_empty_array
 import gala
 from batched_environments import make_collector
 from gala import spec
+from gala.errors import SimulatorError
 from gala_worker.checkpointing import model_file
 from gala_worker.environments import make_simulators
 from gala_worker.environments.check import sample_actions
@@ -224,13 +225,13 @@ def test_a_loaded_model_acts_as_in_training_whatever_the_order_of_the_keys(playe
     assert_same(played, lambda row, keys: at(batch, keys)[row])
 
 
-def test_ones_in_the_mask_of_binary_actions_force_nothing_until_it_has_a_two(caplog):
+def test_ones_in_the_mask_of_binary_actions_force_nothing_until_it_has_a_two():
     checker = MaskChecker("Switches", spaces.MultiBinary(2))
     found = [checker.convert_one(np.int8(mask)).tolist() for mask in ([1, 0], [1, 2], [1, 0])]
-    assert (found, caplog.text.count("until it has a 2")) == ([[1, 1, 1, 0], [0, 1, 1, 1], [0, 1, 1, 0]], 1)
+    assert found == [[1, 1, 1, 0], [0, 1, 1, 1], [0, 1, 1, 0]]
 
 
-def test_masks_that_cannot_be_read_get_a_notice_and_end_no_run(monkeypatch, caplog):
+def test_a_stub_is_no_mask_and_masks_that_a_vector_environment_hides_are_refused(monkeypatch):
     class Stub(Generated):
         def __init__(self):
             super().__init__(FORMS.index("none"))
@@ -241,9 +242,9 @@ def test_masks_that_cannot_be_read_get_a_notice_and_end_no_run(monkeypatch, capl
 
     entries = {"entry_point": Stub, "vector_entry_point": lambda num_envs: SyncVectorEnv([Stub] * num_envs)}
     monkeypatch.setitem(gymnasium.registry, "Stub-v0", gymnasium.envs.registration.EnvSpec("Stub-v0", **entries))
-    for mode, words in (("sync", "NotImplementedError"), ("vector_entry_point", "inside a vector environment")):
-        make_simulators(spec.Environment(id="Stub-v0", kwargs={"vectorization_mode": mode}), 2).close()
-        assert words in caplog.text
+    make_simulators(spec.Environment(id="Stub-v0", kwargs={"vectorization_mode": "sync"}), 2).close()
+    with pytest.raises(SimulatorError, match=r"hides the action_masks.*self\.call"):
+        make_simulators(spec.Environment(id="Stub-v0", kwargs={"vectorization_mode": "vector_entry_point"}), 2)
 
 
 @pytest.mark.slow

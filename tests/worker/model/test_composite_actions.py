@@ -135,30 +135,37 @@ def test_a_batched_mask_may_be_that_of_the_batched_space():
         (np.int8([1, 2]), [0, 1, 1, 1]),
         ([2, 0], [1, 1, 1, 0]),
         ([True, True, True, False], [1, 1, 1, 0]),
-        ([True, False], None),
-        ([2, 3], None),
-        ("text", None),
+        ([True, False], [1, 1, 1, 0]),
+        (np.float32([0, 1]), [1, 0, 1, 1]),
     ],
 )
-def test_a_mask_of_binary_actions_is_applied_or_named(mask, flags, caplog):
-    checker = MaskChecker(f"env {mask}", spaces.Dict(mode=spaces.Discrete(2), switches=spaces.MultiBinary(2)))
-    assert checker.convert_one({"mode": [0, 1], "switches": mask}).tolist() == [0, 1, *(flags or [1] * 4)]
-    assert ("ignored for 'switches'" in caplog.text) == (flags is None)
+def test_a_mask_of_binary_actions_is_applied(mask, flags):
+    checker = MaskChecker("env", spaces.Dict(mode=spaces.Discrete(2), switches=spaces.MultiBinary(2)))
+    assert checker.convert_one({"mode": [0, 1], "switches": mask}).tolist() == [0, 1, *flags]
 
 
-def test_a_mask_entry_that_cannot_say_either_stays_an_observation_and_forces_no_binary_action(caplog):
+@pytest.mark.parametrize("mask", [[2, 3], "text", [True] * 3])
+def test_a_mask_of_binary_actions_that_cannot_be_read_is_refused(mask):
+    with pytest.raises(SimulatorError, match="for 'switches'"):
+        MaskChecker("env", spaces.Dict(switches=spaces.MultiBinary(2))).convert_one({"switches": mask})
+    with pytest.raises(SimulatorError, match=r"must have shape \[2\]"):
+        MaskChecker("env", spaces.MultiBinary(2)).convert_one(mask)
+
+
+def test_a_mask_entry_that_cannot_say_either_stays_an_observation_and_switches_no_binary_action_on():
     observations = spaces.Dict(seen=VECTOR, action_mask=spaces.MultiBinary(2))
     adapter = SpaceAdapter(observations, spaces.MultiBinary(2), environment_id="lamps")
     rows, _ = adapter.convert_input({"seen": [0, 0, 0], "action_mask": np.int8([1, 0])})
-    assert rows.tolist() == [[0, 0, 0, 1, 0, 1, 1, 1, 1]]
-    assert "mask is ignored" in caplog.text
+    assert rows.tolist() == [[0, 0, 0, 1, 0, 1, 1, 1, 0]]
 
 
-@pytest.mark.parametrize("is_in_reset", [True, False])
-def test_binary_actions_may_have_a_mask_only_sometimes(is_in_reset, caplog):
-    environment = describe("composite_actions:Lamps").with_kwargs(is_in_reset=is_in_reset)
-    with closing(make_simulators(environment, 2, seed=1)) as simulators:
-        policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
-        actions = make_collector(simulators, policy, 2).collect().actions
-    assert [bool(each.any()) for each in actions] == [not is_in_reset, True]
-    assert ("mask is ignored" in caplog.text) != is_in_reset
+def test_binary_actions_may_have_a_mask_only_sometimes_if_the_first_reset_has_one():
+    def collect(is_in_reset):
+        environment = describe("composite_actions:Lamps").with_kwargs(is_in_reset=is_in_reset)
+        with closing(make_simulators(environment, 2, seed=1)) as simulators:
+            policy = make_policy(simulators.observation_space, simulators.action_space, Policy(), seed=1)
+            return make_collector(simulators, policy, 2).collect().actions
+
+    assert [bool(each.any()) for each in collect(True)] == [False, True]
+    with pytest.raises(SimulatorError, match="missing from the first reset"):
+        collect(False)

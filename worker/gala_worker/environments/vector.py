@@ -38,7 +38,7 @@ from gala_worker.environments.creation.serial import SerialVectorEnv
 from gala_worker.environments.infos import NUMBERS_KEY, SUCCESS_KEYS
 from gala_worker.environments.spaces.actions import Adapter, count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.environments.spaces.masks import MASK_KEY, Masks, report_ignored_mask
+from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system.lifecycle import stop_signals
@@ -151,8 +151,10 @@ class VectorSimulators:
         observations, infos = env.reset(seed=seed)
         self._first_reset = seed, observations, infos
         if MASK_KEY not in infos and isinstance(env, SafeVectorEnv) and have_instances(env, "action_masks"):
-            remedy = 'give that a method action_masks() which returns self.call("action_masks")'
-            report_ignored_mask(self._id, f"inside a vector environment; {remedy}")
+            raise SimulatorError(
+                f"{self._id}: the vector environment hides the action_masks() of its simulators; give it a method "
+                'action_masks() which returns self.call("action_masks")'
+            )
         return make(masked=True) if MASK_KEY in infos else adapter
 
     def reset(self, seed: int) -> Observations:
@@ -318,9 +320,7 @@ class VectorSimulators:
         if adapter.masked:
             self.action_masks = adapter.read_masks(observations, self._read_info_masks(infos, ended), ended)
         elif MASK_KEY in infos and adapter.can_mask:
-            if adapter.has_choices:
-                raise self._missing_mask_error("the first reset()")
-            report_ignored_mask(self._id, "unless the first reset() gives one; return it there too")
+            raise self._missing_mask_error("the first reset()")
         rows: Observations = self._convert(observations, self.num_simulators, self.action_masks, terminated)
         return rows
 

@@ -24,7 +24,7 @@ from gala_worker.environments.creation.games import find_game, is_game
 from gala_worker.environments.creation.lookup import FIELD, PORT_FROM_GYM, accepts_keyword, find_wrapper
 from gala_worker.environments.creation.redraw import Redraw
 from gala_worker.environments.infos import NUMBERS_KEY, InfoTally
-from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker, report_ignored_mask
+from gala_worker.environments.spaces.masks import MASK_KEY, MaskChecker
 from gala_worker.system.user_code.seeding import seed_global_rngs
 
 log = logging.getLogger(__name__)
@@ -270,11 +270,10 @@ class SafeEnvWrapper(gymnasium.Wrapper[Any, Any, Any, Any]):
             return {}
         try:
             mask = self._get_mask() if self._get_mask is not None else None
-        except Exception as error:  # a custom environment can raise anything
+        except NotImplementedError:
             if self._masks.sizes or self._has_given_mask:
                 raise
-            mask = self._get_mask = None  # released programs with only binary actions may have a stub
-            report_ignored_mask(self._id, f"since action_masks() raised {describe_exception(error)}; correct it")
+            mask = self._get_mask = None  # a base class's stub
         if mask is None and isinstance(info, dict | Mapping):
             mask = info.get(MASK_KEY)
         if mask is None:

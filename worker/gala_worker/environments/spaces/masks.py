@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import cache, partial
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
 import gymnasium
 import numpy as np
@@ -24,7 +24,6 @@ from gala_worker.environments.spaces.actions import (
 )
 from gala_worker.environments.spaces.packing import Keys, Position
 from gala_worker.environments.spaces.tensors import list_leaves
-from gala_worker.system.notices import notify
 
 MASK_KEY: Final = "action_mask"
 """The key of the mask in an info dictionary or a Dict observation."""
@@ -35,12 +34,6 @@ _Batch = tuple[int, ...]
 """(B,) for the masks of B simulators, and () for one mask."""
 
 
-class _Reading(NamedTuple):
-    flags: Masks
-    ignored: str = ""
-    """A part of the mask that cannot be applied, and the reason."""
-
-
 class _Parts(tuple[Any, ...]):
     """A batch that is known to be by part, and not by simulator."""
 
@@ -49,12 +42,6 @@ class _Parts(tuple[Any, ...]):
 
 class _Misfit(Exception):
     """A mask does not fit the actions. The message says what was found."""
-
-
-@cache
-def report_ignored_mask(environment_id: str, problem: str) -> None:
-    """Log once that a mask, or a part of it, is not applied."""
-    notify(f"{environment_id}: actions may be illegal, because its action mask is ignored {problem}", source=__name__)
 
 
 class MaskChecker:
@@ -75,7 +62,7 @@ class MaskChecker:
         self._columns[()] = np.array([i for keys, _ in list_parts(action_space) for i in self._columns[keys]], np.intp)
         self._is_flat = np.array_equal(self._columns[()], np.arange(self._num_options))
         self._forces_on = False
-        """Whether 1 is known to mean "on". Released programs may mean "legal" by it."""
+        """Whether 1 is known to mean "on", as in Gymnasium. In masks that never have a 2, it can only mean "legal"."""
 
     def check_space(self, space: gymnasium.Space[Any]) -> None:
         """Raise SimulatorError unless `space`, that of the observations' mask entry, can hold a mask."""
@@ -99,7 +86,7 @@ class MaskChecker:
         """Return [B, M] for a batch of the observations' mask entry in `space`. The rows `ended` may hold anything."""
         entry = _prepare_entry(space, entry, ended)
         batch, self._forces_on = (len(list_leaves(entry)[0]),), True  # it is int8 only if its space has the 2
-        return self._accept([partial(self._read_parts, self._whole, entry, batch)], batch, space)
+        return self._accept([partial(self._read_parts, self._whole, entry, batch)], space)
 
     def _convert(self, masks: Any, *batches: _Batch) -> Masks:
         batch, is_list = batches[0], type(masks) is list and all(map(np.isscalar, masks[:1]))
@@ -107,46 +94,40 @@ class MaskChecker:
             with suppress(ValueError):
                 if (array := np.asarray(masks)).dtype.kind in "biuf" and array.shape[: len(batch)] == batch:
                     return self._to_flags(array.reshape(*batch, self.size))
-        return self._accept([partial(self._read, self._whole, masks, each) for each in batches], batch)
+        return self._accept([partial(self._read, self._whole, masks, each) for each in batches])
 
-    def _accept(self, ways: Iterable[Callable[[], _Reading]], batch: _Batch, entry: object = None) -> Masks:
+    def _accept(self, ways: Iterable[Callable[[], Masks]], entry: object = None) -> Masks:
         try:
-            flags, ignored = _choose(ways)
+            return _choose(ways)
         except _Misfit as misfit:
-            if self.sizes:
-                place = "" if entry is None else f" in the observation {MASK_KEY!r} of {entry!s:.120}"
-                raise SimulatorError(
-                    f"the action mask of {self._id} must have shape [{self._num_options}] for the action space "
-                    f"{self._space}, got {misfit}{place}; give one flag per action, and for several choices the flags "
-                    "of all in a row"
-                ) from None
-            flags, ignored = self._allow_all(batch), "unless it has the structure of the action; give it that"
-        if ignored:
-            report_ignored_mask(self._id, ignored)
-        return flags
+            place = "" if entry is None else f" in the observation {MASK_KEY!r} of {entry!s:.120}"
+            raise SimulatorError(
+                f"the action mask of {self._id} must have shape [{self._num_options or self.size // 2}] for the action "
+                f"space {self._space}, got {misfit}{place}; give one flag per action, and for several choices the "
+                "flags of all in a row"
+            ) from None
 
     def _allow_all(self, batch: _Batch) -> Masks:
         return np.ones((*batch, self.size), np.bool_)
 
-    def _read(self, part: Part, mask: Any, batch: _Batch) -> _Reading:
+    def _read(self, part: Part, mask: Any, batch: _Batch) -> Masks:
         """Read the mask of the action or of a part. A sequence of B items may be by simulator or by part."""
         if isinstance(mask, _Parts) or not (batch and _is_sequence(mask) and len(mask) == batch[0]):
             return self._read_parts(part, mask, batch)
 
-        def read_rows() -> _Reading:
-            flags, ignored = zip(*(self._read_parts(part, row, ()) for row in mask), strict=True)
-            return _Reading(np.stack(flags), max(ignored))
+        def read_rows() -> Masks:
+            return np.stack([self._read_parts(part, row, ()) for row in mask])
 
         if isinstance(mask, np.ndarray):
             return read_rows()
-        ways: list[Callable[[], _Reading]] = [read_rows, partial(self._read_parts, part, mask, batch)]
+        ways: list[Callable[[], Masks]] = [read_rows, partial(self._read_parts, part, mask, batch)]
         has_parts = isinstance(part.space, (spaces.Tuple | spaces.MultiDiscrete) if part.keys else spaces.Tuple)
         return _choose(ways[::-1] if has_parts and _holds_batches(mask) else ways)
 
-    def _read_parts(self, part: Part, mask: Any, batch: _Batch) -> _Reading:
-        (keys, space), flags, ignored = part, self._allow_all(batch), ""
+    def _read_parts(self, part: Part, mask: Any, batch: _Batch) -> Masks:
+        (keys, space), flags = part, self._allow_all(batch)
         if mask is None:
-            return _Reading(flags)
+            return flags
         is_by_position = isinstance(space, spaces.Tuple) and (np.iterable(mask) if keys else isinstance(mask, tuple))
         inner: Any = getattr(space, "spaces", {})
         if (
@@ -168,39 +149,32 @@ class MaskChecker:
                 is_given = mask.get(f"_{key}", True) if f"_{key}" in marks else True
                 if np.shape(is_given) not in ((), batch):
                     raise _Misfit(f"shape {list(np.shape(is_given))} for the key '_{key}'")
-                flags &= own.flags | np.logical_not(is_given)[..., None]
-                ignored = ignored or own.ignored
+                flags &= own | np.logical_not(is_given)[..., None]
             elif key not in marks:
-                if not any(isinstance(each, Position) for each in keys):  # released programs may have one there
-                    raise _Misfit(f"the key {child.name!r}, which the actions lack")
-                ignored = f"for {child.name!r}, which the actions lack; correct the key"
-        return _Reading(flags, ignored)
+                raise _Misfit(f"the key {child.name!r}, which the actions lack")
+        return flags
 
-    def _read_array(self, part: Part, mask: Any, batch: _Batch) -> _Reading:
+    def _read_array(self, part: Part, mask: Any, batch: _Batch) -> Masks:
         """Read the mask of a part that has no others, or a flat mask of the whole action."""
         flags, sizes, columns = self._allow_all(batch), list_choice_sizes(part.space), self._columns.get(part.keys, ())
+        if not len(columns):  # a Box, for which an entry of the observations needs a placeholder
+            return flags
         try:
             array = _join_pieces(mask, batch, sizes)
             is_binary = isinstance(part.space, spaces.MultiBinary) and 2 * array.shape[-1] == len(columns)
-            # Other zeros and ones than Gymnasium's int8 may mean "legal" rather than "on".
-            if is_binary and (array.dtype == np.int8 or (array == 2).any()) and ((array >= 0) & (array <= 2)).all():
-                self._forces_on |= bool((array == 2).any())
-                if not self._forces_on and array.any():
-                    report_ignored_mask(self._id, "where it is 1, until it has a 2; 0 forces off, 1 on and 2 neither")
-                array = np.stack(((array != 1) | (not self._forces_on), array != 0), -1).reshape(*batch, -1)
-            has_length = len(columns) and array.shape[-1] in (len(columns), sum(sizes))
+            if is_binary and np.isin(array, (0, 1, 2)).all():
+                has_two = bool((array == 2).any())
+                self._forces_on |= has_two
+                forces_on = has_two or (self._forces_on and array.dtype.kind in "iu")
+                array = np.stack(((array != 1) | (not forces_on), array != 0), -1).reshape(*batch, -1)
+            has_length = array.shape[-1] in (len(columns), sum(sizes))
             if not has_length or not (sizes or (array == array.astype(np.bool_)).all()):
                 raise _Misfit(f"shape {list(array.shape)}" + (f" for {batch[0]} simulators" if batch else ""))
         except _Misfit as misfit:
-            if sizes:
-                raise _Misfit(
-                    f"{misfit}" + f" for the {sum(sizes)} options of {part.name!r}" * bool(part.keys)
-                ) from None
-            remedy = "an int8 array of each MultiBinary's shape: 0 for off, 1 for on and 2 for either"
-            remedy = remedy if count_switches(part.space) else "None for a Box"
-            return _Reading(flags, f"for {repr(part.name) if part.keys else 'all actions'}; give {remedy}")
+            options = f"the {sum(sizes)} options of " if sizes else ""
+            raise _Misfit(f"{misfit}" + f" for {options}{part.name!r}" * bool(part.keys)) from None
         flags[..., columns[: array.shape[-1]]] = self._to_flags(array)
-        return _Reading(flags)
+        return flags
 
     def _to_flags(self, array: npt.NDArray[Any]) -> Masks:
         legal: Masks = array.astype(np.bool_)
@@ -230,19 +204,15 @@ class MaskChecker:
             )
 
 
-def _choose(ways: Iterable[Callable[[], _Reading]]) -> _Reading:
-    """Return the first reading that applies the whole mask, or else the first that fits."""
-    readings, misfits = [], []
+def _choose(ways: Iterable[Callable[[], Masks]]) -> Masks:
+    """Return the first reading that fits."""
+    misfits = []
     for read in ways:
         try:
-            readings.append(read())
-            if not readings[-1].ignored:
-                return readings[-1]
+            return read()
         except _Misfit as misfit:
             misfits.append(str(misfit))
-    if not readings:
-        raise _Misfit(misfits[0])
-    return readings[0]
+    raise _Misfit(misfits[0])
 
 
 def _is_sequence(mask: Any) -> bool:
