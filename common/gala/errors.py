@@ -44,6 +44,8 @@ _NON_USER_PACKAGES: Final = sys.stdlib_module_names | {"__main__", "gala", "gala
 """Top-level packages that contain no user code."""
 FAILED_CONNECTION: Final = "after a failed connection"
 """The start of the note on a simulator's exception that a late or lost server may have caused."""
+ONE_PER_PROCESS: Final = "if a process can hold only one such simulator, set spec.environment.processes"
+"""The start of the note on the exception of a simulator that shares its process, and fails at its start."""
 DEBUG_REMEDY: Final = "to stop there, use gala run --debug or gala.train(debug=True)"
 
 
@@ -258,8 +260,10 @@ def describe_exception(error: BaseException) -> str:
     last = (in_user_code or [location for location, _ in locations])[-1:]
     location = f" ({last[0]})" if last else ""
     text = f"{type(error).__name__}: {' '.join(_read_message(error).split())[:300]}{location}"
-    notes = [each for each in getattr(error, "__notes__", ()) if str(each).startswith(f"{FAILED_CONNECTION} to ")]
-    return f"{text}, {notes[-1]}" if notes and notes[-1] not in text else text
+    notes = [str(each) for each in getattr(error, "__notes__", ()) if str(each) not in text]
+    if blames := [each for each in notes if each.startswith(f"{FAILED_CONNECTION} to ")]:
+        return f"{text}, {blames[-1]}"
+    return "; ".join([text, *(each for each in notes if each.startswith(ONE_PER_PROCESS))])
 
 
 def _read_message(error: BaseException) -> str:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from gala import names
 from gala.errors import GalaError, describe_exception
 from gala.processes.guarded import CONTAINMENT
+from gala.processes.restarts import EARLY
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.lifecycle.slow_imports import exit_now, without_garbage_collection
 from gala_worker.system.network import grpc_variables
@@ -72,7 +73,8 @@ def main(report: Callable[[str], None] = lambda error: print(error, file=sys.std
         return error.exit_code
     except (Exception, SystemExit) as error:  # an environment's sys.exit(0) must not look like a finished run
         logging.getLogger("gala_worker").exception("the learner crashed")
-        report("; ".join([describe_exception(error), *{CONTAINMENT}.intersection(getattr(error, "__notes__", ()))]))
+        line = "; ".join([describe_exception(error), *{CONTAINMENT}.intersection(getattr(error, "__notes__", ()))])
+        report(line + EARLY * any(each.is_early(error) for each in workers))
         return 1
 
 

@@ -11,7 +11,7 @@ REFUSAL: Final = "; a restart would not help"
 EARLY: Final = "; training had just begun"
 """The end of the message of an error that may be a glitch or a configuration error. Only restarts can tell."""
 EARLY_RESTARTS: Final = 2
-"""The restarts after which an `EARLY` error counts as a configuration error."""
+"""The restarts after which an `EARLY` error counts as a configuration error. Until a learner has trained, one does."""
 GIL_ADVICE: Final = (
     "a long step can prevent the checkpoint if it is a custom trainer's, or native code that keeps Python's GIL; "
     "lower spec.checkpoint.everySeconds, or give a new run spec.environment.processes"
@@ -46,5 +46,11 @@ def count_failure(
         message: the process's last line.
     """
     is_early = EARLY in message
-    is_lasting = not has_trained or REFUSAL in message or (is_early and earlier >= EARLY_RESTARTS)
-    return Failures(1 if was_healthy and not is_early else earlier + 1, exit_code == EXIT_USAGE_ERROR and is_lasting)
+    is_refused = exit_code == EXIT_USAGE_ERROR and (not has_trained or REFUSAL in message)
+    is_repeated = is_early and earlier >= (EARLY_RESTARTS if has_trained else 1)
+    return Failures(1 if was_healthy and not is_early else earlier + 1, is_refused or is_repeated)
+
+
+def may_be_misconfigured(exit_code: int | None, message: str) -> bool:
+    """Return whether an exit blames the configuration, so that its last line has the remedy."""
+    return exit_code == EXIT_USAGE_ERROR or EARLY in message

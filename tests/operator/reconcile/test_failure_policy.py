@@ -10,6 +10,7 @@ import pytest
 
 from action_names import deleted, variables
 from gala import names
+from gala.processes.restarts import EARLY
 from gala_operator.reconcile.base.failure_policy import MAX_LINE
 from gala_operator.reconcile.base.pod_diagnosis import SLOW_START
 
@@ -139,6 +140,16 @@ def test_a_misconfigured_learner_is_not_restarted(scene: Any) -> None:
     assert run.condition("PodsReady")["reason"] == "Misconfigured"
     assert "spec.environment.id: no such environment" in run.status["message"]
     assert run.decide(after=1000).delete == ()
+
+
+def test_an_error_that_repeats_before_the_first_update_is_a_misconfiguration(scene: Any) -> None:
+    run, message = scene().create(), f"RuntimeError: {'x' * 300}; set spec.environment.processes: 2; {'y' * 300}{EARLY}"
+    fail(run, 1, exit_code=1, termination_message=message)
+    assert run.entry(1)["lastFailure"]["reason"] == "Error"
+    assert deleted(run.step(after=1)) == ["pong-1"]
+    fail(run, 2, exit_code=1, termination_message=message)
+    assert (run.entry(1)["state"], run.entry(1)["lastFailure"]["reason"]) == ("failed", "Misconfigured")
+    assert "spec.environment.processes: 2" in run.entry(1)["lastFailure"]["message"]
 
 
 @pytest.mark.parametrize("rank", [1, None])

@@ -13,6 +13,7 @@ import logging
 import os
 import signal
 import time
+import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, closing, suppress
 from dataclasses import replace
@@ -33,7 +34,7 @@ from gala.spec.pod.worker import PodTemplate
 from gala.support.safe_json import number
 from gala_worker.environments.check import check_in_subprocess
 from gala_worker.environments.creation.connections import expect_other_connections
-from gala_worker.environments.creation.readiness import allow_waiting
+from gala_worker.environments.creation.readiness import allow_waiting, is_outage
 from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.environments.factory import is_native_atari
 from gala_worker.learner.long_calls import LongCalls
@@ -173,6 +174,15 @@ class Worker:
                     flush_storage(storage, learner.monitor.heartbeat, stop, is_last=False)
             self._hand_over(learner, storage, tracking)
         return _check_saved(learner)
+
+    def is_early(self, error: BaseException) -> bool:
+        """Return whether the simulators or the network have raised `error` before this rank's first update."""
+        modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__))
+        is_users = any(
+            name.startswith(("gala_worker.environments.", "gala_worker.model.networks.")) for name in modules
+        )
+        has_updated = read_last_train_record(self._config.learner_dir / names.METRICS_FILE)
+        return is_users and not (has_updated or is_outage(error))
 
     def _end_process(self, services: ExitStack) -> None:
         """Do the rest of `run` on another thread than the learner's, which is stuck in a simulator, and exit."""

@@ -138,7 +138,8 @@ class FailureHistory:
             return FailureHistory(failures=max(failures, self.failures), last=last)
         if self.last is not None and (self.last.pod_uid, self.last.process) == (pod.uid, process):
             return replace(self, failures=failures)
-        is_refused = report.exit_code == USAGE_EXIT_CODE and report.state == pod_status.FAILED and not is_used_up
+        is_final = report.state == pod_status.FAILED and not is_used_up
+        is_refused = is_final and restarts.may_be_misconfigured(report.exit_code, report.message)
         reason = MISCONFIGURED if is_refused else "Error"
         message = _failure_message(report.message, report.exit_code, report.rank)
         last = Failure(pod_uid=pod.uid, reason=reason, message=message, time=now, process=process, node=pod.node)
@@ -234,7 +235,7 @@ def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
 
 
 def _failure_message(log: str | None, exit_code: int | None, rank: int) -> str:
-    is_detailed = exit_code == USAGE_EXIT_CODE and rank < DETAILED_RANKS
+    is_detailed = restarts.may_be_misconfigured(exit_code, log or "") and rank < DETAILED_RANKS
     parts = [extract_last_line(log, MAX_USAGE_LINE if is_detailed else MAX_LINE)]
     if exit_code is not None:
         signal = f" ({_SIGNALS[exit_code]})" if exit_code in _SIGNALS else ""

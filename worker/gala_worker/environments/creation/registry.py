@@ -413,7 +413,7 @@ def _make_sync(recipe: _Recipe, num: int) -> VectorEnv[Any, Any, Any]:
         return made[-1]
 
     try:
-        return SerialVectorEnv([make_next] * num)
+        return SerialVectorEnv([make_next] * num, recipe.environment.simulators)
     except BaseException:
         for env in made:
             env.close()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 import gymnasium
@@ -11,8 +12,10 @@ import numpy as np
 from gymnasium.vector import SyncVectorEnv
 from gymnasium.vector.utils import concatenate, create_empty_array
 
+from gala.errors import ONE_PER_PROCESS
 from gala_worker.environments.creation.batched import FINAL_KEY, LAST_KEY
 from gala_worker.environments.creation.native import stack_rows
+from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.spaces.masks import MASK_KEY
 from gala_worker.environments.spaces.tensors import select_action
 
@@ -24,8 +27,11 @@ class SerialVectorEnv(SyncVectorEnv):
     as CartPole itself. The wrapper has already given each observation its space's shape and dtype.
     """
 
-    def __init__(self, makers: Sequence[Callable[[], gymnasium.Env[Any, Any]]]) -> None:
-        super().__init__(makers, copy=False)  # the learner copies observations anyway
+    def __init__(self, makers: Sequence[Callable[[], gymnasium.Env[Any, Any]]], simulators: int = 0) -> None:
+        """`simulators` is the number of those in all processes of the learner, for the advice on an error."""
+        self._advice = f"{ONE_PER_PROCESS}: {max(simulators, len(makers))}" if len(makers) > 1 else ""
+        with self._advising():
+            super().__init__(makers, copy=False)  # the learner copies observations anyway
         self._is_box = isinstance(self.single_observation_space, gymnasium.spaces.Box)
         self._batch: Any = create_empty_array(self.single_observation_space, self.num_envs)
         self._has_ended = [False] * self.num_envs
@@ -38,7 +44,20 @@ class SerialVectorEnv(SyncVectorEnv):
     def reset(self, *, seed: Any = None, options: dict[str, Any] | None = None) -> Any:
         """Reset all environments."""
         self._has_ended = [False] * self.num_envs
-        return super().reset(seed=seed, options=options)
+        with self._advising():
+            result: Any = super().reset(seed=seed, options=options)
+        self._advice = ""
+        return result
+
+    @contextmanager
+    def _advising(self) -> Iterator[None]:
+        """Name the likely cause of an error at the start: the check before training has passed with one simulator."""
+        try:
+            yield
+        except Exception as error:  # a custom environment can raise anything
+            if self._advice and not is_outage(error):
+                error.add_note(self._advice)
+            raise
 
     def step(self, actions: Any) -> Any:
         """Execute a batch of `actions` [B, ...], or reset the environments that ended in the previous step instead."""
