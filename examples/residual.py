@@ -8,7 +8,7 @@ from torch import nn
 
 
 class Residual(nn.Module):
-    """Maps observations [B, D] to float32 features [B, width]. Avoid Dropout and BatchNorm: they vary between calls."""
+    """Maps observations [B, D] to float32 features [B, width]. Avoid BatchNorm: it depends on the batch."""
 
     def __init__(self, space, width=64, blocks=2):
         super().__init__()

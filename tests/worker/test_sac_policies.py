@@ -141,9 +141,9 @@ def test_callbacks_are_called_and_their_rewards_are_stored(tmp_path):
     np.testing.assert_allclose(bonus[goes_on], steps.next_observations[goes_on, 0], atol=1e-6)
 
 
-def test_dropout_gets_a_notice(tmp_path):
+def test_dropout_is_off(tmp_path):
     train(tmp_path, policy={"network": "sac_cases:noisy", "initialization": "torch"})
-    assert Kind.PROBABILITIES_DIFFER in [event.get("noticeKind") for event in events(tmp_path, "notice")]
+    assert Kind.STORED_MODEL_DIFFERS not in [event.get("noticeKind") for event in events(tmp_path, "notice")]
 
 
 @pytest.mark.parametrize("mean", [0.0, 1.0, 30.0])

@@ -61,6 +61,34 @@ def dropout(space, frozen=False):
     return nn.Sequential(backbone.requires_grad_(False) if frozen else backbone, nn.LayerNorm(32))
 
 
+class Attending(nn.Module):
+    """Has dropout in all its forms, a frozen GRU behind a trained layer, and a count of its calls in training mode."""
+
+    class Functional(nn.Module):
+        def forward(self, inputs):
+            return nn.functional.dropout(inputs, 0.5, self.training)
+
+    def __init__(self, space):
+        super().__init__()
+        block = nn.TransformerEncoderLayer(8, 2, 16, 0.5, batch_first=True)
+        self.layers = nn.Sequential(nn.Linear(1, 16), self.Functional(), nn.Unflatten(1, (2, 8)), block)
+        self.frozen = nn.ModuleList([nn.GRU(8, 8, 2, batch_first=True, dropout=0.5), nn.BatchNorm1d(2)])
+        self.frozen.requires_grad_(False)
+        self.register_buffer("calls", torch.zeros(()))
+
+    def forward(self, inputs):
+        self.calls.add_(self.training)
+        return self.frozen[1](self.frozen[0](self.layers(inputs))[0]).flatten(1)
+
+
+class Shaken(nn.Linear):
+    def __init__(self, space):
+        super().__init__(1, 32)
+
+    def forward(self, inputs):
+        return super().forward(inputs + torch.randn_like(inputs))
+
+
 class RandomFeatures(nn.Module):
     """A frozen projection without a seed, drawn in the constructor or at import."""
 

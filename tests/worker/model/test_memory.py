@@ -112,7 +112,7 @@ def test_a_policy_that_was_pickled_with_a_plain_gru_cell_still_acts():
     [
         ("remembered:SeesAhead", "other outputs than step.*from step 0 on"),
         ("remembered:MixesSimulators", "other outputs than step"),
-        ("remembered:Noisy", "other outputs than step.*Dropout"),
+        ("remembered:Noisy", "other outputs than step.*noise"),
         ("remembered:HasTwoStates", r"initial_state\(\) must be one tensor, got tuple.*torch.stack"),
         ("remembered:Grows", r"state of step\(\) must be torch.float32 \[2, 5\], got torch.float32 \[2, 9\]"),
         ("remembered:ReturnsOnlyState", "must return the outputs and the next state"),

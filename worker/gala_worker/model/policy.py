@@ -190,7 +190,7 @@ class ActorCritic(nn.Module):
         inputs = self.prepare_inputs(observations)
         if self.critic_trunk is None:
             return self.run(inputs, state, starts)
-        value = self.run_critic(inputs.critic)  # first, because seeded runs with Dropout depend on the order
+        value = self.run_critic(inputs.critic)
         return self.run(inputs, state, starts, with_value=False)._replace(value=value)
 
     def run(

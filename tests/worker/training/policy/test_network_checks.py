@@ -9,6 +9,7 @@ from gymnasium import spaces
 import gala
 from gala.errors import SimulatorError
 from gala.formats.notices import Kind
+from gala.processes.restarts import REFUSAL
 from gala.spec import Policy
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.model import make_policy
@@ -43,17 +44,29 @@ def test_assigning_data_of_another_shape_is_refused():
 
 
 @pytest.mark.learning
-@pytest.mark.parametrize("precision", ["float32", "bfloat16"])
-def test_dropout_in_a_frozen_part_is_off(tmp_path, precision):
-    assert run(tmp_path, "dropout", kwargs={"frozen": True}, precision=precision) == {}
+@pytest.mark.parametrize(("is_frozen", "precision"), [(False, "float32"), (True, "bfloat16")])
+def test_dropout_is_off(tmp_path, is_frozen, precision):
+    assert run(tmp_path, "dropout", kwargs={"frozen": is_frozen}, precision=precision) == {}
     assert last_mean_return(tmp_path) > 8
 
 
+def test_every_form_of_dropout_is_off_and_the_rest_stays_in_training_mode():
+    trunk = make_policy(BIT, spaces.Discrete(2), Policy(network="unruly_networks:Attending"), seed=1).trunk
+    calls, state, inputs = float(trunk.body.calls), torch.get_rng_state(), torch.ones(3, 1)
+    learning = trunk(inputs)
+    with torch.no_grad():
+        torch.testing.assert_close(trunk(inputs), learning)
+    assert torch.equal(state, torch.get_rng_state())
+    assert trunk.body.calls == calls + 2
+    gru, batch_norm = trunk.body.frozen  # cuDNN refuses the backward pass of a GRU in evaluation mode
+    assert (gru.training, gru.dropout, batch_norm.training, learning.requires_grad) == (True, 0, False, True)
+
+
 @pytest.mark.learning
-@pytest.mark.parametrize("network", ["dropout", "BatchCentred"])
-def test_other_probabilities_when_learning_are_a_notice(tmp_path, network):
-    notice = run(tmp_path, network, steps=1100)[Kind.PROBABILITIES_DIFFER]
-    assert all(part in notice for part in ("spec.policy.network", "KL divergence of", "Dropout", "eval()"))
+@pytest.mark.parametrize("network", ["Shaken", "BatchCentred"])
+def test_other_probabilities_when_learning_are_refused(tmp_path, network):
+    with pytest.raises(SimulatorError, match=f"spec.policy.network: .*KL divergence of.*noise.*{REFUSAL}"):
+        run(tmp_path, network, steps=1100)
 
 
 @pytest.mark.learning

@@ -17,7 +17,12 @@ from torch import Tensor, nn
 from gala.errors import SimulatorError, describe_exception
 from gala_worker.environments.spaces.packing import RawSpace
 from gala_worker.model.flat import UserModule
-from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, set_evaluation_mode
+from gala_worker.model.networks.frozen import (
+    find_frozen_tensors,
+    fix_batch_statistics,
+    set_evaluation_mode,
+    switch_off_dropout,
+)
 from gala_worker.model.networks.inputs import nest, nest_spaces, unpack_raw
 from gala_worker.model.networks.multi_input import PackedReader
 from gala_worker.model.networks.placement import call_on, move_to_cpu
@@ -112,6 +117,7 @@ class CustomTrunk(UserModule):
         # Zeros would leave a running mean as it is.
         other = trial if self.raw_space is not None or reader is not None else trial + 1
         changing = set_evaluation_mode(body, lambda: self(other))
+        switch_off_dropout(body, lambda: self(trial))
         self.sent_tensors = self.frozen_tensors & {f"body.{name}" for name in changing}
         """Those that are written through `.data`, which torch does not count."""
         if self._gpu is not None:

@@ -1,4 +1,4 @@
-"""The parts of a custom network that training does not change, such as a pretrained backbone."""
+"""The modes of a custom network's modules, and its parts that training does not change, such as a backbone."""
 
 from __future__ import annotations
 
@@ -31,6 +31,37 @@ def fix_batch_statistics(network: nn.Module) -> None:
             )
 
 
+def switch_off_dropout(network: nn.Module, run: Callable[[], object]) -> None:
+    """Switch off the noise that modules add in training mode, which would differ between acting and learning.
+
+    Other modules keep that mode, in which a running normaliser updates its statistics. So does a recurrent one, even
+    if it is frozen: cuDNN has no backward pass in evaluation mode.
+
+    Args:
+        run: makes a forward pass. It finds the modules that draw random numbers by themselves.
+    """
+    for module in network.modules():
+        if isinstance(module, nn.RNNBase | nn.MultiheadAttention):
+            module.dropout = 0.0
+            module.training |= isinstance(module, nn.RNNBase)
+        elif isinstance(module, nn.modules.dropout._DropoutNd):
+            module.training = False
+
+    def find_rng_state() -> Tensor:
+        with torch.random.fork_rng(devices=[]), torch.no_grad():
+            run()
+            return torch.get_rng_state()
+
+    state = find_rng_state()
+    for module in network.modules():
+        if state.equal(torch.get_rng_state()):
+            break
+        if module.training and not [*module.buffers(recurse=False)]:
+            module.training = False
+            earlier, state = state, find_rng_state()
+            module.training = state.equal(earlier)
+
+
 def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozenset[str]:
     """Return the names of the parameters and buffers that learners do not average.
 
@@ -60,7 +91,7 @@ def find_frozen_tensors(network: nn.Module, written: Collection[str]) -> frozens
 
 
 def set_evaluation_mode(network: nn.Module, run: Callable[[], object]) -> set[str]:
-    """Put the frozen modules into evaluation mode, which switches off their Dropout.
+    """Put the frozen modules into evaluation mode, except the recurrent ones; see `switch_off_dropout`.
 
     A module whose tensors change while it trains, such as a running normaliser with frozen parameters, keeps its mode.
 
@@ -71,7 +102,8 @@ def set_evaluation_mode(network: nn.Module, run: Callable[[], object]) -> set[st
         The names of the frozen modules' float32 tensors that the pass has changed.
     """
     frozen = [module for module in network.modules() if _is_frozen(module)]
-    if not (training := {each for module in frozen for each in module.modules() if each.training}):
+    training = {each for module in frozen for each in module.modules() if each.training}
+    if not (training := {each for each in training if not isinstance(each, nn.RNNBase)}):
         return set()
     tensors = {id(each): each for module in frozen for each in _list_tensors(module) if each.layout is torch.strided}
     before = {key: (each._version, each.data, each.detach().clone()) for key, each in tensors.items()}

@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from gala.errors import SimulatorError, describe_exception
 from gala_worker.model.flat import UserModule
 from gala_worker.model.networks.custom import seed_like_torch
-from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics
+from gala_worker.model.networks.frozen import find_frozen_tensors, fix_batch_statistics, switch_off_dropout
 from gala_worker.system.user_code.user_modules import import_object
 
 if TYPE_CHECKING:
@@ -124,6 +124,7 @@ class CustomMemory(UserModule, Memory):
         self.num_outputs = _check("the outputs of step()", result[0], (2, None)).shape[1]
         _check("the state of step()", result[1], (2, *self._shape))
         self.frozen_tensors = frozenset(f"body.{name}" for name in find_frozen_tensors(body, ()))
+        switch_off_dropout(body, lambda: self.step(torch.zeros(2, num_features), self.initial_state().expand(2, -1)))
         self._compare_with_steps(num_features)
 
     def initial_state(self) -> Tensor:
@@ -189,7 +190,7 @@ class CustomMemory(UserModule, Memory):
         if len(wrong := (errors > TRIAL_TOLERANCE * acted.abs().max()).nonzero()):
             raise ValueError(
                 f"a batch of sequences gives other outputs than step() on one simulator, from step {int(wrong[0])} on "
-                f"and by up to {float(errors.max()):.2g}, so learning would not match acting; look for Dropout, state "
+                f"and by up to {float(errors.max()):.2g}, so learning would not match acting; look for noise, state "
                 "in attributes, statistics of the batch, or a sequence() that sees other steps than step() does"
             )
 

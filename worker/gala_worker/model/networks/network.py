@@ -145,11 +145,14 @@ class Nature32(nn.Module):
         hidden = functional.conv2d(hidden, weights.conv3, weights.bias3).relu_()
         return functional.linear(hidden.permute(0, 2, 3, 1).flatten(1), weights.full, weights.bias).relu_()
 
+    def run_first_layer(self, observations: Tensor) -> Tensor:
+        """Return the first convolution's outputs before their ReLU, in float32."""
+        outputs: Tensor = self.conv1(self._centre(observations.to(torch.float32)) * self._scale)
+        return outputs
+
     def _forward_for_export(self, observations: Tensor) -> Tensor:
         """Compute the same features with plain convolutions: ONNX cannot reinterpret bytes, and is faster this way."""
-        hidden = self._centre(observations.to(torch.float32)) * self._scale
-        for convolution in (self.conv1, self.conv2, self.conv3):
-            hidden = convolution(hidden).relu()
+        hidden = self.conv3(self.conv2(self.run_first_layer(observations).relu()).relu()).relu()
         features: Tensor = self.full(hidden.permute(0, 2, 3, 1).flatten(1)).relu()
         return features
 

@@ -1,8 +1,8 @@
-"""Two checks of a learner's network on recent observations. A violation is a notice, and does not stop the run.
+"""Two checks of a learner's network on recent observations.
 
 1. A batch as learning runs it gives the action probabilities that acting gave. Otherwise PPO's ratios, the importance
-   weights of IMPALA and every policy gradient are wrong.
-2. The stored model, loaded into a newly built policy, gives the live network's outputs.
+   weights of IMPALA and every policy gradient are wrong, so the run is refused.
+2. The stored model, loaded into a newly built policy, gives the live network's outputs. Otherwise a notice says so.
 
 Both sides of a comparison run between two updates, in float32 and from the same parameters and buffers, so neither
 gossip nor running statistics nor the run's precision come into it.
@@ -22,8 +22,9 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from gala.errors import describe_exception
+from gala.errors import SimulatorError, describe_exception
 from gala.formats.notices import Kind
+from gala.processes.restarts import REFUSAL
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.evaluation.differences import compare_outputs
 from gala_worker.model import ActorCritic
@@ -72,16 +73,16 @@ class NetworkChecks(Check):
             self._check(with_stored_model=now >= self._stored_due_time and is_long)
 
     def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
-        """Run both checks on the last parameters, and wait for them unless `give_up` returns true."""
+        """Check the stored model, and wait for that unless `give_up` returns true. No refusal may cost the model."""
         self._wait(give_up)
-        self._check(with_stored_model=True)
+        self._check(with_stored_model=True, may_refuse=False)
         self._wait(give_up)
 
     def _wait(self, give_up: Callable[[], bool]) -> None:
         while self._loading is not None and self._loading.is_alive() and not give_up():
             self._loading.join(0.1)
 
-    def _check(self, *, with_stored_model: bool) -> None:
+    def _check(self, *, with_stored_model: bool, may_refuse: bool = True) -> None:
         self._batches.append(self._collector.observations[:MAX_ROWS].clone())
         observations, device = torch.cat([*self._batches]), self._policy.device
         self._flat.reattach()
@@ -103,13 +104,11 @@ class NetworkChecks(Check):
         except Exception as error:  # a user's network may take only the batch sizes that training has
             log.info("the checks of the network are skipped: %s", describe_exception(error))
             return
-        if (difference := compare_outputs(self._policy.actions, acting, learning)).is_significant:
-            notify(
+        if may_refuse and (difference := compare_outputs(self._policy.actions, acting, learning)).is_significant:
+            raise SimulatorError(
                 f"spec.policy.network: the network gives other action probabilities when learning than when acting "
-                f"({difference}, with equal parameters), so its gradients and approxKl are wrong. Likely causes: "
-                "Dropout or other noise, statistics of the batch, or state kept between calls; remove them, or call "
-                "eval() on that part",
-                Kind.PROBABILITIES_DIFFER,
+                f"({difference}, with equal parameters), so its gradients are wrong; remove its random noise, its "
+                f"statistics of the batch, or the state that it keeps between calls{REFUSAL}"
             )
         if with_stored_model and (fresh := self._fresh) is not None:
             self._stored_due_time = math.inf
@@ -129,6 +128,6 @@ class NetworkChecks(Check):
                 f"spec.policy.network: the stored model, loaded afresh, acts differently from the network that was "
                 f"trained ({difference}), so its score may be far lower. Likely causes: state or unseeded random "
                 "numbers in plain attributes or global variables, which register_buffer would store; a buffer that is "
-                "replaced instead of updated in place; or layers such as Dropout that change with eval()",
+                "replaced instead of updated in place; or layers that change with eval()",
                 Kind.STORED_MODEL_DIFFERS,
             )
