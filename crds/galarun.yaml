@@ -3618,21 +3618,31 @@ spec:
                     type: object
                     required:
                     - sha256
+                    x-kubernetes-validations:
+                    - rule: '!(has(self.secretName) && has(self.configMapName))'
+                      message: must be unset when secretName is set; remove it
+                      fieldPath: .configMapName
                     properties:
                       sha256:
                         description: SHA-256 of the bundle. A pod refuses a bundle with another hash.
                         type: string
                         maxLength: 64
                         pattern: ^[0-9a-f]{64}$
+                      secretName:
+                        description: The Secret that holds the bundle. Unset = it is in a ConfigMap or the run's storage.
+                        type: string
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                       configMapName:
-                        description: The ConfigMap that holds the bundle. Unset = it is in the run's storage.
+                        description: A ConfigMap that holds the bundle instead, which the role `view` can read.
                         type: string
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                       parts:
-                        description: 'Number of ConfigMaps that the bundle is split over: <configMapName>, <configMapName>-1
-                          and so on. Unset = 1.'
+                        description: 'Number of objects that the bundle is split over: <name>, <name>-1 and so on. Unset =
+                          1.'
                         type: integer
                         minimum: 1
                         maximum: 5
@@ -3794,9 +3804,14 @@ spec:
                       the run's folder.
                     type: object
                     x-kubernetes-validations:
-                    - rule: has(self.size) != has(self.claimName)
-                      message: must have exactly one of size and claimName; give a size for a claim per pod, or the name of
+                    - rule: '!(has(self.size) && has(self.claimName))'
+                      message: must have at most one of size and claimName; give a size for a claim per pod, or the name of
                         an existing claim
+                    - rule: '!has(self.ephemeral) || !self.ephemeral || !(has(self.size) || has(self.storageClassName) ||
+                        has(self.accessMode) || has(self.claimName))'
+                      message: cannot be true together with another field of the volume; an ephemeral run has no claims; remove
+                        the other fields, or this one
+                      fieldPath: .ephemeral
                     - rule: '!(has(self.storageClassName) && has(self.claimName))'
                       message: must be unset when claimName is set; an existing claim has its storage class already; remove
                         it
@@ -3807,7 +3822,7 @@ spec:
                       fieldPath: .accessMode
                     properties:
                       size:
-                        description: Size of the claim that is created for each pod, such as 10Gi; greater than 0.
+                        description: Size of the claim that is created for each pod; unset = 10Gi.
                         minimum: 0
                         anyOf:
                         - type: integer
@@ -3834,6 +3849,10 @@ spec:
                         maxLength: 253
                         minLength: 1
                         pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                      ephemeral:
+                        description: Create no claims. Without storage, a suspension or the loss of all pods then deletes
+                          the training, and the final model goes with its pod.
+                        type: boolean
               evaluation:
                 description: Evaluation schedule and score thresholds.
                 type: object
@@ -4167,6 +4186,10 @@ spec:
                     description: Secret with the credentials.
                     type: string
                     maxLength: 253
+              claimsByDefault:
+                description: Whether the run gets claims if it has neither storage nor a volume; absent = an earlier operator
+                  started it.
+                type: boolean
               protections:
                 description: 'MutualTLS: gossip is encrypted. OperatorOnly: supervisors obey only the operator. TokenRequired:
                   files are served only with the run''s token. A run keeps those that it started with; absent = it started
@@ -4813,16 +4836,23 @@ spec:
                     type: string
                     maxLength: 253
                   archive:
-                    description: Its copy in ConfigMaps, made when another run waited for quota.
+                    description: Its copy in Secrets, made when another run waited for quota.
                     type: object
                     properties:
                       format:
-                        description: Version of the format; 1 is a tar.gz in parts.
+                        description: 'Version of the format: a tar.gz in parts, which are ConfigMaps (1) or Secrets (2).'
                         type: integer
                         minimum: 0
                         format: int32
-                      configMaps:
+                      secrets:
                         description: Names of the parts, in order.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: string
+                        maxItems: 64
+                      configMaps:
+                        description: The same in format 1.
                         type: array
                         items:
                           description: One entry.
@@ -4833,7 +4863,7 @@ spec:
                         type: string
                         maxLength: 64
                       omits:
-                        description: 'Files that did not fit, and are left out: learnerModels or allButFinal.'
+                        description: 'Format 1: files that are left out, learnerModels or allButFinal.'
                         type: string
                         maxLength: 64
               refusal:
@@ -4849,7 +4879,7 @@ spec:
                     type: string
                     maxLength: 1024
               suspensionLoss:
-                description: 'Reason why suspending the run loses training: NoVolume, CheckpointsDeleted, CheckpointsNotStored,
-                  CheckpointsFailed. Absent if it loses none, or the run is active.'
+                description: 'Reason why suspending the run loses training: CheckpointsDeleted, CheckpointsNotStored, CheckpointsFailed.
+                  Absent if it loses none, or the run is active.'
                 type: string
                 maxLength: 64

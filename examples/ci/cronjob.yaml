@@ -23,8 +23,8 @@ rules:
     resources: [galaruns]
     verbs: [get, create, patch, delete]     # delete: a run whose code could not be shipped
   - apiGroups: [""]
-    resources: [configmaps]
-    verbs: [create, patch]                  # the run's code
+    resources: [secrets]
+    verbs: [create]                         # the run's code
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -3,8 +3,8 @@
 # Copy it to .github/workflows/ in the repository that has your galarun.yaml and your code. It needs:
 #
 #   the variable GALA_SOURCE   where pip finds GALA: git+URL@COMMIT, of the version that the operator has
-#   the secret KUBECONFIG      a kubeconfig whose user may get, create, patch and delete galaruns, create and patch
-#                              configmaps, get and list pods, get pods/log, and get and create pods/portforward
+#   the secret KUBECONFIG      a kubeconfig whose user may get, create, patch and delete galaruns, create
+#                              secrets, get and list pods, get pods/log, and get and create pods/portforward
 #   the secrets AWS_*          only if the run has an S3 storage, from which its results are downloaded
 name: train
 on:

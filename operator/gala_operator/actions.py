@@ -55,15 +55,13 @@ class WorkerRequest:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class CopyResult:
-    """A copy of the results from the pod that serves them into ConfigMaps. Its outcome is added to the status."""
+    """A copy of the results from the pod that serves them into Secrets. Its outcome is added to the status."""
 
     pod: ObservedPod
     ip: str
     port: int
     sha256: str | None
     """SHA-256 that the final model must have."""
-    may_omit: bool = False
-    """Whether results that are too large may be copied without some files, since no claim will keep them."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

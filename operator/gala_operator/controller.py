@@ -197,7 +197,7 @@ class Controller:
                 yield other
 
     async def _copy_result(self, run: RunObject, source: CopyResult) -> ResultArchive | CopyFailure:
-        log.info("copying the results from %s into ConfigMaps", source.pod.name)
+        log.info("copying the results from %s into Secrets", source.pod.name)
         token = "" if source.pod.operator_digest is None else self._tokens.for_pod(source.pod.uid)
         if token:
             await self._announce_token(run, source.pod, token)
@@ -400,7 +400,7 @@ class Controller:
         self._note_deletion(POD, run, deletion, left)
 
     async def _delete_claim(self, run: RunObject, deletion: DeleteClaim) -> None:
-        log.info("deleting claim %s: its node is lost", deletion.name)
+        log.info("deleting claim %s: its node is lost, or it is empty and outdated", deletion.name)
         left = await self._cluster.delete_claim(run.namespace, deletion.name, deletion.uid)
         self._note_deletion(CLAIM, run, deletion, left)
 

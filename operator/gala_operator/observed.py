@@ -22,20 +22,14 @@ ChildKind = Literal["Service", "ConfigMap", "NetworkPolicy", "PodDisruptionBudge
 """Kinds of children other than pods, in the order of their creation."""
 PREPARING: Final = frozenset({"ContainerCreating", "PodInitializing"})
 """Waiting reasons while a node prepares a pod; the second appears with init containers or sidecars."""
-_NODE_ENDINGS: Final = frozenset(
+NODE_ENDINGS: Final = frozenset(
     ["DeletionByPodGC", "DeletionByTaintManager", "NodeLost", "NodeShutdown", "Shutdown", "Terminated"]
 )
 """Kubernetes's reasons for a pod that it ended because its node was deleted, unresponsive or shut down."""
-PREEMPTIONS: Final = _NODE_ENDINGS | {
-    "Preempting",
-    "Preempted",
-    "PreemptionByScheduler",
-    "PreemptionByKubeScheduler",
-    "WorkloadEvictedDueToPreempted",
-}
-"""The reasons for a pod that lost its node or its place there. A drain is planned, and is not among them."""
 ANNOTATION_RELEASED: Final = f"{names.GROUP}/released"
 """On a claim without an owner: it is the user's, and no restored run adopts it. Users may set it too."""
+ANNOTATION_CLAIMS_BY_DEFAULT: Final = f"{names.GROUP}/claims-by-default"
+"""On the plan's ConfigMap: the run has `status.claimsByDefault`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -254,7 +248,7 @@ class ObservedPod:
     @property
     def has_ended_with_node(self) -> bool:
         """Whether Kubernetes has ended the pod, or is ending it, because its node is gone."""
-        return self.disrupted and self.termination_reason in _NODE_ENDINGS
+        return self.disrupted and self.termination_reason in NODE_ENDINGS
 
     def http_port(self, rank: int) -> int:
         """Return the HTTP port of one of its ranks, like `gala.placement.pods.http_port` but without a valid spec."""
@@ -284,6 +278,9 @@ class ObservedChild:
     """For an orphan with a plan: that plan's `spec.storage`."""
     size: str = ""
     """For a claim: the storage that it requests."""
+    storage_class: str | None = None
+    is_empty: bool = False
+    """For a claim: it has no volume, and no source to fill one from."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

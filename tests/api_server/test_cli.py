@@ -189,8 +189,7 @@ class TestFields:
     @pytest.mark.parametrize(
         ("fields", "paths"),
         [
-            ({"checkpoint": {}}, ["spec.checkpoint.volume"]),
-            ({"checkpoint": {}, "runPolicy": {"suspend": True}}, ["spec.checkpoint.volume", "spec.runPolicy.suspend"]),
+            ({"checkpoint": {}, "runPolicy": {"suspend": True}}, []),
             ({"runPolicy": {"ttlSecondsAfterFinished": 60}}, ["spec.runPolicy.ttlSecondsAfterFinished"]),
             ({"worker": {"gpus": 2}}, ["spec.worker.gpus"]),
         ],
@@ -359,7 +358,7 @@ class TestFinalModel:
         succeed(namespace, condition("ModelAvailable", "True", "Served"))
         namespace.remove_pod("pole-results")
         for output in outputs("submit", "status", "fetch"):
-            assert re.search("lost.*pole-results.*spec.checkpoint.volume", output)
+            assert re.search("lost.*pole-results.*on no claim", output)
             assert not re.search("gala fetch|kept|cleanPodPolicy", output)
 
     def test_a_model_on_a_volume_is_not_lost_with_its_pod(self, outputs, namespace, monkeypatch):

@@ -16,7 +16,7 @@ from gala.code import bundle
 from gala.remote import code
 from user_project import build_document, write_document, write_files
 
-LARGE = code.MAX_CONFIG_MAP_BYTES + 1
+LARGE = code.MAX_SECRET_BYTES + 1
 
 
 @pytest.fixture
@@ -52,50 +52,59 @@ def get_section(namespace):
     return spec.parse(get_run(namespace)).spec.code.bundle
 
 
-def read_config_maps(namespace):
+def read_secrets(namespace):
     """Return the run's bundle, after checking it against the run's hash."""
     section = get_section(namespace)
-    parts = [namespace.get("configmaps", name) for name in section.config_map_names]
+    parts = [namespace.get("secrets", name) for name in section.object_names]
     assert all(part["immutable"] for part in parts)
-    data = b"".join(base64.b64decode(part["binaryData"][section.name_part(index)]) for index, part in enumerate(parts))
+    data = b"".join(base64.b64decode(part["data"][section.name_part(index)]) for index, part in enumerate(parts))
     assert hashlib.sha256(data).hexdigest() == section.sha256
     return data
 
 
-def test_a_named_module_is_shipped_unasked_in_a_config_map_of_the_run(submit, namespace, tmp_path):
+def test_a_named_module_is_shipped_unasked_in_a_secret_of_the_run(submit, namespace, tmp_path):
     status, out, err = submit()
     assert (status, out.split()[0]) == (0, "maze")
     assert "maze.py, rules.py" in err
-    bundle.unpack(read_config_maps(namespace), tmp_path / "out")
+    bundle.unpack(read_secrets(namespace), tmp_path / "out")
     assert (tmp_path / "out/maze.py").read_text() == "import rules"
-    [config_map] = namespace.items("configmaps", code.LABEL_CODE)
-    assert [owner["uid"] for owner in config_map["metadata"]["ownerReferences"]] == [
-        get_run(namespace)["metadata"]["uid"]
-    ]
+    [secret] = namespace.items("secrets", code.LABEL_CODE)
+    assert [owner["uid"] for owner in secret["metadata"]["ownerReferences"]] == [get_run(namespace)["metadata"]["uid"]]
 
-    namespace.delete("configmaps", config_map["metadata"]["name"]).checked()
+    namespace.delete("secrets", secret["metadata"]["name"]).checked()
     repaired = submit()[1]
     assert repaired.startswith("maze updated")
     assert "code was missing" in repaired
-    assert read_config_maps(namespace)
+    assert read_secrets(namespace)
     assert submit()[1].startswith("maze unchanged")
     assert submit("--set", "metadata.labels.team=a")[1].startswith("maze updated")
 
 
-def test_a_role_without_config_maps_submits_a_run_that_asks_for_no_code(submit, namespace, monkeypatch, tmp_path):
+def test_a_role_without_secrets_submits_a_run_that_asks_for_no_code(submit, namespace, monkeypatch, tmp_path):
     namespace.kubectl("create", "serviceaccount", "ci")
     namespace.kubectl("create", "role", "ci", "--verb=get,create,patch", "--resource=galaruns")
     namespace.kubectl("create", "rolebinding", "ci", "--role=ci", f"--serviceaccount={namespace.name}:ci")
     token = namespace.kubectl("create", "token", "ci").stdout.strip()
     kubeconfig = namespace.server.write_kubeconfig(tmp_path / "ci", namespace=namespace.name, token=token)
     monkeypatch.setenv("KUBECONFIG", str(kubeconfig))
-    wait_until("the role is in force", lambda: "configmaps" in submit(code={"path": "."})[2])
+    wait_until("the role is in force", lambda: "secrets" in submit(code={"path": "."})[2])
     assert get_run(namespace) is None
 
     status, _, err = submit()
     assert status == 0
-    assert all(part in err for part in ("warning: no code is shipped", "configmaps"))
+    assert all(part in err for part in ("warning: no code is shipped", "secrets"))
     assert "code" not in get_run(namespace)["spec"]
+
+
+def test_code_in_a_config_map_stays_there_until_the_run_is_suspended(submit, namespace):
+    submit()
+    earlier = {"secretName": None, "configMapName": "maze-code"}
+    namespace.patch("galaruns", "maze", {"spec": {"code": {"bundle": earlier}}}).checked()
+    assert submit()[0] == 0
+    assert get_section(namespace).config_map_name == "maze-code"
+    namespace.patch("galaruns", "maze/status", {"status": {"state": "Suspended"}}).checked()
+    assert submit()[0] == 0
+    assert read_secrets(namespace)
 
 
 def test_a_run_that_mounts_its_modules_gets_no_bundle(submit, namespace):
@@ -117,16 +126,16 @@ def test_code_changes_only_while_no_learner_runs(submit, namespace, tmp_path):
         assert (get_section(namespace), get_run(namespace)["spec"]["learners"]) == (first, 5)
         assert submit(runPolicy={"suspend": True})[0] == 0
         assert get_section(namespace).sha256 != first.sha256
-        assert read_config_maps(namespace)
+        assert read_secrets(namespace)
 
 
-@pytest.mark.parametrize("noise", [code.PART_BYTES - 1000, code.MAX_CONFIG_MAP_BYTES - 1000], ids=["whole", "split"])
+@pytest.mark.parametrize("noise", [code.PART_BYTES - 1000, code.MAX_SECRET_BYTES - 1000], ids=["whole", "split"])
 def test_plain_kubectl_applies_the_printed_manifests(submit, namespace, noise):
     environment = {"id": "maze:Maze", "kwargs": {"texts": ["1e3", "y", "on", "0o7", "2024-01-01", "größe"]}}
     status, out, _ = submit("--dry-run", noise=noise, environment=environment)
     assert (status, get_run(namespace)) == (0, None)
     namespace.kubectl("apply", "-f", "-", stdin=out)
-    assert len(read_config_maps(namespace)) > noise
+    assert len(read_secrets(namespace)) > noise
     assert get_run(namespace)["spec"]["environment"]["kwargs"] == environment["kwargs"]
     assert submit("--dry-run", noise=noise, environment=environment)[1] == out
 
@@ -138,11 +147,11 @@ def test_a_large_bundle_goes_through_the_storage(submit, namespace, s3):
     assert "--upload-code" in err
     status, out, _ = submit("--dry-run", "--upload-code", **fields)
     [path] = store.list()
-    assert (status, "ConfigMap" in out) == (0, False)
+    assert (status, "Secret" in out) == (0, False)
     store.delete(path)
 
     assert submit(**fields)[0] == 0
-    assert get_section(namespace).config_map_names == ()
+    assert get_section(namespace).object_names == ()
     assert hashlib.sha256(store.read(path)).hexdigest() == get_section(namespace).sha256
     store.delete(path)
     assert [submit(**fields)[1].split()[1] for _ in range(2)] == ["updated", "unchanged"]
@@ -190,6 +199,6 @@ def test_force_deletes_the_old_run_only_for_a_good_new_one(submit, namespace, s3
 
     with namespace.server.run_controllers("garbagecollector"):
         assert submit("--force", seed=14)[0] == 0
-        wait_until("the old code is deleted", lambda: len(namespace.items("configmaps", code.LABEL_CODE)) == 1)
+        wait_until("the old code is deleted", lambda: len(namespace.items("secrets", code.LABEL_CODE)) == 1)
     assert get_run(namespace)["metadata"]["uid"] != old["uid"]
-    assert read_config_maps(namespace)
+    assert read_secrets(namespace)

@@ -144,6 +144,9 @@ def test_a_released_claim_is_used_and_stays_released_through_a_restore(namespace
 
 def test_a_restored_run_adopts_its_objects_and_its_code_and_keeps_its_storage(namespace, start):
     pod = start("restored")
+    labels = {"gala.dev/code-of": "restored", "app.kubernetes.io/instance": "restored"}
+    metadata = {"name": "restored-code-0123456789-abcdef", "labels": labels}  # as `gala submit` of 0.8.0 made it
+    namespace.create({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}).checked()
     old, new = restore(namespace, "restored")
 
     def list_owners():

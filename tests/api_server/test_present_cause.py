@@ -47,11 +47,11 @@ def wait_reason(namespace, type_, reason):
     return namespace.wait("galaruns", "maze", has_it)
 
 
-def fail_to_mount(namespace, pod, config_map):
-    """Report that a pod was scheduled a while ago, and lacks the ConfigMap of its code."""
+def fail_to_mount(namespace, pod, secret):
+    """Report that a pod was scheduled a while ago, and lacks the Secret of its code."""
     name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
-    [volume] = [each["name"] for each in pod["spec"]["volumes"] if config_map in str(each)]
-    message = f'MountVolume.SetUp failed for volume "{volume}" : configmap "{config_map}" not found'
+    [volume] = [each["name"] for each in pod["spec"]["volumes"] if secret in str(each)]
+    message = f'MountVolume.SetUp failed for volume "{volume}" : secret "{secret}" not found'
     event = {"apiVersion": "v1", "kind": "Event", "metadata": {"name": "mount"}, "type": "Warning"}
     about = {"kind": "Pod", "namespace": namespace.name, "name": name, "uid": uid}
     namespace.create(event | {"involvedObject": about, "reason": "FailedMount", "message": message}).checked()
@@ -82,17 +82,17 @@ def test_a_stall_crashes_the_loss_of_all_learners_and_missing_code_are_told_as_t
         namespace.wait("galaruns", "maze", lambda run: run["status"].get("crashLogs"))
         assert gala("logs", "maze", "-p", "--tail=1")[:2] == (0, "[1] ValueError: no wall\n")
 
-    [config_map] = [each["metadata"]["name"] for each in namespace.items("configmaps", code.LABEL_CODE)]
-    namespace.delete("configmaps", config_map).checked()
+    [secret] = [each["metadata"]["name"] for each in namespace.items("secrets", code.LABEL_CODE)]
+    namespace.delete("secrets", secret).checked()
     namespace.finish_pod("maze-0", 137, reason="OOMKilled", message="the last words\n")
     successor = namespace.wait("pods", "maze-0", lambda pod: pod["metadata"]["uid"] != first["metadata"]["uid"] and pod)
     assert wait_reason(namespace, "Progressing", "NoLearners")["state"] == "Degraded"
     code_, out, err = gala("logs", "maze", "0", "--previous")
     assert (code_, out, "OOMKilled, exit code 137" in err) == (0, "the last words\n", True)
 
-    fail_to_mount(namespace, successor, config_map)
+    fail_to_mount(namespace, successor, secret)
     message = wait_reason(namespace, "PodsReady", "ContainerCreating")["message"]
-    assert (config_map in message, "submit" in message, "OOMKilled" in message) == (True, True, False)
+    assert (secret in message, "submit" in message, "OOMKilled" in message) == (True, True, False)
     assert "gala logs maze --previous" in gala("status", "maze")[1]
     assert gala("submit", "galarun.yaml")[1].startswith("maze updated")
-    assert namespace.get("configmaps", config_map)
+    assert namespace.get("secrets", secret)

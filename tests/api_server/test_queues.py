@@ -184,6 +184,6 @@ def test_a_pre_empted_run_keeps_its_workload_and_leaves_none(namespace, kueue, a
         before,
         True,
     )
-    assert "PreemptibleWithoutStorage" in wait_status(namespace, name, ready=f"{learners}/{learners}")["noticeKinds"]
+    wait_status(namespace, name, ready=f"{learners}/{learners}")
     namespace.patch("galaruns", name, {"spec": {"runPolicy": {"suspend": True}}}).checked()
     wait_until("the Workload is gone", lambda: not read_workload().ok)

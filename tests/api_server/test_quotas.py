@@ -34,13 +34,12 @@ class Run:
     def __init__(self, namespace, folder, stack, loop, name, size):
         self.namespace, self.folder, self.stack, self.loop, self.name = namespace, folder / name, stack, loop, name
         body = {"algorithm": "PPO", "learners": 2, "totalSteps": 256, "environment": {"id": "CartPole-v1"}}
+        body["checkpoint"] = {"volume": {"ephemeral": True}}  # so that the copy is the only one
         document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": name}, "spec": body}
         self.uid = namespace.create(document).checked()["metadata"]["uid"]
         self.model, self.model_file = random.Random(name).randbytes(size), self.folder / "final/model.safetensors"
         self.model_file.parent.mkdir(parents=True)
         self.model_file.write_bytes(self.model)
-        (own := self.folder / "learner-0/final").mkdir(parents=True)
-        (own / "model.safetensors").write_bytes(random.Random(0).randbytes(8_100_000 if name == "b" else 1))
         self.results = ResultsStatus(plan(spec.parse(document), uid=self.uid))
         card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2}
         self.results.mark_ready(card, hashlib.sha256(self.model).hexdigest(), Archive(self.folder))
@@ -94,7 +93,7 @@ def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypa
     with contextlib.ExitStack() as stack:
         stack.callback(loop.stop)
         stack.enter_context(namespace.server.run_controllers("resourcequota"))
-        set_quota(namespace, pods="2", configmaps="3")  # the plans of two runs, and one part
+        set_quota(namespace, pods="2", secrets="3")  # the credentials of two runs, and one part
 
         def submit(name, size):
             return Run(namespace, tmp_path / "pods", stack, loop, name, size)
@@ -112,28 +111,27 @@ def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypa
             assert a.wait_failure("sha256")["reason"] == "Unreadable"
             a.model_file.write_bytes(a.model)
             a.retry_copy()
-            assert a.wait_failure("configmaps=3")["reason"] == "Refused"
-            b.wait(lambda status: "a-results" in status["message"] and "configmaps=3" in status["message"])
-        assert len(namespace.items("configmaps", "gala.dev/results-of=a")) == 0, "the part that fitted is removed"
+            assert a.wait_failure("secrets=3")["reason"] == "Refused"
+            b.wait(lambda status: "a-results" in status["message"] and "secrets=3" in status["message"])
+        assert len(namespace.items("secrets", "gala.dev/results-of=a")) == 1, "the next attempt continues after it"
         assert "deletionTimestamp" not in namespace.get("pods", "a-results")["metadata"]
 
-        set_quota(namespace, configmaps="20")
+        set_quota(namespace, secrets="20")
         a.retry_copy()
         with namespace.run_operator(log, REQUIRE_TOKEN="true"):
-            parts = a.wait(lambda status: status["finalModel"].get("archive"))["configMaps"]
-            stored = [each["metadata"] for each in namespace.items("configmaps", "gala.dev/results-of=a")]
+            parts = a.wait(lambda status: status["finalModel"].get("archive"))["secrets"]
+            stored = [each["metadata"] for each in namespace.items("secrets", "gala.dev/results-of=a")]
             assert [(each["name"], each["ownerReferences"][0]["uid"]) for each in stored] == [
                 (name, a.uid) for name in parts
             ]
             namespace.wait("pods", "a-results", lambda pod: "deletionTimestamp" in pod["metadata"])
             namespace.remove_pod("a-results")
 
-            # The results of b are copied from the learner that made them, without its own model, which is too large.
+            # The results of b are copied from the learner that made them.
             wait_until("b has its pods", lambda: namespace.get("pods", "b-0") and namespace.get("pods", "b-1"))
             b.finish()
             c = submit("c", 8_100_000)
             b.wait(lambda status: status["results"].get("hostReleaseTime") and status["finalModel"]["archive"])
-            assert b.wait(lambda status: status["finalModel"]["archive"])["omits"] == "learnerModels"
             for rank in (0, 1):
                 namespace.finish_pod(f"b-{rank}")
 
@@ -154,10 +152,21 @@ def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypa
         code, err = fetch(run.name)
         assert code == 0, err
         assert (tmp_path / "runs" / run.name / "final/model.safetensors").read_bytes() == run.model
+    assert not namespace.items("configmaps", names.LABEL_RESULTS)
+
+    # The same copy as 0.8.0 stored it.
+    for name in parts:
+        data = namespace.get("secrets", name)["data"]
+        namespace.create({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "binaryData": data})
+        namespace.delete("secrets", name).checked()
+    archive = {"format": 1, "secrets": None, "configMaps": parts}
+    namespace.patch("galaruns", "a/status", {"status": {"finalModel": {"archive": archive}}}).checked()
+    (model := tmp_path / "runs/a/final/model.safetensors").unlink()
+    assert (fetch("a")[0], model.read_bytes()) == (0, a.model)
     namespace.delete("configmaps", parts[1]).checked()
     code, err = fetch("a")
     assert (code, parts[1] in err) == (2, True)
-    for field, value in (("sha256", "0" * 64), ("format", 2)):
+    for field, value in (("sha256", "0" * 64), ("format", 3)):
         namespace.patch("galaruns", "b/status", {"status": {"finalModel": {"archive": {field: value}}}}).checked()
         code, err = fetch("b")
         assert (code != 0, f"archive.{field}" in err) == (True, True)

@@ -283,10 +283,8 @@ def test_the_view_and_edit_roles_extend_to_runs(render: Render) -> None:
     assert {k for k in view["metadata"]["labels"] if k.startswith(label)} == {f"{label}view"}
     assert {k for k in edit["metadata"]["labels"] if k.startswith(label)} == {f"{label}edit", f"{label}admin"}
     assert {verb for _, _, verb in rules(view)} == {"get", "list", "watch"}
-    assert {r for _, r, verb in rules(edit) if verb == "patch"} == {"galaruns", "galaruns/scale", "configmaps"}, (
-        "never the status"
-    )
-    assert {verb for _, r, verb in rules(edit) if r == "configmaps"} == {"create", "patch"}
+    assert {r for _, r, verb in rules(edit) if verb == "patch"} == {"galaruns", "galaruns/scale"}, "never the status"
+    assert {verb for _, r, verb in rules(edit) if r == "secrets"} == {"create"}
 
 
 # Effects of values.

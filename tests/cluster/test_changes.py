@@ -53,7 +53,7 @@ def scale(namespace, until, learners):
 @pytest.mark.usefixtures("operator")
 @pytest.mark.timeout(700, func_only=True)
 def test_a_ring_is_suspended_scaled_finished_and_deleted(namespace, stand_in, until):
-    namespace.apply(stand_in(RUN, checkpoint={"volume": {"size": "1Gi"}}))
+    namespace.apply(stand_in(RUN))
     namespace.wait_condition(RUN, "RingFormed", "Formed")
     suspend_and_resume(namespace)
     scale(namespace, until, 3)

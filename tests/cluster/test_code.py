@@ -119,7 +119,7 @@ def test_a_repository_trains_encrypted_and_is_evaluated_after_the_run_is_deleted
 
     namespace.delete("galaruns", "maze")
     namespace.wait_gone("maze")
-    wait_for("the code to be deleted", lambda: not namespace.items("configmaps", "gala.dev/code-of=maze"))
+    wait_for("the code to be deleted", lambda: not namespace.items("secrets", "gala.dev/code-of=maze"))
     table = gala(tmp_path / "elsewhere", "evaluate", f"{bucket.uri}/maze").stdout
     assert float(re.search(r"mean\W+([\d.]+)", table)[1]) == MAZE_SCORE
 
@@ -132,11 +132,11 @@ def test_printed_manifests_reach_a_pod_and_pips_failure_the_status(namespace, bu
     write_document(project, **MAZE_SPEC | {"code": code}, worker=worker, storage=bucket.storage)
 
     manifests = gala(project, "submit", "galarun.yaml", "--dry-run", "--upload-code").stdout
-    *config_maps, run = manifests.split("\n---\n")
-    assert bool(config_maps) == (size == 400_000)
-    if config_maps:  # the kubelet says only in an Event that they are missing
+    *secrets, run = manifests.split("\n---\n")
+    assert bool(secrets) == (size == 400_000)
+    if secrets:  # the kubelet says only in an Event that they are missing
         namespace.kubectl("apply", "-f", "-", stdin=run)
-        missing = namespace.wait_condition("maze", "PodsReady", "ContainerCreating", says='configmap "maze-code-')
+        missing = namespace.wait_condition("maze", "PodsReady", "ContainerCreating", says='secret "maze-code-')
         assert all(part in missing["message"] for part in ("maze-", "FailedMount", "submit"))
     namespace.kubectl("apply", "-f", "-", stdin=manifests)
 

@@ -1,18 +1,20 @@
-"""The chart on a full cluster: upgrade and uninstallation.
+"""The chart on a full cluster: an upgrade from 0.8.0, and uninstallation.
 
 `test_documentation.py` covers the first installation, and tests/api_server covers helm 3 and Kubernetes 1.29.
 """
 
-import shutil
+import hashlib
+import sys
 from pathlib import Path
 
 import pytest
-import yaml
 
-from live_cluster import CRD
+from live_cluster import CRD, NODE
 
 PROJECT = Path(__file__).parents[2]
 CHART = PROJECT / "charts/gala-operator"
+RELEASE = "04fa3e3d"
+"""The commit of 0.8.0. The checkout must have its history."""
 
 
 @pytest.fixture
@@ -32,22 +34,18 @@ def release(cluster, namespace):
 
 @pytest.fixture
 def previous(cluster, tmp_path):
-    """The chart, packaged as an earlier version with a different CRD."""
-    folder = tmp_path / "gala-operator"
-    shutil.copytree(CHART, folder)
-    described = yaml.safe_load((folder / "Chart.yaml").read_text()) | {"version": "0.0.9", "appVersion": "0.0.9"}
-    (folder / "Chart.yaml").write_text(yaml.safe_dump(described))
-    definition = folder / "files/crds/galarun.yaml"
-    old = definition.read_text().replace("name: Steps/s", "name: Speed")
-    assert old != definition.read_text()
-    definition.write_text(old)
-    cluster.helm("package", str(folder), "-d", str(tmp_path))
-    return tmp_path / "gala-operator-0.0.9.tgz"
+    """The chart of 0.8.0. Its images are in the node, with the tag `previous`."""
+    archive = str(tmp_path / "previous.tar")
+    cluster.run("git", "archive", "--output", archive, RELEASE, "charts", "common", "operator", "worker")
+    cluster.run("tar", "-xf", archive, "-C", str(tmp_path))
+    images = cluster.operator_image, cluster.worker_image
+    cluster.run(str(NODE / "images/release.sh"), str(tmp_path), "previous", *images, seconds=600)
+    return tmp_path / "charts/gala-operator"
 
 
-def columns(cluster) -> set[str]:
+def list_status_fields(cluster) -> set[str]:
     definition = cluster.read(f"/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{CRD}")
-    return {column["name"] for column in definition["spec"]["versions"][0]["additionalPrinterColumns"]}
+    return set(definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["properties"])
 
 
 def operator_pod(namespace) -> dict:
@@ -56,50 +54,62 @@ def operator_pod(namespace) -> dict:
 
 
 @pytest.mark.usefixtures("bare")
-@pytest.mark.timeout(750, func_only=True)
-def test_a_run_trains_through_upgrade_uninstallation_and_reinstallation(
-    cluster, namespace, stand_in, release, previous, until
+@pytest.mark.timeout(1200, func_only=True)
+def test_a_run_of_0_8_0_finishes_through_upgrade_uninstallation_and_reinstallation(
+    cluster, namespace, slow_pole, release, previous, until, tmp_path
 ):
     def progresses() -> None:
         seen = namespace.status("pole").get("steps", 0)
         namespace.wait("galaruns", "pole", lambda run: run["status"]["steps"] > seen, what="its steps rise")
 
     quick = ("controller.pollSeconds=1", "controller.statusSeconds=1")
-    # Give the images of the previous version another tag.
-    image, worker = (name.rsplit(":", 1)[0] + ":previous" for name in (cluster.operator_image, cluster.worker_image))
-    for present, earlier in ((cluster.operator_image, image), (cluster.worker_image, worker)):
-        cluster.enter("ctr", "images", "tag", "--force", present, earlier)
-    release("install", previous, "image.tag=previous", "worker.image.tag=previous", "controller.workers=2", *quick)
-    assert "Speed" in columns(cluster)
+    worker = cluster.worker_image.rsplit(":", 1)[0] + ":previous"
+    release(
+        "install", previous, "image.tag=previous", "worker.image.tag=previous", "security.requireToken=true", *quick
+    )
+    assert "claimsByDefault" not in list_status_fields(cluster)
 
-    namespace.apply(stand_in("pole"))
+    namespace.apply(slow_pole("pole", env={"STEP_SECONDS": "0.1"}))
     namespace.wait_state("pole", "Running")
-    before, old = namespace.incarnations("pole"), operator_pod(namespace)
+    before = namespace.incarnations("pole")
     assert {pod["spec"]["containers"][0]["image"] for pod in namespace.pods("pole").values()} == {worker}
 
     release("upgrade", CHART, *quick)
-    new = operator_pod(namespace)
-    assert new["spec"]["containers"][0]["image"] == cluster.operator_image
-    assert new["metadata"]["labels"]["helm.sh/chart"] != old["metadata"]["labels"]["helm.sh/chart"]
-    assert "Steps/s" in columns(cluster), "the chart upgrades the CRD"
+    assert operator_pod(namespace)["spec"]["containers"][0]["image"] == cluster.operator_image
+    assert "claimsByDefault" in list_status_fields(cluster), "the chart upgrades the CRD"
     progresses()
     assert namespace.incarnations("pole") == before
     assert namespace.status("pole")["state"] == "Running"
     cluster.helm("test", "gala", "-n", namespace.name, "--timeout", "120s", seconds=150)
 
-    # A replaced learner gets the new image.
+    # Its pods have the only copy of its training.
+    namespace.patch("pole", runPolicy={"suspend": True})
+    namespace.wait_condition("pole", "Suspended", "OnlyCopy")
+    progresses()
+    assert namespace.incarnations("pole") == before
+    namespace.patch("pole", runPolicy={"suspend": False})
+    namespace.wait_condition("pole", "Suspended", "NotSuspended")
+
+    # A replaced learner gets the new image, and the old one's state.
     namespace.delete("pod", "pole-1", "--grace-period=1")
     pod = namespace.wait_replaced("pole-1", before["pole-1"][0])
     assert pod["spec"]["containers"][0]["image"] == cluster.worker_image
+    assert namespace.start_event("pole-1")["event"] == "joined"
     namespace.wait_state("pole", "Running")
     assert namespace.incarnations("pole")["pole-0"] == before["pole-0"]
     before = namespace.incarnations("pole")
 
     cluster.helm("uninstall", "gala", "-n", namespace.name, "--wait")
     until("the operator is gone", lambda: not namespace.items("pods", "app.kubernetes.io/name=gala-operator"))
-    assert columns(cluster), "the CRD stays"
+    assert list_status_fields(cluster), "the CRD stays"
     assert namespace.incarnations("pole") == before
 
     release("install", CHART, *quick)
     progresses()
     assert namespace.incarnations("pole") == before
+
+    [status] = namespace.finish("pole")
+    assert (status["finalModel"]["averaged"], namespace.items("persistentvolumeclaims")) == ([0, 1], [])
+    cluster.run(sys.executable, "-P", "-m", "gala", "fetch", "pole", "-n", namespace.name, "--output", str(tmp_path))
+    model = (tmp_path / "pole/final/model.safetensors").read_bytes()
+    assert hashlib.sha256(model).hexdigest() == status["finalModel"]["sha256"]

@@ -29,10 +29,10 @@ def small_volume(namespace, operator) -> Iterator[str]:
 
 @pytest.mark.timeout(720, func_only=True)
 def test_a_full_volume_and_a_run_that_starts_over_are_reported(namespace, operator, slow_pole, small_volume, until):
-    cluster = namespace.cluster
+    cluster, ephemeral = namespace.cluster, {"volume": {"ephemeral": True}}
     namespace.apply(
         slow_pole("full", learners=1, checkpoint={"volume": {"claimName": "small"}, "everySeconds": 1}),
-        slow_pole("bare", learners=1, algorithm="PPO", hyperparameters={"rolloutLength": 16}),
+        slow_pole("bare", learners=1, algorithm="PPO", hyperparameters={"rolloutLength": 16}, checkpoint=ephemeral),
     )
 
     def wait_steps(run: str, least: int) -> int:
@@ -68,6 +68,8 @@ def test_a_full_volume_and_a_run_that_starts_over_are_reported(namespace, operat
     pod_uid = namespace.incarnations("bare")["bare-0"][0]
     namespace.kill_container("bare-0")
     namespace.patch("full", runPolicy={"suspend": True})
+    namespace.wait_condition("full", "Suspended", "OnlyCopy")
+    namespace.delete("pod", "full-0")
     assert namespace.wait_state("full", "Suspended")["suspensionLoss"] == "CheckpointsFailed"
     assert "start over" in wait_warning("full", "Suspended")
 
@@ -75,7 +77,7 @@ def test_a_full_volume_and_a_run_that_starts_over_are_reported(namespace, operat
     namespace.patch("full", runPolicy={"suspend": False})
     namespace.wait_replaced("bare-0", pod_uid)
     for run, steps, reason, cause in (
-        ("bare", 0, "NoCheckpoint", "spec.checkpoint.volume"),
+        ("bare", 0, "NoCheckpoint", "neither claims"),
         ("full", saved, "CheckpointsFailed", "No space left on device"),
     ):
         namespace.wait_state(run, "Running")

@@ -123,6 +123,7 @@ def test_a_learner_leaves_the_node_that_breaks_it(workers, namespace, stand_in):
     run = stand_in(
         "sick", learners=1, env={"BREAKS": "0", "BREAKS_ON": broken}, worker={"affinity": {"nodeAffinity": to_nodes}}
     )
+    run["spec"]["checkpoint"] = {"volume": {"ephemeral": True}}  # the volumes of these nodes cannot move
     run["spec"]["worker"]["env"].append({"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}})
     namespace.apply(run)
 

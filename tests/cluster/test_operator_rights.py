@@ -17,7 +17,7 @@ NO_REQUEST: dict[Right, str] = {
     ("gala.dev", "galaruns/finalizers", "update"): "checked by an admission plugin when a child gets its owner",
     ("kueue.x-k8s.io", "workloads", "get"): "used while a pod waits in a queue",
     ("kueue.x-k8s.io", "workloads", "patch"): "used after an eviction from a queue",
-    ("", "configmaps", "delete"): "used when a copy of results fails",
+    ("", "configmaps", "delete"): "checked by an admission plugin when a restored run adopts it",
     **{
         (group, resource, verb): why
         for group, resource in (
@@ -74,7 +74,7 @@ def test_the_operator_has_the_rights_that_it_uses_and_no_others(cluster, namespa
     # completion, and a TTL.
     mine = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "pole-plan"}}
     namespace.apply(mine)
-    run = stand_in("pole", learners=1, checkpoint={"everySteps": 1000, "volume": {"size": "1Gi"}})
+    run = stand_in("pole", learners=1, checkpoint={"everySteps": 1000})
     run["spec"]["runPolicy"] = {"ttlSecondsAfterFinished": 1}
     namespace.apply(run)
 

@@ -35,7 +35,7 @@ def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, make_operator, s
     operator = make_operator(REQUIRE_TOKEN="true")  # for the request to the host, and the copy from it
     operator.start()
     set_quota(namespace, {"requests.cpu": "200m", "requests.memory": "400Mi", "limits.memory": "2Gi"})
-    namespace.apply(stand_in("pole"))
+    namespace.apply(stand_in("pole", checkpoint={"volume": {"ephemeral": True}}))
     namespace.wait_condition("pole", "RingFormed", "Formed", seconds=300)
     namespace.patch("pole", totalSteps=100)
     status = namespace.wait_state("pole", "Succeeded", "Failed")

@@ -52,7 +52,7 @@ def test_the_workflow_ships_the_repositorys_code_and_reports_the_run(cluster, tm
     cluster.scripts["nightly-7-7"] = [cluster.status("Failed", conditions=[failed])]
     done = run_script(scripts["Train"], repository, variables)
     assert done.returncode == 1, done.stderr
-    [config_map] = cluster.config_maps
-    assert cluster.runs["default", "nightly-7-7"]["spec"]["code"]["bundle"]["configMapName"] == config_map
+    [secret] = cluster.secrets
+    assert cluster.runs["default", "nightly-7-7"]["spec"]["code"]["bundle"]["secretName"] == secret
     assert json.loads((repository / "summary.json").read_text())["state"] == "Failed"
     assert "nightly-7-7" in Path(variables["GITHUB_STEP_SUMMARY"]).read_text()

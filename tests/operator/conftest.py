@@ -60,6 +60,14 @@ class RunScenario:
     def per_pod(self) -> int:
         return int(self.run.document["spec"].get("worker", {}).get("learnersPerPod", 1))
 
+    @property
+    def volume(self) -> Mapping[str, Any]:
+        return self.run.document["spec"].get("checkpoint", {}).get("volume", {})
+
+    @property
+    def has_claims(self) -> bool:
+        return not self.volume.get("ephemeral") and bool(self.volume or "storage" not in self.status)
+
     def pod_of(self, rank: int) -> ObservedPod:
         return self.pods[f"pong-{rank - rank % self.per_pod}"]
 
@@ -94,6 +102,7 @@ class RunScenario:
             "phase": "Running",
             "ready": True,
             "ip": f"10.0.0.{200 if rank is None else rank}",
+            "temporary_output": not self.has_claims,
         }
         self.pods[name] = ObservedPod(**{**defaults, **fields})
         return self.pods[name]
@@ -112,10 +121,9 @@ class RunScenario:
 
     def place(self, *nodes: str) -> RunScenario:
         """Put the pods, in the order of their creation, on these nodes and on the run's volumes."""
-        volume = self.run.document["spec"].get("checkpoint", {}).get("volume")
         for pod, node in zip(list(self.pods.values()), nodes, strict=True):
-            claim = volume and volume.get("claimName", pod.name)
-            self.pod(pod.rank, node=node, claim=claim, temporary_output=not volume)
+            claim = self.volume.get("claimName", pod.name) if self.has_claims else None
+            self.pod(pod.rank, node=node, claim=claim, temporary_output=claim is None)
         return self
 
     def lose(self, *nodes: str, silent: bool = True) -> None:

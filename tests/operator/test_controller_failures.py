@@ -242,7 +242,7 @@ def refused_with(pods_ready: dict[str, Any]) -> Mapping[str, Any]:
     ids=["all are ready", "one needs help for another reason"],
 )
 def test_a_refusal_keeps_a_more_specific_pods_ready_condition(pods_ready: dict[str, Any]) -> None:
-    assert refused_with(pods_ready) == {"type": "PodsReady", **pods_ready}
+    assert refused_with(pods_ready) == {"type": "PodsReady", "observedGeneration": 1, **pods_ready}
 
 
 def test_a_refusal_replaces_the_reason_waiting() -> None:

@@ -92,6 +92,8 @@ def test_a_new_run_takes_one_request_for_each_child_and_pod_and_one_for_its_stat
         ("create", "ConfigMap", "pong-plan"),
         ("create", "NetworkPolicy", "pong"),
         ("create", "PodDisruptionBudget", "pong"),
+        ("create", "PersistentVolumeClaim", "pong-0"),
+        ("create", "PersistentVolumeClaim", "pong-1"),
         ("create", "Pod", "pong-0"),
         ("create", "Pod", "pong-1"),
         ("patch", "GalaRun/status", "pong"),

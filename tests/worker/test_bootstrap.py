@@ -105,9 +105,9 @@ print(maze().forks, *values)
 
 
 def test_the_parts_of_a_mounted_bundle_are_joined_and_checked(tmp_path):
-    arguments = write_plan(tmp_path, configMapName="code", parts=2), tmp_path / "output", tmp_path / "mount"
+    arguments = write_plan(tmp_path, secretName="code", parts=2), tmp_path / "output", tmp_path / "mount"
     write_files(tmp_path / "mount", {"bundle.tar.gz": PACKED.data[:50]})
-    with pytest.raises(UsageError, match=r"ConfigMap code-1 has no key bundle\.tar\.gz\.1"):
+    with pytest.raises(UsageError, match=r"code-1 has no key bundle\.tar\.gz\.1"):
         bootstrap.set_up(*arguments)
     write_files(tmp_path / "mount", {"bundle.tar.gz.1": PACKED.data[51:]})
     with pytest.raises(UsageError, match="is not the run's code"):

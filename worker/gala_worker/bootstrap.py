@@ -80,7 +80,7 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
         return {}
     packed, deadline = None, time.monotonic() + OUTAGE_SECONDS
     if (section := code.bundle) is not None:
-        data = _read_mounted(section, mount) if section.config_map_names else _download(plan, section, deadline)
+        data = _read_mounted(section, mount) if section.object_names else _download(plan, section, deadline)
         packed, kept = Bundle(data=data), output_dir / bundle.locate(section.sha256)
         log.info("code: %s, sha256 %s", bundle.format_size(len(data)), section.sha256)
         if not kept.is_file() or kept.read_bytes() != data:
@@ -114,22 +114,22 @@ def _outlast_outages(action: Callable[[], _Result], awaited: str, deadline: floa
 
 def _read_mounted(section: spec.Bundle, mount: Path) -> bytes:
     parts = []
-    for part, name in enumerate(section.config_map_names):
+    for part, name in enumerate(section.object_names):
         try:
             parts.append((mount / section.name_part(part)).read_bytes())
         except FileNotFoundError as error:
             raise UsageError(
-                f"spec.code.bundle: ConfigMap {name} has no key {section.name_part(part)}; use `gala submit`, or apply "
+                f"spec.code.bundle: {name} has no key {section.name_part(part)}; use `gala submit`, or apply "
                 "all manifests of `gala submit --dry-run`"
             ) from error
     data = b"".join(parts)
-    bundle.verify(data, section.sha256, f"ConfigMap {section.config_map_name}")
+    bundle.verify(data, section.sha256, section.object_names[0])
     return data
 
 
 def _download(plan: RunPlan, section: spec.Bundle, deadline: float) -> bytes:
     if plan.spec.storage is None:
-        raise UsageError("spec.code.bundle: has no configMapName, and the run has no storage; use `gala submit`")
+        raise UsageError("spec.code.bundle: has no secretName, and the run has no storage; use `gala submit`")
     store, path = (
         storage.open_store(storage.run_uri(plan.spec.storage.uri, plan.run_name)),
         bundle.locate(section.sha256),

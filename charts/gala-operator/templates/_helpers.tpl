@@ -63,13 +63,13 @@ app.kubernetes.io/component: operator
   verbs: [update]  # for blockOwnerDeletion, where OwnerReferencesPermissionEnforcement is on
 - apiGroups: [""]
   resources: [pods, persistentvolumeclaims]
-  verbs: [get, list, watch, create, patch, delete]  # a claim is deleted when its node is lost
+  verbs: [get, list, watch, create, patch, delete]  # a claim is deleted when its node is lost, or it is unbound
 - apiGroups: [""]
   resources: [services, configmaps]
-  verbs: [get, list, watch, create, patch, delete]  # delete: a failed copy of results; that plugin demands it for adoption
+  verbs: [get, list, watch, create, patch, delete]  # delete: that plugin demands it for adoption
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [create]  # each run's certificate and token. With any other verb it could read Secrets
+  verbs: [create]  # each run's credentials and copied results. With any other verb it could read Secrets
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [get, list, watch, create, patch, delete]

@@ -33,7 +33,7 @@ rules:
   - apiGroups: [gala.dev]
     resources: [galaruns/status]
     verbs: [get]
-  - apiGroups: [""]  # `gala submit` ships code in a ConfigMap. edit and admin have this already
-    resources: [configmaps]
-    verbs: [create, patch]
+  - apiGroups: [""]  # `gala submit` ships code in a Secret. edit and admin have this already
+    resources: [secrets]
+    verbs: [create]
 {{- end }}

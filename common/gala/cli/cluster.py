@@ -84,9 +84,7 @@ def submit(
     ] = False,
     upload_code: Annotated[
         bool,
-        typer.Option(
-            "--upload-code", help="With --dry-run: upload code that is too large for ConfigMaps to the storage."
-        ),
+        typer.Option("--upload-code", help="With --dry-run: upload code that is too large for Secrets to the storage."),
     ] = False,
     no_code: Annotated[bool, typer.Option("--no-code", help="Ship no files; an existing run keeps its code.")] = False,
 ) -> None:

@@ -15,7 +15,6 @@ from gala.formats import worker_status
 from gala.formats.complaints import MAX_COMPLAINTS
 from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
 from gala.formats.pod_status import MAX_LOG
-from gala.formats.result_archive import OMISSIONS
 from gala.spec.base import Integer, Number, Switch
 from gala.spec.parsing.schema import Schema, plain
 
@@ -57,12 +56,17 @@ GPU_STARVED: Final = "GPUStarved"
 """Reason of CPUSufficient=False, and of the Warning Event: the pods have too little CPU to keep their GPUs busy."""
 STORAGE_UNAVAILABLE: Final = "StorageUnavailable"
 """Reason of StorageAvailable=False, and of the Warning Event: uploads fail, and are retried."""
+ONLY_COPY: Final = "OnlyCopy"
+"""Reason of Suspended=False, and of the Warning Event: the run goes on, since its pods have its only training."""
 STORED: Final = "Stored"
 """Reason of ModelAvailable=True: the model is at `finalModel.uri`, and no pod serves it."""
 SERVED: Final = "Served"
 """Reason of ModelAvailable=True: the pod `finalModel.location` serves the model."""
-IN_CONFIG_MAPS: Final = "InConfigMaps"
+IN_SECRETS: Final = "InSecrets"
 """Reason of ModelAvailable=True, and of the Event: the model is in `finalModel.archive`, and no pod serves it."""
+IN_CONFIG_MAPS: Final = "InConfigMaps"
+"""The same for an archive of format 1."""
+COPIED: Final = (IN_SECRETS, IN_CONFIG_MAPS)
 RESTORING: Final = "Restoring"
 """Reason of ModelAvailable=False: the model is on a volume, and the results pod is being started to serve it."""
 ON_VOLUME_ONLY: Final = "OnVolumeOnly"
@@ -77,7 +81,7 @@ OPERATOR_ONLY: Final = "OperatorOnly"
 TOKEN_REQUIRED: Final = "TokenRequired"
 """A protection: the HTTP routes that serve files or end a worker require the run's token."""
 
-SuspensionLoss = Literal["NoVolume", "CheckpointsDeleted", "CheckpointsNotStored", "CheckpointsFailed"]
+SuspensionLoss = Literal["CheckpointsDeleted", "CheckpointsNotStored", "CheckpointsFailed"]
 
 _Notice = Annotated[str, Field(description="A notice.", json_schema_extra={"maxLength": MAX_MESSAGE_LENGTH})]
 _NoticeKind = Annotated[str, Field(description="A kind.", json_schema_extra={"maxLength": MAX_KIND_LENGTH})]
@@ -277,7 +281,7 @@ class RequestedSize(Record):
 
 
 class CopyFailure(Record):
-    """A failed attempt to copy the results into ConfigMaps."""
+    """A failed attempt to copy the results into Secrets."""
 
     reason: str = field("TooLarge, Refused or Unreadable.", str, maxLength=256)
     message: str = field("Cause of the failure.", str, maxLength=MAX_CAUSE)
@@ -304,12 +308,18 @@ class ResultsStatus(Record):
 
 
 class ResultArchive(Record):
-    """The results in ConfigMaps."""
+    """The results in Secrets."""
 
-    format: Count32 | None = field("Version of the format; 1 is a tar.gz in parts.")
-    config_maps: list[str] | None = field("Names of the parts, in order.", maxItems=64)
+    format: Count32 | None = field("Version of the format: a tar.gz in parts, which are ConfigMaps (1) or Secrets (2).")
+    secrets: list[str] | None = field("Names of the parts, in order.", maxItems=64)
+    config_maps: list[str] | None = field("The same in format 1.", maxItems=64)
     sha256: str | None = field("SHA-256 of the joined parts.", maxLength=64)
-    omits: str | None = field(f"Files that did not fit, and are left out: {' or '.join(OMISSIONS)}.", maxLength=64)
+    omits: str | None = field("Format 1: files that are left out, learnerModels or allButFinal.", maxLength=64)
+
+    @property
+    def reason(self) -> str:
+        """The reason of ModelAvailable."""
+        return IN_CONFIG_MAPS if self.config_maps else IN_SECRETS
 
 
 class ControllerComparison(Record):
@@ -350,7 +360,7 @@ class FinalModel(Record):
     )
     port: Count32 | None = field(f"HTTP port in that pod; absent = {names.PORT_HTTP}.", minimum=1)
     claim_name: str | None = field("PersistentVolumeClaim that holds it, if there is one.", maxLength=253)
-    archive: ResultArchive | None = field("Its copy in ConfigMaps, made when another run waited for quota.")
+    archive: ResultArchive | None = field("Its copy in Secrets, made when another run waited for quota.")
 
 
 class PinnedStorage(Record):
@@ -396,6 +406,9 @@ class RunStatus(Record):
     )
     storage: PinnedStorage | None = field(
         "The run's storage: spec.storage, or the operator's default when the run was created. Absent = none."
+    )
+    claims_by_default: Switch | None = field(
+        "Whether the run gets claims if it has neither storage nor a volume; absent = an earlier operator started it."
     )
     protections: list[OnErrorOmit[_Protection]] | None = field(
         f"{MUTUAL_TLS}: gossip is encrypted. {OPERATOR_ONLY}: supervisors obey only the operator. {TOKEN_REQUIRED}:"

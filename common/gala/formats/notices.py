@@ -90,7 +90,6 @@ class Kind(enum.StrEnum):
     SLOW_LEARNER = "SlowLearnerWithoutRelay"
     BREAKPOINT_SKIPPED = "BreakpointSkipped"
     SHARED_PROCESS = "SimulatorsShareProcess"
-    PREEMPTIBLE_WITHOUT_STORAGE = "PreemptibleWithoutStorage"
 
 
 RECURRING: Final = frozenset({Kind.GENERAL, Kind.EXPERIENCE_LOST, Kind.STALE_STEPS, Kind.GOAL_REWARDS_DIFFER})

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import IN_CONFIG_MAPS, ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED
+from gala.crd.status_schema import COPIED, ON_VOLUME_ONLY, RESTORING, RESULT_GONE, SERVED, STORED, ResultArchive
 from gala.display.table import format_duration
 from gala.errors import UsageError
 from gala.remote.client import RemoteCluster
@@ -35,12 +35,12 @@ class ModelAvailability:
     @property
     def is_fetchable(self) -> bool:
         """Whether `gala fetch` is expected to work, at once or after a short wait."""
-        return self.reason in (SERVED, STORED, IN_CONFIG_MAPS, RESTORING)
+        return self.reason in (SERVED, STORED, *COPIED, RESTORING)
 
     def describe(self, run: RunView, now: datetime, cli_flags: str) -> str:
         """Return a clause for the user. It suggests `gala fetch` only if that can work."""
         command = f"{format_fetch_command(run, cli_flags)}{describe_deadline(run, now)}"
-        if self.reason in (SERVED, STORED, IN_CONFIG_MAPS):
+        if self.reason in (SERVED, STORED, *COPIED):
             return command
         if self.reason == RESTORING:
             return f"the model is not served at the moment ({self.cause}); once it is: {command}"
@@ -60,8 +60,8 @@ def read_availability(run: RunView) -> ModelAvailability:
         if claim:
             return ModelAvailability(reason=ON_VOLUME_ONLY, cause=f"the run was deleted; the model is on claim {claim}")
         return ModelAvailability(reason=RESULT_GONE, cause="the run was deleted")
-    if mapping(run.final_model, "archive"):
-        return ModelAvailability(reason=IN_CONFIG_MAPS)
+    if archive := mapping(run.final_model, "archive"):
+        return ModelAvailability(reason=ResultArchive.read(archive).reason)
     condition = run.condition("ModelAvailable")
     if text(condition, "status") == "False":
         reason = text(condition, "reason")
@@ -71,7 +71,7 @@ def read_availability(run: RunView) -> ModelAvailability:
         cause = "spec.runPolicy.cleanPodPolicy is All, which deletes the pod that serves it"
         if _has_volume(run):
             return ModelAvailability(reason=ON_VOLUME_ONLY, cause=f"{cause}; it is on the run's volume")
-        return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and there is no spec.checkpoint.volume")
+        return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and it is on no claim")
     pod = text(run.final_model, "location").removeprefix("pod/")
     port = count(run.final_model, "port") or names.PORT_HTTP
     return ModelAvailability(reason=SERVED, pod=pod or names.results_name(run.name), port=port)
@@ -99,7 +99,7 @@ def check_availability(cluster: RemoteCluster, run: RunView) -> ModelAvailabilit
     cause = f"pod {reported.pod}, which served it, is no longer running"
     if _has_volume(run):
         return ModelAvailability(reason=RESTORING, cause=f"{cause}; the operator serves it again from the run's volume")
-    return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and the run trained without spec.checkpoint.volume")
+    return ModelAvailability(reason=RESULT_GONE, cause=f"{cause}, and the model is on no claim")
 
 
 def format_fetch_command(run: RunView, cli_flags: str) -> str:

@@ -183,22 +183,30 @@ class RemoteCluster:
             _content_type="application/merge-patch+json",
         )
 
-    def apply_config_map(self, document: Mapping[str, Any], *, dry_run: bool = False) -> bool:
-        """Create or update a ConfigMap by server-side apply, as `apply` does a GalaRun. Return whether it is new."""
+    def create_secret(self, document: Mapping[str, Any], *, dry_run: bool = False) -> bool:
+        """Create a Secret unless it exists, and return whether it is new. Any other verb would let a role read all."""
+        from kubernetes.client import ApiException
+
         with self._translate_errors():
-            response = self._request(
-                self._core.patch_namespaced_config_map,
-                timeout=TIMEOUT_SECONDS,
-                namespace=self.namespace,
-                name=document["metadata"]["name"],
-                body=dict(document),
-                field_manager=FIELD_MANAGER,
-                dry_run="All" if dry_run else None,
-                force=True,
-                _content_type="application/apply-patch+yaml",
-            )
+            try:
+                response = self._request(
+                    self._core.create_namespaced_secret,
+                    timeout=TIMEOUT_SECONDS,
+                    namespace=self.namespace,
+                    body=dict(document),
+                    field_manager=FIELD_MANAGER,
+                    dry_run="All" if dry_run else None,
+                )
+            except ApiException as error:
+                if error.status == HTTPStatus.CONFLICT:
+                    return False
+                raise
             json.loads(response.data)  # frees the connection, and raises for a proxy's login page
-        return bool(response.status == HTTPStatus.CREATED)
+        return True
+
+    def get_secret(self, name: str) -> dict[str, Any]:
+        """Return a Secret. Raises: NotFoundError if it does not exist."""
+        return self._request_json(self._core.read_namespaced_secret, namespace=self.namespace, name=name)
 
     def get_config_map(self, name: str) -> dict[str, Any]:
         """Return a ConfigMap. Raises: NotFoundError if it does not exist."""

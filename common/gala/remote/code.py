@@ -1,4 +1,4 @@
-"""Shipping of a run's code bundle: in ConfigMaps if it is small, and through the run's storage otherwise."""
+"""Shipping of a run's code bundle: in Secrets if it is small, and through the run's storage otherwise."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from gala.storage.backend.uri import parse_uri
 from gala.support.safe_json import mapping
 
 PART_BYTES: Final = 180 * 1024
-"""Bytes in one printed ConfigMap. Client-side `kubectl apply` copies it, in base64, to an annotation of 256 KiB."""
-MAX_CONFIG_MAP_BYTES: Final = MAX_PARTS * PART_BYTES
-"""The largest bundle that needs no storage. A ConfigMap holds at most 1 MiB."""
+"""Bytes in one printed Secret. Client-side `kubectl apply` copies it, in base64, to an annotation of 256 KiB."""
+MAX_SECRET_BYTES: Final = MAX_PARTS * PART_BYTES
+"""The largest bundle that needs no storage. A Secret holds at most 1 MiB."""
 
 Echo = Callable[[str], None]
 
@@ -45,23 +45,23 @@ class Shipment:
     def choose(cls, bundle: Bundle, run_name: str, *, printed: bool = False) -> Shipment:
         """Choose the place by the bundle's size. `printed` is for manifests that kubectl will apply."""
         size, name, parts = len(bundle.data), f"{run_name}-code-{bundle.sha256[:10]}", None
-        if size > MAX_CONFIG_MAP_BYTES:
+        if size > MAX_SECRET_BYTES:
             return cls(bundle=bundle, section=spec.Bundle(sha256=bundle.sha256))
-        if not printed:  # the garbage collector may yet delete the ConfigMap of an earlier run with this name and code
+        if not printed:  # the garbage collector may yet delete the Secret of an earlier run with this name and code
             name += f"-{secrets.token_hex(3)}"
         elif size > PART_BYTES:
             parts = -(-size // PART_BYTES)
-        return cls(bundle=bundle, section=spec.Bundle(sha256=bundle.sha256, config_map_name=name, parts=parts))
+        return cls(bundle=bundle, section=spec.Bundle(sha256=bundle.sha256, secret_name=name, parts=parts))
 
     @property
     def needs_storage(self) -> bool:
         """Whether the bundle goes through the storage."""
-        return self.section.config_map_name is None
+        return not self.section.object_names
 
-    def build_config_maps(
+    def build_secrets(
         self, run_name: str, namespace: str | None, owner_uid: str = "", *, run: Mapping[str, Any] | None = None
     ) -> list[dict[str, Any]]:
-        """Return the immutable ConfigMaps. With `owner_uid`, they are deleted with the `run`, whose labels they get."""
+        """Return the immutable Secrets. With `owner_uid`, they are deleted with the `run`, whose labels they get."""
         metadata: dict[str, Any] = {"namespace": namespace} if namespace else {}
         common = mapping(run, "spec", "commonMetadata")
         labels = {**select_shared_labels(mapping(run, "metadata", "labels")), **mapping(common, "labels")}
@@ -75,14 +75,12 @@ class Shipment:
         return [
             {
                 "apiVersion": "v1",
-                "kind": "ConfigMap",
+                "kind": "Secret",
                 "metadata": {"name": name, **metadata},
                 "immutable": True,
-                "binaryData": {
-                    spec.Bundle.name_part(part): base64.b64encode(data[part * size : (part + 1) * size]).decode()
-                },
+                "data": {spec.Bundle.name_part(part): base64.b64encode(data[part * size : (part + 1) * size]).decode()},
             }
-            for part, name in enumerate(self.section.config_map_names)
+            for part, name in enumerate(self.section.object_names)
         ]
 
     def upload(self, run_uri: str) -> tuple[str, bool]:
@@ -97,9 +95,9 @@ class Shipment:
         return f"{run_uri}/{path}", is_new
 
     def describe_size(self) -> str:
-        """Return the start of a message about a bundle that is too large for ConfigMaps."""
-        size, limit = format_size(len(self.bundle.data)), format_size(MAX_CONFIG_MAP_BYTES)
-        return f"spec.code: the bundle has {size}, and ConfigMaps take at most {limit}"
+        """Return the start of a message about a bundle that is too large for Secrets."""
+        size, limit = format_size(len(self.bundle.data)), format_size(MAX_SECRET_BYTES)
+        return f"spec.code: the bundle has {size}, and Secrets take at most {limit}"
 
     def refuse_without_storage(self) -> UsageError:
         """Return the error for a large bundle of a run that is not known to have storage."""
@@ -192,13 +190,13 @@ def render_manifests(
     no_code: bool = False,
     echo: Echo = lambda line: None,
 ) -> str:
-    """Return the ConfigMaps and the GalaRun as a YAML stream for `kubectl apply`. No cluster is contacted.
+    """Return the Secrets and the GalaRun as a YAML stream for `kubectl apply`. No cluster is contacted.
 
     Args:
         document: the GalaRun; `generateName` is replaced by a name, which `kubectl apply` needs.
         bundle: the result of `pack_document`.
         namespace: overrides the document's.
-        upload: allow writing a bundle that is too large for ConfigMaps to the document's storage.
+        upload: allow writing a bundle that is too large for Secrets to the document's storage.
         no_code: the pods get their modules in another way, so none is missed.
         echo: receives the lines that say what is shipped, and warnings.
 
@@ -207,7 +205,7 @@ def render_manifests(
     document = spec.with_generated_name(document)
     metadata = {key: value for key, value in document["metadata"].items() if key != "generateName"}
     document = {**document, "metadata": metadata | ({"namespace": namespace} if namespace else {})}
-    config_maps = []
+    parts = []
     if bundle is not None:
         name, shipment = metadata["name"], Shipment.choose(bundle, metadata["name"], printed=True)
         for line in bundle.describe():
@@ -219,7 +217,7 @@ def render_manifests(
                 raise UsageError(f"{shipment.describe_size()}; add --upload-code to put it into {base.uri} now")
             echo(f"code uploaded to {shipment.upload(storage.run_uri(base.uri, name))[0]}")
         document = with_bundle(document, shipment.section)
-        config_maps = shipment.build_config_maps(name, document["metadata"].get("namespace"), run=document)
+        parts = shipment.build_secrets(name, document["metadata"].get("namespace"), run=document)
     check_document(document)
     warnings = [] if bundle is not None else check_without_files(document, no_code=no_code)
     # Not refused, since a tool such as Kustomize may yet add a volume to the manifest.
@@ -227,7 +225,7 @@ def render_manifests(
     for line in (*warnings, *(f"warning: {each}" for each in found if not each.path.startswith("spec.code"))):
         echo(line)
     # With escapes for all but ASCII, which the encoding of a pipe or a redirection cannot damage.
-    return yaml.dump_all([*config_maps, document], Dumper=_Dumper, sort_keys=False)
+    return yaml.dump_all([*parts, document], Dumper=_Dumper, sort_keys=False)
 
 
 class _Dumper(yaml.SafeDumper):

@@ -3,7 +3,7 @@
     the run                      its source
     has storage, or is a URI     the storage; the pods if this machine cannot read it
     has not ended                its learners (`live`)
-    has ended                    the pod that serves its results, or their copy in ConfigMaps
+    has ended                    the pod that serves its results, or their copy in Secrets
 
 Only an unfinished run in a storage comes with checkpoints: each learner's newest.
 """
@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import IN_CONFIG_MAPS, RESTORING, RESULT_GONE, SERVED
+from gala.crd.status_schema import COPIED, RESTORING, RESULT_GONE, SERVED
 from gala.display.remarks import list_remarks
 from gala.errors import ClusterError, GalaError, NotFoundError, UsageError
 from gala.formats import conventions, model_card
@@ -28,7 +28,7 @@ from gala.plan import plan
 from gala.remote.archive import MAX_BYTES, extract_archive
 from gala.remote.availability import NO_MODEL, ModelAvailability, check_availability
 from gala.remote.client import RemoteCluster
-from gala.remote.files import config_maps, live, stored
+from gala.remote.files import copies, live, stored
 from gala.remote.files.destination import Destination, hash_file, open_destination
 from gala.remote.files.pod_http import READ_TIMEOUT_SECONDS as READ_TIMEOUT_SECONDS
 from gala.remote.files.pod_http import connect_to_pod
@@ -189,7 +189,7 @@ def _copy_best_model(content: Path, *, uid: str | None) -> None:
 def download_served(cluster: RemoteCluster, run: RunView, content: Path, echo: Echo) -> None:
     """Download an ended run's results from the cluster into the folder `content`, whose parent must be writable.
 
-    After a failure the results are located again, since they may have moved to another pod or into ConfigMaps.
+    After a failure the results are located again, since they may have moved to another pod or into Secrets.
 
     Raises: GalaError, OSError.
     """
@@ -203,15 +203,15 @@ def download_served(cluster: RemoteCluster, run: RunView, content: Path, echo: E
             echo(f"{error}; retrying")
             source = _wait_for_source(cluster, _refresh(cluster, run), echo)
         else:
-            echo(f"received {size / 1e6:,.1f} MB from {source.pod or 'ConfigMaps'}")
+            echo(f"received {size / 1e6:,.1f} MB from {source.pod or 'their copy in the cluster'}")
             return
 
 
 def _receive_archive(cluster: RemoteCluster, run: RunView, source: ModelAvailability, content: Path) -> int:
     """Extract the pod's response to GET /archive, or its copy, and return its size in bytes."""
     archive = content.with_name("archive.tar")
-    if source.reason == IN_CONFIG_MAPS:
-        config_maps.download_archive(cluster, _refresh(cluster, run), archive)  # `run` may predate the copy
+    if source.reason in COPIED:
+        copies.download_archive(cluster, _refresh(cluster, run), archive)  # `run` may predate the copy
     else:
         with archive.open("wb") as file, connect_to_pod(cluster, source.pod, source.port) as connection:
             connection.download("/archive", file, max_bytes=MAX_BYTES)
@@ -234,7 +234,7 @@ def _wait_for_source(cluster: RemoteCluster, run: RunView, echo: Echo) -> ModelA
         time.sleep(POLL_SECONDS)
         run = _refresh(cluster, run)
         availability = check_availability(cluster, run)
-    if availability.reason in (SERVED, IN_CONFIG_MAPS):
+    if availability.reason in (SERVED, *COPIED):
         return availability
     target = f"{run.name}{cluster.cli_flags}"
     if availability.reason == NO_MODEL:

@@ -24,7 +24,7 @@ from gala.spec.checks.changes import suggest_pretrained
 from gala.spec.code import identify
 from gala.spec.parsing import loader
 from gala.support.arguments import spell_option, spell_switch
-from gala.support.safe_json import at, count
+from gala.support.safe_json import at, count, mapping
 
 T = TypeVar("T")
 DELETION_SECONDS: Final = 300.0
@@ -162,8 +162,8 @@ def _find_unasked_code_refusal(cluster: RemoteCluster, data: Mapping[str, Any], 
     if at(data, "spec", "code") is None:
         name = data["metadata"]["name"]
         try:
-            for config_map in code.Shipment.choose(bundle, name).build_config_maps(name, cluster.namespace, run=data):
-                cluster.apply_config_map(config_map, dry_run=True)
+            for secret in code.Shipment.choose(bundle, name).build_secrets(name, cluster.namespace, run=data):
+                cluster.create_secret(secret, dry_run=True)
         except ForbiddenError as error:
             return str(error)
     return ""
@@ -174,7 +174,10 @@ def _add_code(
 ) -> tuple[Mapping[str, Any], code.Shipment | None]:
     """Return the document with its bundle section, and the shipment if there is one. `before` is the updated run."""
     kept = None if before is None else code.find_section(before)
-    if bundle is not None and (kept is None or kept.sha256 != bundle.sha256):
+    is_same = bundle is not None and kept is not None and kept.sha256 == bundle.sha256
+    if is_same and kept and kept.config_map_name and before and before.state != "Suspended":
+        return code.with_bundle(body, kept), None  # the image of its running learners may not read a Secret
+    if bundle is not None and (kept is None or not is_same or kept.config_map_name):
         if before is not None and kept is None and at(body, "spec", "code") is None:
             return body, None  # the run gets its modules in another way, and the user has not asked to change that
         shipment = code.Shipment.choose(bundle, body["metadata"]["name"])
@@ -201,9 +204,8 @@ def _check_replacement(cluster: RemoteCluster, old: RunView, body: Mapping[str, 
             f"{old.storage_uri}; " + _advise_on_stored_run(cluster, old)
         )
     kept = code.find_section(old)
-    names_kept = (
-        kept and kept.config_map_name and kept.config_map_name == at(body, "spec", "code", "bundle", "configMapName")
-    )
+    named = mapping(body, "spec", "code", "bundle").values()
+    names_kept = kept is not None and any(name in named for name in kept.object_names)
     if names_kept or (kept is not None and code.list_missing_modules(body)):
         raise UsageError(
             f"{spell_switch('force')} would delete the code of run {old.name} and ship none; submit from the folder "
@@ -240,9 +242,9 @@ def _stage(
     name = body["metadata"]["name"]
     if not shipment.needs_storage:
         if is_update and existing is not None:
-            return _Staged(has_arrived=True, was_missing=_apply_config_maps(cluster, existing, shipment, echo))
-        for config_map in shipment.build_config_maps(name, cluster.namespace, run=body):
-            cluster.apply_config_map(config_map, dry_run=True)  # its owner has no uid yet
+            return _Staged(has_arrived=True, was_missing=_create_secrets(cluster, existing, shipment, echo))
+        for secret in shipment.build_secrets(name, cluster.namespace, run=body):
+            cluster.create_secret(secret, dry_run=True)  # its owner has no uid yet
         return _Staged(has_arrived=False)
     if base := at(body, "spec", "storage", "uri"):
         return _Staged(has_arrived=True, was_missing=_upload(shipment, storage.run_uri(str(base), name), echo))
@@ -258,7 +260,7 @@ def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipme
     """Ship code that had to wait for the run's uid or default storage; its pods wait for it. Else delete the run."""
     try:
         if not shipment.needs_storage:
-            _apply_config_maps(cluster, run, shipment, echo)
+            _create_secrets(cluster, run, shipment, echo)
             return
         judged = _wait_for_verdict(cluster, run, lambda run: bool(run.storage_uri or run.refusal))
         if judged.refusal and "spec.code.bundle" not in judged.refusal:
@@ -273,14 +275,14 @@ def _ship_to_new_run(cluster: RemoteCluster, run: RunView, shipment: code.Shipme
         raise
 
 
-def _apply_config_maps(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> bool:
+def _create_secrets(cluster: RemoteCluster, run: RunView, shipment: code.Shipment, echo: code.Echo) -> bool:
     """Return whether one of them is new."""
     document = {"metadata": {"labels": run.labels}, "spec": run.spec}
     are_new = [
-        _retry_while_unreachable(partial(cluster.apply_config_map, config_map), UNREACHABLE_SECONDS)
-        for config_map in shipment.build_config_maps(run.name, cluster.namespace, run.uid, run=document)
+        _retry_while_unreachable(partial(cluster.create_secret, secret), UNREACHABLE_SECONDS)
+        for secret in shipment.build_secrets(run.name, cluster.namespace, run.uid, run=document)
     ]
-    echo(f"code shipped in ConfigMap {shipment.section.config_map_name}")
+    echo(f"code shipped in Secret {shipment.section.secret_name}")
     return any(are_new)
 
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 from pydantic import Field, StringConstraints
 
 from gala import names
 from gala.errors import Problem
-from gala.spec.base import EMPTY_MEANS_UNSET, SHA256, Integer, ObjectName, Section
+from gala.spec.base import EMPTY_MEANS_UNSET, SHA256, Integer, ObjectName, Rule, Section
 
 MAX_REQUIREMENTS: Final = 128
 MAX_PARTS: Final = 5
@@ -29,25 +29,36 @@ class Bundle(Section):
     sha256: Annotated[str, StringConstraints(max_length=64, pattern=SHA256)] = Field(
         description="SHA-256 of the bundle. A pod refuses a bundle with another hash."
     )
+    secret_name: ObjectName | None = Field(
+        default=None, description="The Secret that holds the bundle. Unset = it is in a ConfigMap or the run's storage."
+    )
     config_map_name: ObjectName | None = Field(
-        default=None, description="The ConfigMap that holds the bundle. Unset = it is in the run's storage."
+        default=None, description="A ConfigMap that holds the bundle instead, which the role `view` can read."
     )
     parts: Annotated[Integer, Field(ge=1, le=MAX_PARTS)] | None = Field(
         default=None,
-        description="Number of ConfigMaps that the bundle is split over: <configMapName>, <configMapName>-1 and so on."
-        " Unset = 1.",
+        description="Number of objects that the bundle is split over: <name>, <name>-1 and so on. Unset = 1.",
+    )
+
+    rules: ClassVar[tuple[Rule, ...]] = (
+        Rule(
+            path="configMapName",
+            holds=lambda bundle: bundle.secret_name is None or bundle.config_map_name is None,
+            cel="!(has(self.secretName) && has(self.configMapName))",
+            message="must be unset when secretName is set",
+            remedy="remove it",
+        ),
     )
 
     @property
-    def config_map_names(self) -> tuple[str, ...]:
-        """The ConfigMaps that hold the bundle, in order; empty if it is in the storage."""
-        if self.config_map_name is None:
-            return ()
-        return (self.config_map_name, *(f"{self.config_map_name}-{part}" for part in range(1, self.parts or 1)))
+    def object_names(self) -> tuple[str, ...]:
+        """The Secrets or ConfigMaps that hold the bundle, in order; empty if it is in the storage."""
+        name = self.secret_name or self.config_map_name
+        return (name, *(f"{name}-{part}" for part in range(1, self.parts or 1))) if name else ()
 
     @staticmethod
     def name_part(part: int) -> str:
-        """Return the key in the ConfigMap of a part, counted from 0. All parts are mounted in one folder."""
+        """Return the key in the object of a part, counted from 0. All parts are mounted in one folder."""
         return f"{names.BUNDLE_FILE}.{part}" if part else names.BUNDLE_FILE
 
 
@@ -100,11 +111,11 @@ def list_cluster_problems(code: Code | None, *, has_storage: bool) -> list[Probl
                 remedy="use `gala submit FILE`, or `gala submit FILE --dry-run | kubectl apply -f -`",
             )
         )
-    if code.bundle is not None and code.bundle.config_map_name is None and not has_storage:
+    if code.bundle is not None and not code.bundle.object_names and not has_storage:
         problems.append(
             Problem(
                 path="spec.code.bundle",
-                message="has no configMapName, and the run has no storage that could hold the bundle",
+                message="has no secretName, and the run has no storage that could hold the bundle",
                 remedy="set spec.storage.uri, or remove spec.code.bundle and use `gala submit FILE`",
             )
         )

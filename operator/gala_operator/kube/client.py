@@ -207,10 +207,6 @@ class KubeClient:
         """Delete the claim with this uid. Return the terminating claim, or None if it is gone."""
         return await self._delete(CLAIM, namespace, name, {"uid": uid})
 
-    async def delete_config_map(self, namespace: str, name: str, uid: str) -> None:
-        """Delete the ConfigMap with this uid."""
-        await self._delete("ConfigMap", namespace, name, {"uid": uid})
-
     async def delete_run(self, namespace: str, name: str, version: str) -> None:
         """Delete this resourceVersion of a GalaRun with its children. Do nothing if it has changed or is gone."""
         await self._delete(RUN, namespace, name, {"resourceVersion": version}, propagationPolicy="Background")

@@ -15,12 +15,13 @@ from gala import names
 from gala.formats import pod_status
 from gala.placement.labels import select_shared_labels
 from gala.support.safe_json import iso_time, items, json_object, mapping, text
+from gala_operator.kinds import CLAIM
 from gala_operator.manifests import kueue
 from gala_operator.manifests.eviction import DO_NOT_EVICT
 from gala_operator.manifests.overlay import OUTPUT_VOLUME
 from gala_operator.manifests.pod_groups import COSCHEDULING, VOLCANO
 from gala_operator.observed import (
-    PREEMPTIONS,
+    NODE_ENDINGS,
     AwaitedContainer,
     ChildKind,
     ObservedChild,
@@ -39,7 +40,12 @@ MAX_MESSAGE: Final = 2000
 """Characters kept of a message from a container, the kubelet or the scheduler."""
 MAX_LINE: Final = 160
 """The same for the last line of a sidecar's log."""
-DISRUPTIONS: Final = PREEMPTIONS | {
+DISRUPTIONS: Final = NODE_ENDINGS | {
+    "Preempting",
+    "Preempted",
+    "PreemptionByScheduler",
+    "PreemptionByKubeScheduler",
+    "WorkloadEvictedDueToPreempted",
     "EvictionByEvictionAPI",
     "TerminationByKubelet",
     "NodeAffinity",
@@ -221,7 +227,7 @@ def parse_child(kind: ChildKind, raw: Raw) -> ObservedChild | None:
     name = meta.get("name")
     if not isinstance(name, str):
         return None
-    is_orphan = not meta.get("ownerReferences")
+    is_orphan, spec = not meta.get("ownerReferences"), mapping(raw, "spec")
     plan = json_object(text(raw, "data", names.PLAN_FILE).encode()) if is_orphan else None
     return ObservedChild(
         kind=kind,
@@ -239,7 +245,9 @@ def parse_child(kind: ChildKind, raw: Raw) -> ObservedChild | None:
         run_uid=sys.intern(text(meta, "labels", names.LABEL_RUN_UID)),
         is_orphan=is_orphan,
         planned_storage=mapping(plan, "spec", "storage") or None,
-        size=sys.intern(text(raw, "spec", "resources", "requests", "storage")),
+        size=sys.intern(text(spec, "resources", "requests", "storage")),
+        storage_class=_optional_text(spec.get("storageClassName")),
+        is_empty=kind == CLAIM and not any(map(spec.get, ("volumeName", "dataSource", "dataSourceRef", "selector"))),
     )
 
 

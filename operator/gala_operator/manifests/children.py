@@ -28,7 +28,7 @@ from gala_operator.manifests.metadata import (
     hash_plan,
 )
 from gala_operator.manifests.protection import protections_annotation
-from gala_operator.observed import RunObject
+from gala_operator.observed import ANNOTATION_CLAIMS_BY_DEFAULT, RunObject
 from gala_operator.settings import OperatorSettings
 
 MAX_PLAN_BYTES: Final = 1_000_000
@@ -106,6 +106,8 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
         **conventions_annotation(plan),
         **protections_annotation(owner),
     }
+    if owner.recorded.claims_by_default:
+        annotations[ANNOTATION_CLAIMS_BY_DEFAULT] = "true"
     data = {names.PLAN_FILE: text}
     if has_present_defaults(plan.spec):
         annotations[names.ANNOTATION_DEFAULTS] = "2"

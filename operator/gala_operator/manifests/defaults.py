@@ -7,12 +7,19 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from typing import Final
 
 from gala import names
 from gala.spec.pod.worker import PodTemplate, Worker
 from gala.support.safe_json import mapping
 from gala_operator.observed import RunObject
 from gala_operator.settings import OperatorSettings
+
+VOLUME_CHOICES: Final = (
+    "name a class that has room in spec.checkpoint.volume.storageClassName, create the run again with object storage"
+    " in spec.storage.uri, or set spec.checkpoint.volume.ephemeral to true if its training may be lost with its pods"
+)
+"""The remedies for a run that gets no claims."""
 
 
 def with_metadata(run: RunObject, settings: OperatorSettings) -> RunObject:
@@ -48,6 +55,8 @@ def resolve_worker(worker: Worker, owner: RunObject, settings: OperatorSettings)
 
 
 def add_remedy(refusal: str) -> str:
-    """Return the API server's message, with the remedy if a policy demands a label or an annotation."""
+    """Return the API server's message, with the remedy if a policy demands metadata, or a quota refuses a claim."""
+    if re.match(r'persistentvolumeclaims "\S+-\d+" is forbidden: exceeded quota', refusal):
+        return f"{refusal}; free quota (ended runs keep their claims until they are deleted), {VOLUME_CHOICES}"
     is_about_metadata = re.search(r"denied.*\b(label|annotation)", refusal, re.DOTALL)
     return f"{refusal}; spec.commonMetadata labels and annotates all objects of a run" if is_about_metadata else refusal

@@ -7,7 +7,7 @@ only through this module.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from posixpath import normpath
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from gala import names
 from gala.placement.labels import build_recommended_labels
 from gala.placement.resources import list_sidecar_devices
 from gala.spec.base import Section
+from gala.spec.code import Bundle
 from gala.spec.pod.init_containers import SidecarResources
 from gala.spec.pod.quantity import parse_quantity
 from gala.spec.pod.worker import (
@@ -37,6 +38,8 @@ TEMPORARY_VOLUME: Final = "gala-tmp"
 SHARED_MEMORY_VOLUME: Final = "gala-shm"
 SHARED_MEMORY_SIZE: Final = "1Gi"
 """Size limit of /dev/shm. Its use counts towards the container's memory."""
+MPS_LABELS: Final = {"nvidia.com/mps.capable": "true", "nvidia.com/gpu.sharing-strategy": "mps"}
+"""The labels of nodes that share their GPUs by MPS. Their device plugin mounts its daemon's memory at /dev/shm."""
 IMAGE_USER: Final = 65532
 """The user and group id of the worker image."""
 FILE_SYSTEM_GROUP: Final = IMAGE_USER
@@ -209,7 +212,9 @@ def build_volumes(
     checkpoint: CheckpointVolume | None,
     claim: str,
     tls_secret: str | None,
-    code_config_maps: Sequence[str] = (),
+    bundle: Bundle | None = None,
+    *,
+    gpus: int = 0,
 ) -> dict[str, Any]:
     """Return the pod's `volumes` and the container's `volumeMounts`.
 
@@ -222,7 +227,8 @@ def build_volumes(
         checkpoint: the checkpoint volume; None for an emptyDir.
         claim: the name of this pod's claim, if each pod has one.
         tls_secret: the name of the Secret with this pod's certificate; None without TLS.
-        code_config_maps: the names of the ConfigMaps that hold the code bundle.
+        bundle: the run's code.
+        gpus: the number of GPUs that this pod requests.
     """
     pod = _template(worker).spec
     output: dict[str, Any] = {"emptyDir": {}}
@@ -234,12 +240,14 @@ def build_volumes(
         (PLAN_VOLUME, names.PLAN_MOUNT, {"configMap": {"name": names.plan_name(owner.name)}}),
         (OUTPUT_VOLUME, names.OUTPUT_MOUNT, output),
         (TEMPORARY_VOLUME, "/tmp", {"emptyDir": {}}),
-        (SHARED_MEMORY_VOLUME, "/dev/shm", {"emptyDir": {"medium": "Memory", "sizeLimit": SHARED_MEMORY_SIZE}}),
     ]
+    if not (gpus and MPS_LABELS.items() & worker.node_selector.items()):
+        memory = {"emptyDir": {"medium": "Memory", "sizeLimit": SHARED_MEMORY_SIZE}}
+        own.append((SHARED_MEMORY_VOLUME, "/dev/shm", memory))
     if tls_secret:
         own.append((TLS_VOLUME, names.TLS_MOUNT, {"secret": {"secretName": tls_secret}}))
-    if code_config_maps:
-        sources = [{"configMap": {"name": name}} for name in code_config_maps]
+    if bundle is not None and bundle.object_names:
+        sources = [{"secret" if bundle.secret_name else "configMap": {"name": name}} for name in bundle.object_names]
         own.append((CODE_VOLUME, names.CODE_MOUNT, {"projected": {"sources": sources}}))
     kept = [(name, path, source) for name, path, source in own if name == PLAN_VOLUME or path not in taken]
     mounts: list[dict[str, Any]] = [

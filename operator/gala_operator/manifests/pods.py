@@ -231,8 +231,10 @@ def _build_pod(
 ) -> Manifest:
     spec, worker, checkpoint = run.spec, variant.worker, variant.volume
     image = worker.image or settings.worker_image
-    config_maps = spec.code.bundle.config_map_names if spec.code and spec.code.bundle else ()
-    volumes = overlay.build_volumes(worker, owner, checkpoint, variant.name, variant.tls_secret, config_maps)
+    bundle = spec.code.bundle if spec.code else None
+    volumes = overlay.build_volumes(
+        worker, owner, checkpoint, variant.name, variant.tls_secret, bundle, gpus=variant.gpus
+    )
     stores_on_claim = spec.storage is not None and spec.storage.uri.startswith("file://")
     users_labels, users_annotations = overlay.get_pod_metadata(worker)
     labels = {**owner.labels, **users_labels, **variant.labels}

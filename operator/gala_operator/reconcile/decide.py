@@ -33,7 +33,7 @@ from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile import restore, results, storage
 from gala_operator.reconcile.base import context, lost_nodes, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
-from gala_operator.reconcile.children import children, protections
+from gala_operator.reconcile.children import children, protections, volumes
 from gala_operator.reconcile.ended import cleanup, results_serving
 from gala_operator.reconcile.learners import (
     copies,
@@ -45,6 +45,7 @@ from gala_operator.reconcile.learners import (
     queueing,
     ring,
     shared_pods,
+    unbound_claims,
 )
 from gala_operator.reconcile.learners.learners import FAILED, LearnerAssessment
 from gala_operator.reconcile.results import FinishState, RunOutcome
@@ -82,14 +83,14 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
         return replace(actions, annotate=(*actions.annotate, *closings), final_status=record)
     try:
         document = storage.resolve_storage(run, run.parse(), observed, settings)
+        run = volumes.record_default(run, observed)
         # These checks may be stricter than those that admitted a run which is already training.
         has_started = run.recorded.epoch is not None or bool(context.select_run_pods(run, observed))
         problems = [] if has_started else find_cluster_problems(document)
         # A later `kubectl apply` may drop the bundle.
         if problems := [*problems, *find_local_references(document)]:
             raise SpecError(problems)
-        if (refusal := invalid_spec.reject_immutable_change(run, document, observed, now)) is not None:
-            return refusal
+        document = volumes.resolve_volume(run, document, observed)
         run = protections.choose(run, document.spec, observed, settings)
         ctx = ReconcileContext(
             run=run,
@@ -103,11 +104,15 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
             has_trained=context.has_trained(run, observed),
             early_end=children.find_early_end(run, document, observed),
         )
-        if document.spec.run_policy.suspend:
+        ctx = replace(ctx, refused_suspension=copies.refuse_suspension(ctx))
+        suspends = document.spec.run_policy.suspend and not ctx.refused_suspension
+        if refusal := invalid_spec.reject_immutable_change(run, document, observed, now, suspends=suspends):
+            return refusal
+        if suspends:
             return _decide_suspended(replace(ctx, losses=lost_nodes.assess_losses(run, observed, now)))
         holds_only_copy = partial(copies.holds_only_copy, ctx)
         losses = lost_nodes.assess_losses(run, observed, now, holds_only_copy=holds_only_copy, is_polled=True)
-        ctx = replace(ctx, losses=lost_claims.assess_claims(ctx, losses))
+        ctx = replace(ctx, losses=unbound_claims.assess_claims(ctx, lost_claims.assess_claims(ctx, losses)))
         wanted = manifests.build_children(document, run, ctx.plan, settings, num_failed=ctx.num_failed)
     except SpecError as error:
         return invalid_spec.reject_invalid(run, observed, now, error)

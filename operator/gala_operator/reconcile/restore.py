@@ -29,7 +29,7 @@ from gala_operator.observed import ANNOTATION_RELEASED, Observed, ObservedChild,
 from gala_operator.reconcile import results, storage
 from gala_operator.reconcile.base import context
 from gala_operator.reconcile.base.conditions import Conditions
-from gala_operator.reconcile.children import children
+from gala_operator.reconcile.children import children, volumes
 from gala_operator.reconcile.ended.results_serving import ALREADY_ENDED, read_end_message
 from gala_operator.reconcile.status import invalid_spec, status
 from gala_operator.settings import OperatorSettings
@@ -125,8 +125,8 @@ def _judge_again(run: RunObject, final: RunStatus, plan: ObservedChild, now: dat
     run = replace(run, status=(final | RunStatus(original_uid=plan.run_uid)).to_json())
     observed = Observed(children=(replace(plan, owner_uid=run.uid),))
     document = storage.resolve_storage(run, run.parse(), observed, OperatorSettings())
-    conditions = [each.model_copy(update={"observed_generation": run.generation}) for each in final.conditions]
-    table = Conditions(RunStatus(conditions=conditions), generation=run.generation, now=now)
+    document = volumes.resolve_volume(run, document, observed)
+    table = Conditions(final, generation=run.generation, now=now)
     table.set("Accepted", True, "Valid", "The spec is valid.")
     note = ""
     present = manifests.hash_plan(children.compute_plan(run, document, observed))

@@ -425,6 +425,10 @@ CASES = {
         }
     },
     "checkpoint volume without size or claim": {"checkpoint": {"volume": {}}},
+    "checkpoint volume with only a class": {"checkpoint": {"volume": {"storageClassName": "b"}}},
+    "ephemeral run": {"checkpoint": {"volume": {"ephemeral": True}}},
+    "ephemeral run with a size": {"checkpoint": {"volume": {"ephemeral": True, "size": "1Gi"}}},
+    "bundle in two places": {"code": {"bundle": {"sha256": "0" * 64, "secretName": "a", "configMapName": "a"}}},
     "checkpoint volume with size and claim": {"checkpoint": {"volume": {"size": "1Gi", "claimName": "a"}}},
     "storage class of an existing claim": {"checkpoint": {"volume": {"claimName": "a", "storageClassName": "b"}}},
     "more learners needed than asked for": {"learners": 2, "runPolicy": {"minLearners": 3}},

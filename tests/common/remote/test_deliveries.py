@@ -144,7 +144,7 @@ def test_what_would_fail_at_the_end_is_refused_before_the_run_is_submitted(
     assert not cluster.runs
 
 
-@pytest.mark.parametrize(("flags", "kinds"), [((), ["ConfigMap", "GalaRun"]), (("--no-code",), ["GalaRun"])])
+@pytest.mark.parametrize(("flags", "kinds"), [((), ["Secret", "GalaRun"]), (("--no-code",), ["GalaRun"])])
 def test_a_dry_run_prints_only_manifests_and_contacts_no_cluster(
     gala: Gala, cluster: Any, file: str, flags: tuple[str, ...], kinds: list[str]
 ) -> None:
@@ -163,9 +163,9 @@ def test_the_warning_about_lost_work_depends_on_the_operators_answer(
     monkeypatch.setattr(watch, "DEFAULT_STORAGE_SECONDS", 0.0 if answer == "none" else 60.0)
     storage = {"storage": {"uri": "s3://all/default"}} if answer == "a default storage" else {}
     cluster.scripts["pole"] = [{}, {}, cluster.status("Pending", **storage)]
-    code, _, err = gala("submit", file, "--set", "spec.checkpoint={}")
+    code, _, err = gala("submit", file, "--set", "spec.runPolicy.ttlSecondsAfterFinished=60")
     assert code == 0
-    assert ("warning: spec.checkpoint.volume" in err) == (not storage)
+    assert ("warning: spec.runPolicy.ttlSecondsAfterFinished" in err) == (not storage)
     assert ("has not answered yet" in err) == (answer == "none")
 
 

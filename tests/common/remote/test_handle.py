@@ -28,8 +28,8 @@ def quick(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, cluster: Any) -> None
 
 
 def list_shipped(cluster: Any) -> list[str]:
-    config_map = [body for _, path, _, body in cluster.requests if "/configmaps/" in path][-1]
-    with tarfile.open(fileobj=io.BytesIO(base64.b64decode(config_map["binaryData"]["bundle.tar.gz"]))) as bundle:
+    secret = [body for _, path, _, body in cluster.requests if path.endswith("/secrets")][-1]
+    with tarfile.open(fileobj=io.BytesIO(base64.b64decode(secret["data"]["bundle.tar.gz"]))) as bundle:
         return bundle.getnames()
 
 

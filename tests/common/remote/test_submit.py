@@ -376,7 +376,7 @@ def test_pickled_classes_travel_in_the_bundle(gala: Gala, cluster: Any, file: st
     assert gala(*arguments)[0] == 2
     (tmp_path / "code.pkl").write_bytes(b"classes")
     code, _, err = gala(*arguments)
-    assert (code, len(cluster.config_maps)) == (0, 1)
+    assert (code, len(cluster.secrets)) == (0, 1)
     assert ": code.pkl\n" in err
 
 

@@ -9,7 +9,7 @@ import pytest
 from gala import spec
 from run_documents import with_spec
 
-VOLUME, SUSPEND, TTL = "spec.checkpoint.volume", "spec.runPolicy.suspend", "spec.runPolicy.ttlSecondsAfterFinished"
+TTL = "spec.runPolicy.ttlSecondsAfterFinished"
 BOTH = {"runPolicy": {"suspend": True, "ttlSecondsAfterFinished": 0}}
 
 
@@ -21,15 +21,15 @@ def mounted(path: str, **source: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({}, [VOLUME]),
-        (BOTH, [VOLUME, SUSPEND, TTL]),
+        ({}, []),
+        (BOTH, [TTL]),
         ({"checkpoint": {"volume": {"size": "1Gi"}}}, []),
         (BOTH | {"checkpoint": {"volume": {"size": "1Gi"}}}, [TTL]),
         (BOTH | {"checkpoint": {"volume": {"claimName": "a"}}}, []),
         (BOTH | mounted("/var/lib/gala/", persistentVolumeClaim={"claimName": "a"}), []),
         (BOTH | mounted("/var/lib/gala", nfs={"server": "a", "path": "/"}), []),
-        (mounted("/data", persistentVolumeClaim={"claimName": "a"}), [VOLUME]),
-        (mounted("/var/lib/gala", emptyDir={}), [VOLUME]),
+        (BOTH | mounted("/data", persistentVolumeClaim={"claimName": "a"}), [TTL]),
+        (BOTH | mounted("/var/lib/gala", emptyDir={}), [TTL]),
         (BOTH | {"storage": {"uri": "s3://runs"}}, []),
     ],
 )

@@ -245,8 +245,8 @@ from run_documents import MINIMAL, problems, with_spec
             id="stopAtReturn without a periodic evaluation",
         ),
         pytest.param(
-            with_spec(checkpoint={"volume": {}}),
-            "spec.checkpoint.volume: must have exactly one of size and claimName; give a size for a claim per pod,"
+            with_spec(checkpoint={"volume": {"size": "1Gi", "claimName": "a"}}),
+            "spec.checkpoint.volume: must have at most one of size and claimName; give a size for a claim per pod,"
             " or the name of an existing claim",
             id="rule about a whole section",
         ),
@@ -302,7 +302,7 @@ def test_all_problems_of_a_document_come_at_once() -> None:
                     "nope": 1,
                     "topology": {"peers": 5},
                     "gossip": {"precision": "int8", "everyUpdates": 4, "maxStaleness": 1},
-                    "checkpoint": {"volume": {}},
+                    "checkpoint": {"volume": {"size": "1Gi", "claimName": "a"}},
                 },
             }
         )

@@ -6,7 +6,7 @@ import pytest
 from gala.errors import SpecError
 from gala.spec import validate
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
-from pod_manifests import container_of, environment_of, learner_of, results_of, run_with
+from pod_manifests import container_of, environment_of, learner_of, mounts_of, results_of, run_with
 
 REFUSAL = "The toleration with key 'nvidia.com/gpu' and operator 'Exists' cannot be specified"
 CLAIMS = [{"name": "own", "resourceClaimTemplateName": "one-gpu"}, {"name": "all", "resourceClaimName": "shared"}]
@@ -40,6 +40,20 @@ def test_claims_that_no_pod_could_have_are_refused(worker):
     spec = {"environment": {"id": "CartPole-v1"}, "worker": worker}
     with pytest.raises(SpecError, match=r"spec\.worker\.resourceClaims"):
         validate({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "pole"}, "spec": spec})
+
+
+@pytest.mark.parametrize(
+    ("labels", "has_mps"),
+    [
+        ({"nvidia.com/mps.capable": "true"}, True),
+        ({"nvidia.com/gpu.sharing-strategy": "mps"}, True),
+        ({"nvidia.com/gpu.sharing-strategy": "time-slicing"}, False),
+    ],
+)
+def test_a_pod_does_not_hide_the_shared_memory_of_mps(labels, has_mps):
+    run = run_with(algorithm="IMPALA", worker={"cpuRoles": ["actor"], "nodeSelector": labels})
+    assert ("/dev/shm" in mounts_of(learner_of(run, 0))) != has_mps
+    assert "/dev/shm" in mounts_of(learner_of(run, 1)), "without a GPU it gets nothing from the device plugin"
 
 
 def test_only_a_pod_without_a_gpu_is_moved_and_only_for_this_refusal():

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from gala import names, spec
 from gala.spec.code import SETUP_SECONDS
 from gala_operator import manifests
@@ -52,14 +54,16 @@ def test_the_immutable_hash_covers_the_storages_uri_but_not_its_secret() -> None
     assert len({first, moved, without}) == 3
 
 
-def test_pods_with_code_start_through_the_bootstrap_with_the_bundle_mounted() -> None:
-    run = run_with(code=CODE)
+@pytest.mark.parametrize("kind", ["secret", "configMap"])
+def test_pods_with_code_start_through_the_bootstrap_with_the_bundle_mounted(kind: str) -> None:
+    code = CODE | {"bundle": {"sha256": "0" * 64, f"{kind}Name": "pong-code", "parts": 2}}
+    run = run_with(code=code)
     pods = {
         "gala_worker": learner_of(run),
         "gala_worker.results": results_of(run),
-        "gala_worker.pod": learner_of(run_with(**SHARED), rank=0),
+        "gala_worker.pod": learner_of(run_with(**SHARED | {"code": code}), rank=0),
     }
-    sources = [{"configMap": {"name": name}} for name in ("pong-code", "pong-code-1")]
+    sources = [{kind: {"name": name}} for name in ("pong-code", "pong-code-1")]
     for module, pod in pods.items():
         container = container_of(pod)
         assert container["command"] == ["python", "-m", "gala_worker.bootstrap", module]

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted
+from api_objects import EPHEMERAL
 from gala_operator.actions import Actions
 from gala_operator.reconcile.base.conditions import Conditions
 from gala_operator.reconcile.status.status import with_problem
@@ -63,7 +64,7 @@ def test_an_unfinished_learner_is_stopped_under_every_policy(scene: Any, policy:
 
 
 def test_a_terminal_state_never_changes(scene: Any) -> None:
-    run = scene().start().end()
+    run = scene(checkpoint=EPHEMERAL).start().end()
     run.pods.clear()
     for spec in (
         {"learners": 5},

@@ -117,6 +117,7 @@ def test_a_final_model_makes_the_run_succeed(scene: Any) -> None:
         "sha256": "ab" * 32,
         "averaged": [0, 1, 2],
         "location": "pod/pong-results",
+        "claimName": "pong-results",
     }
     assert (actions.delete, actions.release) == ((), ())
     assert [event.reason for event in actions.events] == ["Succeeded"]

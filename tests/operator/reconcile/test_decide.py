@@ -30,6 +30,7 @@ def test_a_new_run_gets_its_service_before_its_pods_and_is_pending(scene: Any) -
         "ConfigMap/pong-plan",
         "NetworkPolicy/pong",
         "PodDisruptionBudget/pong",
+        *(f"PersistentVolumeClaim/pong-{rank}" for rank in range(3)),
     ]
     assert made(actions) == ["pong-0", "pong-1", "pong-2"]
     assert (run.status["state"], run.status["ready"], run.status["epoch"]) == ("Pending", "0/3", 0)

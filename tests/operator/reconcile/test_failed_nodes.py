@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from action_names import deleted
+from api_objects import EPHEMERAL
 from gala import names
 from gala_operator.manifests.avoidance import PREFERRED, REQUIRED
 
@@ -167,6 +168,6 @@ def test_a_shared_pod_is_moved_once_all_its_learners_keep_failing(scene):
 
 
 def test_a_shared_pod_with_the_only_copy_of_the_training_stays(scene):
-    run = scene(learners=2, worker={"learnersPerPod": 2}).start().place("a")
+    run = scene(learners=2, checkpoint=EPHEMERAL, worker={"learnersPerPod": 2}).start().place("a")
     crash_in_place(run, 0, 1, failures=2)
     assert (run.step().delete, run.step(after=1).delete) == ((), ())

@@ -7,6 +7,7 @@ from datetime import datetime
 import pytest
 
 from action_names import deleted
+from api_objects import NO_CLAIMS
 from gala.formats.complaints import CHECKPOINT_FAILED
 from gala.formats.notices import Notice
 from gala.formats.worker_status import StorageStatus
@@ -130,7 +131,7 @@ def test_only_a_run_that_cannot_train_for_lack_of_room_releases(scene, spec, hel
     assert releases_after(run, 3600, message) == [f"pong-{rank}" for rank in held if is_released]
 
 
-@pytest.mark.parametrize(("spec", "is_released"), [({}, False), (VOLUME, True), (STORAGE, True)])
+@pytest.mark.parametrize(("spec", "is_released"), [(NO_CLAIMS, False), ({}, True), (VOLUME, True), (STORAGE, True)])
 def test_a_run_that_has_trained_waits_longer_and_never_releases_the_only_copy(scene, spec, is_released):
     run = scene(algorithm="PPO", **spec).start()
     del run.pods["pong-1"]
@@ -141,7 +142,7 @@ def test_a_run_that_has_trained_waits_longer_and_never_releases_the_only_copy(sc
 @pytest.mark.parametrize(
     ("spec", "change"),
     [
-        pytest.param({}, lambda run: run.progress.clear(), id="not polled"),
+        pytest.param(NO_CLAIMS, lambda run: run.progress.clear(), id="not polled"),
         pytest.param(VOLUME, lambda run: run.pod(0, temporary_output=True), id="older than the volume"),
         pytest.param(
             VOLUME, lambda run: run.answer(0, complaints=(Notice(CHECKPOINT_FAILED, "full"),)), id="disk full"

@@ -3,6 +3,7 @@
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala.formats.notices import Kind, Notice
 from gala_operator.observed import ResultsProgress
 from pod_manifests import container_of, environment_of, results_of, run_with
@@ -51,7 +52,7 @@ def test_the_results_pod_of_a_stored_run_has_a_gpu_if_the_environment_needs_one(
 
 
 def test_without_storage_a_learner_evaluates_once_all_have_finished_and_no_gpu_is_kept_for_serving(scene):
-    run = reported(scene, evaluation={"minReturn": 5})
+    run = reported(scene, checkpoint=EPHEMERAL, evaluation={"minReturn": 5})
     assert made(finish(run, [0])) == []
     assert "host" not in run.status.get("results", {})
     assert made(finish(run)) == []

@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala_operator.observed import ResultsProgress
 from gala_operator.reconcile.base import conditions
 from gala_operator.reconcile.status.status import with_problem
@@ -132,7 +133,7 @@ def test_a_host_that_finds_no_usable_model_fails_the_run(scene):
 
 
 def test_without_a_volume_the_host_exits_only_when_the_results_pod_has_a_copy(scene):
-    run = ended(scene, worker={"gpus": 1})
+    run = ended(scene, checkpoint=EPHEMERAL, worker={"gpus": 1})
     (pod,) = run.step().create
     (container,) = pod["spec"]["containers"]
     assert container["command"][-2:] == ["--copy-from", "pong-0.pong.default.svc:7071"]
@@ -169,14 +170,14 @@ def test_with_a_volume_the_host_exits_and_the_results_pod_mounts_its_claim(scene
 
 
 def test_a_quota_that_counts_terminated_pods_gets_one_of_them_back(scene):
-    run = ended(scene)
+    run = ended(scene, checkpoint=EPHEMERAL)
     assert deleted(run.step()) == []
     refuse(run, POD_QUOTA.replace("pods=", "count/pods="))
     assert deleted(run.step()) == ["pong-2"]
 
 
 def test_a_host_that_is_evicted_before_the_copy_takes_the_model_with_it(scene):
-    run = ended(scene)
+    run = ended(scene, checkpoint=EPHEMERAL)
     run.pod(None, phase="Pending", ready=False)
     run.evict(0, removed=True)
     assert deleted(run.step()) == ["pong-results"]

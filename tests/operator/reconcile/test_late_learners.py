@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 
 
 @pytest.mark.parametrize(
@@ -22,7 +23,7 @@ def test_a_learner_that_has_not_started_when_the_others_finish_is_stopped(
     scene: Any, fields: dict[str, Any], answers: dict[str, Any] | None
 ) -> None:
     """It would train the whole run again, alone, and be averaged with the others."""
-    run = scene().start()
+    run = scene(checkpoint=EPHEMERAL).start()
     run.pods.pop("pong-2")
     run.step()
     run.pod(2, uid="next", ready=False, **fields)
@@ -105,7 +106,7 @@ def test_the_first_finished_learner_resumes_when_the_others_load_the_raised_plan
 
 
 def test_without_a_volume_the_first_finished_learner_rejoins_the_others(scene: Any) -> None:
-    run = scene(totalSteps=300).start()
+    run = scene(totalSteps=300, checkpoint=EPHEMERAL).start()
     run.answer(0, state="finished")
     run.edit(totalSteps=5000)
     assert deleted(run.step()) == [], "the others may finish as well before they have read of it"
@@ -125,7 +126,9 @@ def test_finished_actors_resume_with_their_learner(scene: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("volume", "results"), [({}, "evaluating"), ({"volume": {"size": "1Gi"}}, "ready")], ids=["no volume", "has ended"]
+    ("volume", "results"),
+    [(EPHEMERAL, "evaluating"), ({}, "ready")],
+    ids=["no volume", "has ended"],
 )
 def test_raising_total_steps_too_late_is_reported(scene: Any, volume: dict[str, Any], results: str) -> None:
     run = scene(totalSteps=300, checkpoint=volume).start().finish()

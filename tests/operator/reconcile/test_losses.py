@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from api_objects import EPHEMERAL
 from gala.formats.complaints import write_complaints
 from gala.formats.notices import Notice
 from gala.formats.worker_status import Start
 from gala.remote.view import RunView, format_details
 from gala_operator.kube.parse import parse_child
-from gala_operator.manifests.avoidance import REQUIRED
 from gala_operator.poller import parse_learner_progress
 from simulated_cluster import STATUS, check
 
@@ -110,7 +110,7 @@ def test_a_suspension_after_failed_checkpoints_says_so_and_then_how_much_was_los
     answer(run, 0, 5326, complaints=(FULL,) if evidence == "complaint" else ())
     step(run)
     run.edit(runPolicy={"suspend": True})
-    step(run)
+    assert ("OnlyCopy" in step(run)) == (evidence == "complaint")
     assert ("write a checkpoint" in run.status["message"]) == (evidence != "complaint")
     run.pod(0, deleting=True, phase="Failed", ready=False, exit_code=1 if evidence == "exit code" else 143)
     step(run)
@@ -133,7 +133,7 @@ def test_a_suspension_after_failed_checkpoints_says_so_and_then_how_much_was_los
 
 
 def test_a_synchronous_run_whose_only_node_reboots_promises_nothing_and_reports_that_it_starts_over(scene: Any) -> None:
-    run = trained(scene, 26886, algorithm="PPO").place("only", "only")
+    run = trained(scene, 26886, algorithm="PPO", checkpoint=EPHEMERAL).place("only", "only")
     run.fail(0, termination_reason="Unknown", disrupted=True)  # the kubelet has not reported pong-1 yet
     step(run, after=1)
     assert "wait for pong-0, which starts over" in run.status["message"]
@@ -151,7 +151,7 @@ def test_a_synchronous_run_whose_only_node_reboots_promises_nothing_and_reports_
         answer(run, rank, 64)
     event = step(run, after=1)["TrainingRolledBack"]
     assert (rollback(run), run.status["steps"], run.status["rollbacks"]) == ((26886, 0, "NoCheckpoint"), 64, 1)
-    assert all(part in event.message for part in ("26,886 to 0", "its node went down", "spec.checkpoint.volume"))
+    assert all(part in event.message for part in ("26,886 to 0", "its node went down", "neither claims"))
     run.finish().answer_results()
     step(run)
     step(run)
@@ -260,40 +260,6 @@ def test_a_rollback_after_preemptions_in_turn_names_the_last_learner_and_its_cla
     answer(run, 0, 3990, Start("checkpoint", 3958))
     step(run)
     assert (run.status["steps"], run.status["rollbacks"]) == (3990, 1)
-
-
-def on_nodes(key: str, operator: str, *values: str) -> dict[str, Any]:
-    term = {"matchExpressions": [{"key": key, "operator": operator, "values": list(values)}]}
-    return {"affinity": {"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [term]}}}}
-
-
-@pytest.mark.parametrize(
-    ("worker", "disruption", "is_told"),
-    [
-        ({"nodeSelector": {"eks.amazonaws.com/capacityType": "SPOT"}}, None, True),
-        ({"nodeSelector": {"eks.amazonaws.com/capacityType": "ON_DEMAND"}}, None, False),
-        ({"tolerations": [{"key": "kubernetes.azure.com/scalesetpriority", "operator": "Exists"}]}, None, True),
-        (on_nodes("karpenter.sh/capacity-type", "In", "on-demand", "spot"), None, True),
-        (on_nodes("karpenter.sh/capacity-type", "NotIn", "spot"), None, False),
-        (on_nodes("cloud.google.com/gke-spot", "Exists"), None, True),
-        ({}, "PreemptionByScheduler", True),
-        ({}, "EvictionByEvictionAPI", False),
-    ],
-)
-@pytest.mark.parametrize("storage", [{}, {"storage": {"uri": "s3://bucket/runs"}}])
-def test_a_run_on_nodes_that_can_be_taken_away_is_told_once_to_use_storage(
-    scene: Any, worker: Any, disruption: str | None, is_told: bool, storage: Any
-) -> None:
-    run = scene(worker=worker, checkpoint=VOLUME, **storage)
-    events = list(run.step().events)
-    run.start()
-    for rank in (0, 1):
-        if disruption:
-            run.fail(rank, disrupted=True, termination_reason=disruption)
-        events += [*run.step(after=1).events, *run.step(after=1).events]
-    told = [each.message for each in events if each.reason == "PreemptibleWithoutStorage"]
-    assert ["spec.storage" in each for each in told] == [True] * (is_told and not storage)
-    assert run.status.get("notices", []) == told
 
 
 @pytest.mark.parametrize(("reason", "cause"), [("Error", "the grace period is 60 s"), ("OOMKilled", "out of memory")])

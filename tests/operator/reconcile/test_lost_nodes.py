@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, forced, made, variables
+from api_objects import NO_CLAIMS
 from gala import names
 from gala.formats.worker_status import StorageStatus
 from gala_operator.actions import Actions
@@ -40,7 +41,7 @@ def test_a_learner_is_replaced_a_minute_after_its_node_is_lost_and_nothing_is_co
     del run.pods["pong-0"]
     actions = run.step()
     assert made(actions) == ["pong-0"]
-    assert [event.reason for event in actions.events] == ["LearnerDisrupted", "PreemptibleWithoutStorage"]
+    assert [event.reason for event in actions.events] == ["LearnerDisrupted"]
     assert run.condition("PodsReady")["reason"] == "Disrupted"
     assert (run.entry(0)["failures"], run.entry(0)["lastDisruption"]["reason"]) == (0, "NodeLost")
     run.pod(0, uid="successor", node="b")
@@ -121,11 +122,11 @@ def test_when_all_nodes_look_lost_only_evicted_pods_are_replaced(scene: Any) -> 
 @pytest.mark.parametrize(
     ("spec", "nodes", "expected"),
     [
-        ({"learners": 1}, "a", []),
-        ({}, "aaa", []),
-        ({"algorithm": "A3C"}, "aab", ["pong-1"]),
+        ({"learners": 1, **NO_CLAIMS}, "a", []),
+        (NO_CLAIMS, "aaa", []),
+        ({"algorithm": "A3C", **NO_CLAIMS}, "aab", ["pong-1"]),
         ({"algorithm": "A3C", **STORAGE}, "aab", ["pong-0", "pong-1"]),
-        ({"learners": 1, **VOLUME}, "a", ["pong-0"]),
+        ({"learners": 1}, "a", ["pong-0"]),
         (STORAGE, "aaa", ["pong-0", "pong-1", "pong-2"]),
     ],
 )
@@ -216,7 +217,7 @@ def test_a_stored_run_that_loses_all_its_pods_while_it_finishes_starts_its_learn
     assert made(run.step()) == ["pong-0", "pong-1", "pong-2"]
 
 
-@pytest.mark.parametrize("spec", [{}, VOLUME])
+@pytest.mark.parametrize("spec", [NO_CLAIMS, {}])
 def test_after_the_end_the_results_pod_is_replaced_if_its_model_is_on_a_claim(scene: Any, spec: dict[str, Any]) -> None:
     run = scene(**spec).start().end().place("a", "b", "c", "d")
     for rank in range(3):
@@ -224,7 +225,7 @@ def test_after_the_end_the_results_pod_is_replaced_if_its_model_is_on_a_claim(sc
     run.lose("d", silent=False)
     run.step()
     assert (run.condition("ModelAvailable")["reason"], "NodeLost" in run.status["message"]) == ("Restoring", True)
-    assert forced(run.step(after=60)) == (["pong-results"] if spec else [])
+    assert forced(run.step(after=60)) == (["pong-results"] if not spec else [])
 
 
 @pytest.mark.parametrize("how", ["suspended", "scaled down", "deleted", "created again"])

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala_operator.actions import Actions
 
 VOLUME = {"volume": {"size": "1Gi"}}
@@ -122,7 +123,7 @@ def test_a_lost_results_pod_is_recreated_on_its_volume(scene: Any) -> None:
 
 
 def test_a_lost_result_is_reported_once(scene: Any) -> None:
-    run = ended(scene)
+    run = ended(scene, checkpoint=EPHEMERAL)
     end = {name: run.status[name] for name in ("state", "completionTime", "finalModel")}
     succeeded = run.condition("Succeeded")
     del run.pods["pong-results"]
@@ -131,7 +132,7 @@ def test_a_lost_result_is_reported_once(scene: Any) -> None:
     available = run.condition("ModelAvailable")
     assert (available["status"], available["reason"]) == ("False", "ResultGone")
     assert "pong-results was deleted" in available["message"]
-    assert "spec.checkpoint.volume" in available["message"]
+    assert "on no claim" in available["message"]
     assert run.status["message"] == f"{succeeded['message']} {available['message']}"
     assert run.condition("Succeeded") == succeeded
     assert {name: run.status[name] for name in end} == end

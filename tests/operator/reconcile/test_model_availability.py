@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from action_names import made
+from api_objects import EPHEMERAL
 
 VOLUME = {"volume": {"size": "1Gi"}}
 
@@ -22,7 +23,7 @@ def test_the_status_that_ends_the_run_says_where_the_model_is(scene):
 
 @pytest.mark.parametrize("removed", [False, True])
 def test_an_eviction_without_a_volume_is_named_as_the_cause_for_good(scene, removed):
-    run = scene().start().end()
+    run = scene(checkpoint=EPHEMERAL).start().end()
     run.evict(None, removed=removed)
     (event,) = run.step().events
     available = run.condition("ModelAvailable")
@@ -35,7 +36,7 @@ def test_an_eviction_without_a_volume_is_named_as_the_cause_for_good(scene, remo
 
 
 def test_a_volume_that_is_added_after_the_end_does_not_have_the_model(scene):
-    run = scene().start().end()
+    run = scene(checkpoint=EPHEMERAL).start().end()
     run.edit(checkpoint=VOLUME)
     del run.pods["pong-results"]
     assert made(run.step()) == []
@@ -54,7 +55,7 @@ def test_a_run_that_an_older_operator_ended_is_served_again_from_its_volume(scen
     assert "claim pong-results" in available["message"]
 
 
-@pytest.mark.parametrize(("checkpoint", "reason"), [({}, "ResultGone"), (VOLUME, "OnVolumeOnly")])
+@pytest.mark.parametrize(("checkpoint", "reason"), [(EPHEMERAL, "ResultGone"), (VOLUME, "OnVolumeOnly")])
 def test_clean_pod_policy_all_is_named_as_the_cause(scene, checkpoint, reason):
     available = (
         scene(checkpoint=checkpoint, runPolicy={"cleanPodPolicy": "All"}).start().end().condition("ModelAvailable")

@@ -5,12 +5,13 @@ import dataclasses
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala.crd.status_schema import CopyFailure, ResultArchive, RunStatus
 from gala_operator.reconcile.ended import quota
 from simulated_cluster import STATUS, check
 
 VOLUME = {"volume": {"size": "1Gi"}}
-ARCHIVE = ResultArchive(format=1, config_maps=["pong-results-0123456789-0"], sha256="cd" * 32)
+ARCHIVE = ResultArchive(format=2, secrets=["pong-results-0123456789-0"], sha256="cd" * 32)
 
 
 def ended(scene, **spec):
@@ -53,7 +54,7 @@ def test_a_run_waits_only_for_what_a_results_pod_uses(requested, expected):
     assert [quota.is_waiting(RunStatus.read(each)) for each in (status, released)] == [expected] * 2
 
 
-@pytest.mark.parametrize("spec", [{}, {"checkpoint": VOLUME}])
+@pytest.mark.parametrize("spec", [{}, {"checkpoint": EPHEMERAL}])
 def test_the_pod_is_deleted_only_after_the_status_records_the_copy(scene, spec):
     run = ended(scene, **spec)
     for _ in range(2):  # the first outcome is lost with the operator
@@ -63,16 +64,16 @@ def test_the_pod_is_deleted_only_after_the_status_records_the_copy(scene, spec):
     record(run, ARCHIVE)
     run.is_quota_wanted = False
     actions = run.step(after=1)
-    assert (deleted(actions), [event.reason for event in actions.events]) == (["pong-results"], ["InConfigMaps"])
+    assert (deleted(actions), [event.reason for event in actions.events]) == (["pong-results"], ["InSecrets"])
     del run.pods["pong-results"]
     actions = run.step(after=1)
     assert (made(actions), actions.events, "location" in run.status["finalModel"]) == ([], (), False)
-    assert [run.condition("ModelAvailable")[key] for key in ("status", "reason")] == ["True", "InConfigMaps"]
+    assert [run.condition("ModelAvailable")[key] for key in ("status", "reason")] == ["True", "InSecrets"]
 
 
 @pytest.mark.parametrize(("reason", "retry"), [("TooLarge", None), ("Refused", 60), ("Unreadable", 5)])
 def test_the_only_copy_keeps_its_pod_and_is_named_by_a_waiting_run(scene, reason, retry):
-    run = ended(scene)
+    run = ended(scene, checkpoint=EPHEMERAL)
     assert quota.with_holders(refused("pods=1"), [run.run]) == refused("pods=1")
     record(run, reason)
     actions = run.step()
@@ -101,15 +102,21 @@ def test_a_model_that_cannot_be_copied_stays_on_its_claim_until_no_run_waits(sce
     assert made(run.step(after=30)) == ["pong-results"]
 
 
-@pytest.mark.parametrize(("spec", "may_omit"), [({}, True), ({"checkpoint": VOLUME}, False)])
-def test_a_results_pod_that_a_queue_manages_has_its_results_copied_at_once(scene, spec, may_omit):
-    run = ended(scene, **spec)
+def test_a_results_pod_that_a_queue_manages_has_its_results_copied_at_once(scene):
+    run = ended(scene)
     run.is_quota_wanted = False
     run.pod(None, is_queue_managed=True)
-    assert run.step().copy_result.may_omit == may_omit
-    record(run, ARCHIVE | ResultArchive(omits="learnerModels"))
+    assert run.step().copy_result.pod.name == "pong-results"
+    record(run, ARCHIVE)
     assert deleted(run.step()) == ["pong-results"]
-    assert "learners' own models" in run.condition("ModelAvailable")["message"]
+
+
+def test_a_copy_in_config_maps_stays_available(scene):
+    run = ended(scene)
+    record(run, ResultArchive(format=1, config_maps=["pong-results-0123456789-0"], omits="learnerModels"))
+    run.step()
+    assert [run.condition("ModelAvailable")[key] for key in ("status", "reason")] == ["True", "InConfigMaps"]
+    assert run.status["finalModel"]["archive"]["omits"] == "learnerModels"
 
 
 @pytest.mark.parametrize("is_managed", [False, True])

@@ -7,6 +7,7 @@ import importlib
 import pytest
 
 from action_names import made
+from api_objects import EPHEMERAL
 from gala.crd.status_schema import LearnerStatus, RunStatus
 from gala_operator.reconcile.status.status import with_problem
 
@@ -77,11 +78,10 @@ def test_every_reconcile_clears_the_refusal(scene, change):
 
 @pytest.mark.parametrize("change", [reword, lambda run: forget(run, "suspensionLoss")], ids=["reworded", "older"])
 def test_checkpoints_that_went_with_the_pods_stay_lost(scene, change):
-    run = scene().start()
-    for rank in range(3):
-        run.pod(rank, temporary_output=True)
-    run.edit(checkpoint=VOLUME, runPolicy={"suspend": True})
+    run = scene(checkpoint=EPHEMERAL).start()
+    run.edit(runPolicy={"suspend": True})
     run.step()
+    run.edit(checkpoint=VOLUME)
     run.pods.clear()
     change(run)
     assert [(event.type, event.reason) for event in run.step().events] == [("Warning", "Suspended")]
@@ -150,7 +150,7 @@ def test_a_field_of_the_wrong_type_counts_as_absent(scene, has_ended):
     run = scene().start().end() if has_ended else scene().start()
     status = run.status
     for key in status:
-        record(run, {**status, key: True})
+        record(run, {**status, key: "yes" if status[key] is True else True})
         damaged = run.decide()
         forget(run, key)
         assert damaged == run.decide(), key

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from action_names import made
+from api_objects import EPHEMERAL
 
 CENTRED = ("A3C", "IMPALA")
 VOLUME = {"everySteps": 1000, "volume": {"size": "1Gi"}}
@@ -65,7 +66,7 @@ def test_a_run_is_degraded_while_an_essential_learner_is_absent(scene: Any, algo
 
 @pytest.mark.parametrize("algorithm", CENTRED)
 def test_without_a_volume_the_status_says_that_rank_0_starts_over(scene: Any, algorithm: str) -> None:
-    run = started(scene, algorithm)
+    run = started(scene, algorithm, checkpoint=EPHEMERAL)
     run.pod(0, deleting=True, ready=False)
     run.step()
     assert "the others wait for pong-0, which starts over when it is back" in run.status["message"]

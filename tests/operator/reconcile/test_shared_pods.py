@@ -5,6 +5,7 @@ import dataclasses
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala.formats import pod_status
 from gala.formats.pod_status import LearnerState
 from gala_operator.observed import ResultsProgress
@@ -253,7 +254,7 @@ def test_an_extended_run_restarts_its_finished_learners_in_their_pods(shared):
 
 
 def test_under_a_full_quota_a_learner_in_a_shared_pod_makes_and_serves_the_model(shared):
-    run = shared(learners=3, runPolicy={"backoffLimit": 0}).start()
+    run = shared(learners=3, checkpoint=EPHEMERAL, runPolicy={"backoffLimit": 0}).start()
     crash(run, 0, "failed", 1)
 
     def answer(rank, state):

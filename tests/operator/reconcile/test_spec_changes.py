@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
+from api_objects import EPHEMERAL
 from gala import names
 from gala_operator.actions import Actions
 
@@ -24,7 +25,7 @@ def test_scaling_up_applies_a_new_plan_creates_pods_and_annotates_the_others(sce
     run = scene().start()
     run.edit(learners=4)
     actions = run.step()
-    assert applied(actions) == ["ConfigMap/pong-plan"]
+    assert applied(actions) == ["ConfigMap/pong-plan", "PersistentVolumeClaim/pong-3"]
     assert made(actions) == ["pong-3"]
     assert deleted(actions) == []
     assert [(note.name, note.annotations) for note in actions.annotate] == [
@@ -89,7 +90,7 @@ def test_another_operator_touches_no_pod_and_makes_no_new_epoch(scene: Any) -> N
 
 
 def test_suspending_deletes_all_pods_and_is_done_when_they_are_gone(scene: Any) -> None:
-    run = scene().start()
+    run = scene(checkpoint=EPHEMERAL).start()
     run.edit(runPolicy={"suspend": True})
     actions = run.step()
     assert deleted(actions) == ["pong-0", "pong-1", "pong-2"]
@@ -107,13 +108,12 @@ def test_suspending_deletes_all_pods_and_is_done_when_they_are_gone(scene: Any) 
 
 
 def test_a_volume_added_after_suspension_does_not_restore_checkpoints(scene: Any) -> None:
-    run = scene().start()
-    for rank in range(3):
-        run.pod(rank, temporary_output=True)
-    run.edit(checkpoint={"volume": {"size": "1Gi"}}, runPolicy={"suspend": True})
+    run = scene(checkpoint=EPHEMERAL).start()
+    run.edit(runPolicy={"suspend": True})
     run.step()
     assert "start over" in run.status["message"]
     run.pods.clear()
+    run.edit(checkpoint={"volume": {"size": "1Gi"}})
     for _ in range(2):
         run.step()
         assert (run.status["state"], "start over" in run.status["message"]) == ("Suspended", True)
@@ -127,9 +127,9 @@ def test_a_volume_that_is_taken_away_and_put_back_has_kept_what_is_on_it(scene: 
     run.pods.clear()
     run.step()
     assert run.status["message"] == "The run is suspended."
-    run.edit(checkpoint={})
+    run.edit(checkpoint=EPHEMERAL)
     run.step()
-    assert "start over" in run.status["message"]
+    assert run.step().delete_claims == ()
     run.edit(checkpoint=volume)
     run.step()
     assert run.status["message"] == "The run is suspended."

@@ -52,6 +52,13 @@ GROUP_VERSIONS = {
 T = TypeVar("T")
 Object = dict[str, Any]
 
+STORAGE_CLASSES = "/apis/storage.k8s.io/v1/storageclasses"
+DEFAULT_CLASS = {
+    "metadata": {"name": "standard", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+    "provisioner": "test.gala.dev/none",
+    "volumeBindingMode": "WaitForFirstConsumer",
+}
+
 
 def collection_path(plural: str, namespace: str) -> str:
     prefix = f"/apis/{GROUP_VERSIONS[plural]}" if plural in GROUP_VERSIONS else "/api/v1"
@@ -404,4 +411,5 @@ def run_api_server(version: str, folder: Path) -> Iterator[BareApiServer]:
         server.pool,
     ):
         _wait_until_ready(process, log, lambda: server.certificate.exists() and server.request("GET", "/readyz").ok)
+        server.request("POST", STORAGE_CLASSES, DEFAULT_CLASS).checked()
         yield server

@@ -42,7 +42,7 @@ class FakeCluster:
         self.runs: dict[tuple[str, str], dict[str, Any]] = {}
         self.scripts: dict[str, list[dict[str, Any] | None]] = {}
         """Statuses by run name. Each GET of the run takes the next one; None deletes the run."""
-        self.config_maps: dict[str, dict[str, Any]] = {}
+        self.secrets: dict[str, dict[str, Any]] = {}
         self.pods: list[dict[str, Any]] = []
         self.logs: dict[str, list[bytes]] = {}
         """Log chunks by pod name."""
@@ -142,7 +142,7 @@ class FakeCluster:
         app.router.add_get(f"{runs}/{{name}}", self._get)
         app.router.add_patch(f"{runs}/{{name}}", self._apply)
         app.router.add_delete(f"{runs}/{{name}}", self._delete)
-        app.router.add_patch("/api/v1/namespaces/{namespace}/configmaps/{name}", self._apply_config_map)
+        app.router.add_post("/api/v1/namespaces/{namespace}/secrets", self._create_secret)
         pods = "/api/v1/namespaces/{namespace}/pods"
         app.router.add_get(pods, self._pods)
         app.router.add_get(f"{pods}/{{name}}/log", self._log)
@@ -208,10 +208,10 @@ class FakeCluster:
             run["metadata"]["generation"] += 1
         return web.json_response(run)
 
-    async def _apply_config_map(self, request: web.Request) -> web.Response:
+    async def _create_secret(self, request: web.Request) -> web.Response:
         document = self.requests[-1][3]
         if not request.query.get("dryRun"):
-            self.config_maps[request.match_info["name"]] = document
+            self.secrets[document["metadata"]["name"]] = document
         return web.json_response(document)
 
     async def _delete(self, request: web.Request) -> web.Response:

@@ -18,6 +18,9 @@ NAMESPACE: Final = "lab"
 RUN_UID: Final = "11111111-0000-4000-8000-000000000001"
 START: Final = datetime(2026, 11, 22, 18, 0, tzinfo=UTC)
 CREATED: Final = times.format_time(START)
+EPHEMERAL: Final = {"volume": {"ephemeral": True}}
+"""The `checkpoint` of a run without claims."""
+NO_CLAIMS: Final = {"checkpoint": EPHEMERAL}
 
 
 def run_raw(name: str = "pong", *, uid: str = RUN_UID, version: int = 1, **changes: Any) -> Raw:
@@ -166,6 +169,8 @@ class FakeCluster:
         self._called("create", kind, meta["name"])
         if (kind, meta["namespace"], meta["name"]) in self.objects:
             return None
+        if kind == "PersistentVolumeClaim":
+            manifest = {**manifest, "spec": {"storageClassName": "standard", **manifest.get("spec", {})}}
         return self.put(manifest)
 
     async def delete_pod(self, namespace: str, name: str, uid: str, *, force: bool = False) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
 
-from api_objects import START, run_object
+from api_objects import EPHEMERAL, START, run_object
 from gala import names
 from gala.algorithms import ALGORITHMS
 from gala.crd import status_schema
@@ -71,7 +71,9 @@ class SimulatedCluster:
         run_policy = {"backoffLimit": limit, "minLearners": min_learners, "cleanPodPolicy": policy}
         self.essential_ranks = ALGORITHMS[algorithm].essential_ranks
         """Maps the number of learners to the essential ranks."""
-        checkpoint = {"volume": {"size": "1Gi"}} if volume else {}
+        self.has_volume = volume
+        # Claims are the default without storage, and none with it.
+        checkpoint = ({"volume": {"size": "1Gi"}} if storage else {}) if volume else ({} if storage else EPHEMERAL)
         self.run = run_object(algorithm=algorithm, learners=learners, runPolicy=run_policy, checkpoint=checkpoint)
         if storage == "own":
             self.edit({"storage": {"uri": "s3://own"}})
@@ -222,7 +224,7 @@ class SimulatedCluster:
             scaled_down = pod.rank is not None and pod.rank >= self.spec["learners"]
             too_late = bool(self.finished) and not pod.ready
             has_peer = any(other.ready and other.uid not in self.finished for other in self.learners())
-            can_resume = bool(self.spec["checkpoint"] or self.storage) or (has_peer and pod.uid in self.finished)
+            can_resume = bool(self.has_volume or self.storage) or (has_peer and pod.uid in self.finished)
             goes_on = can_resume and any(made < self.total_steps for made in self.finished.values())
             expected = scaled_down or too_late or goes_on or self.suspended or self.has_ended
             assert expected, f"{pod.name} was deleted"
@@ -237,7 +239,7 @@ class SimulatedCluster:
         metadata = manifest["metadata"]
         if self.has_ended:
             assert metadata["name"] == "pong-results", "what ended was begun again"
-            assert self.spec["checkpoint"], "it has nothing to serve"
+            assert self.has_volume, "it has nothing to serve"
             assert not self.storage, "a stored model needs no pod"
         if metadata["name"] in self.pods:
             return  # 409

@@ -107,25 +107,13 @@ def _storage_warnings(spec: RunSpec) -> list[str]:
         return []
     if _mounts_claim_as_output(spec) or (volume is not None and volume.claim_name is not None):
         return []
-    warnings = []
-    if volume is None:
-        remedy = "set spec.storage.uri, or spec.checkpoint.volume, such as {size: 10Gi}"
-        warnings.append(
-            "spec.checkpoint.volume: is not set, so checkpoints and the final model exist only inside the pods:"
-            f" suspending the run, or a node drain that takes all learners or the final model, loses them; {remedy}"
-        )
-        if policy.suspend:
-            warnings.append(
-                "spec.runPolicy.suspend: deletes the pods, and without storage or a checkpoint volume any training so"
-                f" far is lost and the run resumes from step 0; {remedy}, before the run trains"
-            )
-    if (seconds := policy.ttl_seconds_after_finished) is not None:
-        warnings.append(
-            f"spec.runPolicy.ttlSecondsAfterFinished: deletes the run with its final model {seconds} s after it ends;"
-            " run gala fetch before then, or set spec.storage.uri, or spec.checkpoint.volume.claimName to a claim that"
-            " outlives the run"
-        )
-    return warnings
+    if (seconds := policy.ttl_seconds_after_finished) is None:
+        return []
+    return [
+        f"spec.runPolicy.ttlSecondsAfterFinished: deletes the run with its final model {seconds} s after it ends;"
+        " run gala fetch before then, or set spec.storage.uri, or spec.checkpoint.volume.claimName to a claim that"
+        " outlives the run"
+    ]
 
 
 def _mounts_claim_as_output(spec: RunSpec) -> bool:

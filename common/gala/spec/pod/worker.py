@@ -32,6 +32,7 @@ from gala.spec.pod.security import Confinement
 from gala.spec.pod.variables import EnvironmentSource, EnvironmentVariable
 from gala.spec.pod.volumes import ClaimMetadata, Volume, VolumeMount
 
+DEFAULT_CLAIM_SIZE: Final = "10Gi"
 GPU_RESOURCE: Final = "nvidia.com/gpu"
 PROFILE_PREFIXES: Final = (
     "container.apparmor.security.beta.kubernetes.io/",
@@ -304,10 +305,13 @@ class Worker(Section):
 
 
 class CheckpointVolume(Section):
-    """Checkpoint storage in a cluster: a new claim for each pod, or one existing claim for all."""
+    """Checkpoint storage in a cluster: a new claim for each pod, or one existing claim for all.
+
+    A run without storage gets new claims by default. They are deleted with the run.
+    """
 
     size: Quantity | None = Field(
-        default=None, description="Size of the claim that is created for each pod, such as 10Gi; greater than 0."
+        default=None, description=f"Size of the claim that is created for each pod; unset = {DEFAULT_CLAIM_SIZE}."
     )
     storage_class_name: ObjectName | None = Field(
         default=None, description="StorageClass of those claims; unset = the cluster's default."
@@ -318,14 +322,30 @@ class CheckpointVolume(Section):
     claim_name: ObjectName | None = Field(
         default=None, description="An existing ReadWriteMany claim that all learners share, with a folder for each."
     )
+    ephemeral: bool | None = Field(
+        default=None,
+        description="Create no claims. Without storage, a suspension or the loss of all pods then deletes the"
+        " training, and the final model goes with its pod.",
+    )
 
     rules: ClassVar[tuple[Rule, ...]] = (
         Rule(
             path="",
-            holds=lambda volume: (volume.size is None) != (volume.claim_name is None),
-            cel="has(self.size) != has(self.claimName)",
-            message="must have exactly one of size and claimName",
+            holds=lambda volume: volume.size is None or volume.claim_name is None,
+            cel="!(has(self.size) && has(self.claimName))",
+            message="must have at most one of size and claimName",
             remedy="give a size for a claim per pod, or the name of an existing claim",
+        ),
+        Rule(
+            path="ephemeral",
+            holds=lambda volume: (
+                not volume.ephemeral
+                or not (volume.size or volume.storage_class_name or volume.access_mode or volume.claim_name)
+            ),
+            cel="!has(self.ephemeral) || !self.ephemeral"
+            " || !(has(self.size) || has(self.storageClassName) || has(self.accessMode) || has(self.claimName))",
+            message="cannot be true together with another field of the volume",
+            remedy="an ephemeral run has no claims; remove the other fields, or this one",
         ),
         Rule(
             path="storageClassName",

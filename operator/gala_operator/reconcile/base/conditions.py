@@ -18,7 +18,7 @@ _CLAUSE_SEPARATOR: Final = re.compile(r"[][,;:\n]")
 
 
 class Conditions:
-    """Builder of the condition list. It starts from the last status; conditions that are not set stay unchanged."""
+    """Builder of the condition list. It starts from the last status; conditions that are not set still hold."""
 
     def __init__(self, status: RunStatus | Mapping[str, Any], *, generation: int, now: datetime) -> None:
         self._generation = generation
@@ -33,7 +33,6 @@ class Conditions:
         self._by_type[type_] = Condition(
             type=type_,
             status=status,
-            observed_generation=self._generation,
             last_transition_time=since or self._now,
             reason=reason,
             message=message[:MAX_MESSAGE],
@@ -44,9 +43,13 @@ class Conditions:
         self._by_type.pop(type_, None)
 
     def to_list(self) -> list[Condition]:
-        """Return the list for the status, in a fixed order, with Reconciling and Stalled derived from the others."""
+        """Return the list for the status, in a fixed order, with Reconciling and Stalled derived from the others.
+
+        All get the present generation, since `kubectl wait` ignores a condition of an earlier one.
+        """
         self._summarise()
-        return [self._by_type[type_] for type_ in CONDITIONS if type_ in self._by_type]
+        present = {"observed_generation": self._generation}
+        return [self._by_type[type_].model_copy(update=present) for type_ in CONDITIONS if type_ in self._by_type]
 
     def to_status(self) -> list[dict[str, Any]]:
         """Return `to_list` as JSON."""

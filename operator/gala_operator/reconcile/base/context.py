@@ -11,6 +11,7 @@ from gala import names
 from gala.crd.status_schema import LearnerStatus, RunStatus
 from gala.early_end import EarlyEnd
 from gala.formats import pod_status
+from gala.formats.complaints import UNSAVED
 from gala.placement import pods
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec
@@ -44,6 +45,8 @@ class ReconcileContext:
     losses: Losses = field(default_factory=Losses)
     early_end: EarlyEnd | None = None
     """The cause of `plan.ends_at`."""
+    refused_suspension: str = ""
+    """The reason why the run goes on although its spec suspends it."""
 
     @property
     def spec(self) -> RunSpec:
@@ -68,6 +71,14 @@ class ReconcileContext:
         """Return whether a pod's checkpoints outlive it. They do not if it predates the run's volume."""
         is_temporary = pod is not None and pod.temporary_output and self.spec.storage is None
         return self.has_durable_checkpoints and not is_temporary
+
+    def can_save(self, rank: int) -> bool:
+        """Return whether a learner that is stopped now leaves its training on a volume or in the storage."""
+        if any(each.kind in UNSAVED and rank in each.ranks for each in self.recorded.complaints or ()):
+            return False
+        pod = self.pod_of(rank)
+        has_storage = self.spec.storage is not None and not self.recorded.condition("StorageAvailable").is_false
+        return has_storage or (pod is not None and not pod.temporary_output)
 
     @property
     def is_shared(self) -> bool:

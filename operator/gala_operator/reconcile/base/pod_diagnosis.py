@@ -34,6 +34,7 @@ CRASH_LOOP: Final = "CrashLoopBackOff"
 SIDECAR_FAILED: Final = "SidecarFailed"
 NODE_LOST: Final = "NodeLost"
 VOLUME_LOST: Final = "VolumeLost"
+NO_STORAGE_CLASS: Final = "NoStorageClass"
 FINALIZER: Final = "HeldByFinalizer"
 OVERDUE: Final = timedelta(seconds=60)
 """Time after its grace period at which a terminating pod's node counts as lost."""
@@ -53,6 +54,7 @@ WARNING_REASONS: Final = frozenset(
         NAME_CONFLICT,
         NODE_LOST,
         VOLUME_LOST,
+        NO_STORAGE_CLASS,
         FINALIZER,
         *PREPARING,
     }

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from gala import names
-from gala.crd.status_schema import IN_CONFIG_MAPS, SERVED, LearnerStatus, ResultsStatus, RunStatus
+from gala.crd.status_schema import IN_SECRETS, SERVED, LearnerStatus, ResultsStatus, RunStatus
 from gala.errors import SpecError
 from gala.spec import RunPolicy
 from gala.support.safe_json import text
@@ -178,8 +178,8 @@ def _derive_serving_events(run: RunObject, served: ServingState | None) -> tuple
         return ()
     if served.problem and run.recorded.message != results_serving.compose_message(run, served):
         return (RunEvent(type="Warning", reason=results_serving.GONE, message=served.problem),)
-    if served.reason == IN_CONFIG_MAPS != run.recorded.condition("ModelAvailable").reason:
-        return (RunEvent(type="Normal", reason=IN_CONFIG_MAPS, message=served.detail),)
+    if served.reason == IN_SECRETS != run.recorded.condition("ModelAvailable").reason:
+        return (RunEvent(type="Normal", reason=IN_SECRETS, message=served.detail),)
     if served.new_model is not None:
         message = (
             f"The final model was made again on the claim {served.claim}; status.finalModel describes the new one."

@@ -50,9 +50,9 @@ def is_wanted(run: RunObject, pods: Iterable[ObservedPod], neighbours: Iterable[
 
 
 def count_parts(status: RunStatus) -> int:
-    """Return the number of ConfigMaps that hold a run's results."""
+    """Return the number of objects that hold a run's results."""
     archive = status.final_model and status.final_model.archive
-    return len(archive.config_maps or ()) if archive else 0
+    return len(archive.secrets or archive.config_maps or ()) if archive else 0
 
 
 def next_copy_time(failure: CopyFailure | None, now: datetime) -> datetime | None:
@@ -88,6 +88,6 @@ def with_holders(status: Mapping[str, Any], neighbours: Iterable[RunObject]) -> 
     others = f", like those of {len(holders) - 1} more" if len(holders) > 1 else ""
     note = (
         f"Pod {pod} of the ended run {name} counts against the quota{others}: fetch that run and delete it with "
-        f"its checkpoints, or give runs spec.storage. Its results cannot be copied to ConfigMaps: {cause}"
+        f"its checkpoints, or give runs spec.storage. Its results cannot be copied to Secrets: {cause}"
     )[: MAX_MESSAGE // 2]
     return {**status, "message": f"{status['message'][: MAX_MESSAGE - len(note) - 2].removesuffix('.')}. {note}"}

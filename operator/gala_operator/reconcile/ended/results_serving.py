@@ -10,7 +10,7 @@ If a learner made the model (the host), the results pod takes over from it, so t
 
 If the model's claim is bound to a lost node, the model is made again from the learners' claims (see `remaking`).
 
-While another run waits for quota (see `quota`), the results are copied into ConfigMaps, and the pod goes once the
+While another run waits for quota (see `quota`), the results are copied into Secrets, and the pod goes once the
 status records the copy. If they cannot be copied, the pod goes only if a claim has them, and only until no run waits.
 A results pod that a queue manages, as a namespace's default queue does, has its results copied at once.
 """
@@ -24,7 +24,7 @@ from typing import Final
 
 from gala import names
 from gala.crd.status_schema import (
-    IN_CONFIG_MAPS,
+    COPIED,
     ON_VOLUME_ONLY,
     RESTORING,
     RESULT_GONE,
@@ -36,7 +36,6 @@ from gala.crd.status_schema import (
 )
 from gala.errors import SpecError
 from gala.formats.model_card import EXIT_NO_MODEL
-from gala.formats.result_archive import OMISSIONS
 from gala.placement import pods
 from gala.spec import GalaRun
 from gala_operator import manifests, times
@@ -45,7 +44,7 @@ from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.reconcile.base import conditions, context, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.failure_policy import FailureHistory
 from gala_operator.reconcile.base.lost_nodes import Losses
-from gala_operator.reconcile.children import children
+from gala_operator.reconcile.children import children, volumes
 from gala_operator.reconcile.ended import quota, remaking
 from gala_operator.reconcile.learners.learners import is_ready
 from gala_operator.reconcile.results import MAX_FAILURES, ResultsPodSize, choose_pod_size, read_final_model
@@ -109,13 +108,11 @@ def assess_serving(
         detail = f"The model is stored at {model.uri}; it needs no pod, and outlives the run."
         return ServingState(history=FailureHistory(), reason=STORED, detail=detail)
     if model.archive is not None:
-        detail = "The results were copied to ConfigMaps, so that a waiting run gets the quota of their pod."
-        if omitted := OMISSIONS.get(model.archive.omits or ""):
-            detail += f" {omitted} did not fit, and are left out."
+        detail = "The results were copied to status.finalModel.archive, so that a waiting run gets their pod's quota."
         delete = plan_deletions(pod for pod in context.select_run_pods(run, observed) if pod.rank is None)
-        return ServingState(history=FailureHistory(), reason=IN_CONFIG_MAPS, detail=detail, delete=delete)
+        return ServingState(history=FailureHistory(), reason=model.archive.reason, detail=detail, delete=delete)
     try:
-        document = run.parse()
+        document = volumes.resolve_volume(run, run.parse(), observed)
     except SpecError:
         return None
     server = _ServingAssessor(run, document, observed, now, settings, losses or Losses())
@@ -128,7 +125,7 @@ def with_availability(status: RunStatus, served: ServingState | None, *, generat
     if served is None:
         return status
     table = conditions.Conditions(status, generation=generation, now=now)
-    is_available = served.reason in (SERVED, STORED, IN_CONFIG_MAPS)
+    is_available = served.reason in (SERVED, STORED, *COPIED)
     table.set("ModelAvailable", is_available, served.reason, served.detail or served.problem)
     status |= RunStatus(conditions=table.to_list())
     if served.reason == STORED or status.final_model is None:
@@ -199,7 +196,7 @@ class _ServingAssessor:
         pod = self._pods.get(served.location or self.results_name) if served.reason == SERVED else None
         due = quota.next_copy_time(failure, now)
         if pod is not None and pod.ip is not None and due is not None and due <= now:
-            copy = CopyResult(pod=pod, ip=pod.ip, port=served.port, sha256=self._model.sha256, may_omit=not self.claim)
+            copy = CopyResult(pod=pod, ip=pod.ip, port=served.port, sha256=self._model.sha256)
             return replace(served, copy=copy, create=(), requeue_at=now + failure_policy.STATUS_WRITE_DELAY)
         if self._observed.is_quota_wanted and self.claim and failure is not None and failure.reason != quota.UNREADABLE:
             detail = f"No pod serves the model while another run waits for quota; it is on the claim {self.claim}."
@@ -271,7 +268,7 @@ class _ServingAssessor:
         if self.claim:
             detail = f"No pod serves the model because {cause}; it is on the claim {self.claim}."
             return replace(served, reason=ON_VOLUME_ONLY, detail=detail)
-        detail = f"The model is deleted with the run's pods: {cause}, and there is no spec.checkpoint.volume."
+        detail = f"The model is deleted with the run's pods: {cause}, and it is on no claim."
         return replace(served, reason=RESULT_GONE, detail=detail)
 
     def _from_host(self, host: ObservedPod, results: ObservedPod | None) -> ServingState:
@@ -326,9 +323,7 @@ class _ServingAssessor:
         before = self._run.recorded.condition("ModelAvailable")
         problem = before.message
         if before.reason != RESULT_GONE:
-            problem = (
-                f"The result is gone with its pod: {self._explain_loss(name)}; there is no spec.checkpoint.volume."
-            )
+            problem = f"The result is gone with its pod: {self._explain_loss(name)}; it was on no claim."
         return ServingState(history=self._tally, reason=RESULT_GONE, problem=problem, location=name)
 
     def _explain_loss(self, name: str) -> str:

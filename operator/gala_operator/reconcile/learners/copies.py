@@ -1,13 +1,15 @@
-"""Whether the training in a lost pod or on its claim also exists elsewhere. The only copy is never given up."""
+"""Whether the training in a pod or on its claim also exists elsewhere. The only copy is never given up."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from gala import names
 from gala.crd.status_schema import LostPod
 from gala.placement import pods
 from gala_operator.observed import ObservedPod
 from gala_operator.reconcile.base.context import ReconcileContext
+from gala_operator.reconcile.children.volumes import is_ephemeral
 from gala_operator.reconcile.learners.learners import FINISHED, WORKING, is_ready
 
 MIN_SHARE_OF_STEPS: Final = 0.9
@@ -19,6 +21,31 @@ def holds_only_copy(ctx: ReconcileContext, pod: ObservedPod, record: LostPod) ->
     has_claim = ctx.spec.checkpoint.volume is not None and not pod.temporary_output
     may_have_trained = pod.phase == "Running" and (ctx.has_trained or pod.marked_time is not None)
     return may_have_trained and not has_claim and not has_other_copy(ctx, pod, record)
+
+
+def refuse_suspension(ctx: ReconcileContext) -> str:
+    """Return why a suspension has to wait, with the remedies; empty if it loses no training, or may."""
+    holders = {
+        rank: pod
+        for rank in ctx.plan.stateful_ranks
+        if (pod := ctx.pod_of(rank)) is not None and pod.is_live and pod.phase == "Running"
+    }
+    may_have_trained = bool(holders) and (ctx.has_trained or any(map(is_ready, holders.values())))
+    if not ctx.spec.run_policy.suspend or not may_have_trained or is_ephemeral(ctx.run):
+        return ""
+    # A learner that is not ready may have yet to take the others' state.
+    all_starting = not any(map(is_ready, holders.values()))
+    if any(ctx.can_save(rank) and (all_starting or is_ready(pod)) for rank, pod in holders.items()):
+        return ""
+    remedy = "It is suspended once a learner can save it"
+    if ctx.spec.storage is None and all(pod.temporary_output for pod in holders.values()):
+        remedy = "Let the run finish"
+        if len({pod.name for pod in holders.values()}) > 1:
+            remedy += ", or set spec.checkpoint.volume.size and delete one pod, whose successor saves it on a claim"
+    return (
+        f"The run is not suspended, because its pods have the only copy of its training. {remedy}. To give it up:"
+        f" kubectl delete pod --namespace {ctx.run.namespace} --selector {names.LABEL_RUN}={ctx.run.name}"
+    )
 
 
 def has_other_copy(ctx: ReconcileContext, pod: ObservedPod, record: LostPod) -> bool:

@@ -19,7 +19,6 @@ from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
 from gala.crd.status_schema import MAX_CAUSE, GangStatus
-from gala.formats.complaints import UNSAVED
 from gala.spec.run import DEFAULT_GANG_TIMEOUT_SECONDS, DEFAULT_QUOTA_TIMEOUT_SECONDS
 from gala_operator import times
 from gala_operator.actions import DeletePod, plan_deletions
@@ -184,10 +183,7 @@ def _may_hold_training(ctx: ReconcileContext, learner: LearnerAssessment) -> boo
 
 def _would_lose_training(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
     """Return whether the learner may have training that it could not save if its pod were deleted."""
-    has_volume = ctx.spec.checkpoint.volume is not None and not (learner.pod and learner.pod.temporary_output)
-    has_storage = ctx.spec.storage is not None and not ctx.recorded.condition("StorageAvailable").is_false
-    cannot_write = any(each.kind in UNSAVED and learner.rank in each.ranks for each in ctx.recorded.complaints or ())
-    return _may_hold_training(ctx, learner) and (cannot_write or not (has_volume or has_storage))
+    return _may_hold_training(ctx, learner) and not ctx.can_save(learner.rank)
 
 
 def _choose_timeout(ctx: ReconcileContext, learners: Sequence[LearnerAssessment], *, is_over_quota: bool) -> timedelta:

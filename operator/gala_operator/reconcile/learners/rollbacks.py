@@ -23,7 +23,7 @@ from gala_operator.reconcile.learners.learners import FAILED, LOST, LearnerAsses
 
 START_TIMEOUT: Final = timedelta(seconds=45)
 """Age up to which a pod that has a problem, such as its predecessor's failure, is still expected to answer."""
-NO_DURABLE_CHECKPOINTS: Final = "there is no spec.checkpoint.volume or spec.storage"
+NO_DURABLE_CHECKPOINTS: Final = "the run has neither claims nor storage"
 _REBOOTED: Final = ("Unknown", "ContainerStatusUnknown")
 """Reasons of a container that was running when its node went down."""
 

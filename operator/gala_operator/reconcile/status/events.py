@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Literal
 
-from gala.crd.status_schema import GPU_STARVED, GPU_UNUSED, STORAGE_UNAVAILABLE, ConditionType, LearnerStatus, RunStatus
+from gala.crd.status_schema import (
+    GPU_STARVED,
+    GPU_UNUSED,
+    ONLY_COPY,
+    STORAGE_UNAVAILABLE,
+    ConditionType,
+    LearnerStatus,
+    RunStatus,
+)
 from gala_operator.actions import RunEvent
 from gala_operator.reconcile.base import pod_diagnosis
 from gala_operator.reconcile.base.failure_policy import FailureHistory
@@ -86,6 +94,8 @@ def _derive_run_events(before: RunStatus, after: RunStatus) -> Iterator[RunEvent
     if became("Suspended", "True"):
         kind: Literal["Normal", "Warning"] = "Warning" if after.suspension_loss else "Normal"
         yield RunEvent(type=kind, reason="Suspended", message=message_of("Suspended"))
+    if after.condition("Suspended").reason == ONLY_COPY != before.condition("Suspended").reason:
+        yield RunEvent(type="Warning", reason=ONLY_COPY, message=message_of("Suspended"))
     if before.condition("Suspended").is_true and became("Suspended", "False"):
         yield RunEvent(type="Normal", reason="Resumed", message=message_of("Suspended"))
     if after.finishing_time is not None and before.finishing_time is None:

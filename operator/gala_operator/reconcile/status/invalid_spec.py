@@ -30,7 +30,9 @@ def reject_invalid(run: RunObject, observed: Observed, now: datetime, error: Spe
     return _reject(run, observed, now, INVALID, "\n".join(problems), f"The spec is invalid: {problems[0]}{more}")
 
 
-def reject_immutable_change(run: RunObject, document: GalaRun, observed: Observed, now: datetime) -> Actions | None:
+def reject_immutable_change(
+    run: RunObject, document: GalaRun, observed: Observed, now: datetime, *, suspends: bool = False
+) -> Actions | None:
     """Report a forbidden change that the API server admitted; return None if there is none."""
     child = children.find_plan_child(run, observed)
     annotations = {} if child is None else child.annotations
@@ -41,7 +43,7 @@ def reject_immutable_change(run: RunObject, document: GalaRun, observed: Observe
     elif (
         annotations.get(names.ANNOTATION_COMMON_HASH) not in (None, manifests.hash_common_fields(document))
         and context.select_learner_pods(run, observed)
-        and not document.spec.run_policy.suspend
+        and not suspends
     ):
         # A restarted worker would read different values from the others.
         is_shared = ALGORITHMS[document.spec.algorithm].shares_hyperparameters

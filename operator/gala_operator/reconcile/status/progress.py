@@ -17,7 +17,6 @@ from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.learners.learners import FAILED, WORKING, LearnerAssessment
 from gala_operator.reconcile.learners.stalls import find_stall
 from gala_operator.reconcile.status.claim_sizes import advise_on_size
-from gala_operator.reconcile.status.preemption import advise_storage
 
 TRAFFIC: Final = "sentBytesPerSecond"
 RUN_FIELDS: Final = ("steps", "stepsPerSecond", TRAFFIC, "meanReturn", "successRate", "disagreement")
@@ -164,7 +163,6 @@ def collect_remarks(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]
     found = notices.write_notices(
         (
             *(notice for notice in known if notice.kind != notices.Kind.STEPS_LOST or notice in total),
-            *advise_storage(ctx, learners),
             *advise_on_size(ctx),
             *(notice for answer in answers for notice in answer.notices),
             *total,

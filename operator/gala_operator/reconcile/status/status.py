@@ -11,6 +11,7 @@ from gala import names
 from gala.crd.status_schema import (
     GPU_STARVED,
     GPU_UNUSED,
+    ONLY_COPY,
     Complaint,
     FinalModel,
     LearnerStatus,
@@ -48,7 +49,6 @@ FIRST_POLL_TIMEOUT: Final = timedelta(seconds=60)
 """Time after all learners are ready within which each should have answered a poll."""
 STARTS_OVER: Final = "its training will start over."
 _LOSSES: Final[Mapping[SuspensionLoss, str]] = {
-    "NoVolume": f"without spec.checkpoint.volume {STARTS_OVER}",
     "CheckpointsDeleted": f"its checkpoints went with its pods, and {STARTS_OVER}",
     "CheckpointsNotStored": "the storage was unavailable, so it may resume from older checkpoints.",
     "CheckpointsFailed": "a learner has not saved its training, so it may resume from older checkpoints or start over.",
@@ -93,7 +93,9 @@ def build_active_status(
     if remark and end is None and state != "Running":
         message = f"{message.removesuffix('.')}. {remark}"
     _set_progressing(table, state, learners, finish, outcome, waiting, standstill)
-    _set_suspended(table, before)
+    _set_suspended(table, before, ctx.refused_suspension)
+    if ctx.refused_suspension and outcome is None:
+        message = f"{ctx.refused_suspension}; {message}"
     devices = {learner.rank: _find_device(ctx, learner) for learner in learners}
     _set_gpus_in_use(table, ctx, learners, devices)
     if starvation := describe_gpu_starvation(ctx.spec, ctx.settings.resource_defaults):
@@ -153,6 +155,7 @@ def _build_common_fields(
         learners=asked,
         conventions=None if version == conventions.ORIGINAL else version,
         original_uid=ctx.recorded.original_uid,
+        claims_by_default=ctx.recorded.claims_by_default,
         protections=ctx.recorded.protections,
         lost_pods=ctx.losses.to_status(),
         crash_logs=ctx.recorded.crash_logs,
@@ -227,9 +230,11 @@ def _set_progressing(
         table.set("Progressing", True, reason, f"{ready} of {len(learners)} learners are ready.")
 
 
-def _set_suspended(table: Conditions, before: RunStatus) -> None:
-    """Set Suspended to False, but only if the run has that condition already."""
-    if before.condition("Suspended").is_true:
+def _set_suspended(table: Conditions, before: RunStatus, refusal: str) -> None:
+    """Set Suspended to False, but only if a suspension is refused or the run has that condition already."""
+    if refusal:
+        table.set("Suspended", False, ONLY_COPY, refusal)
+    elif before.condition("Suspended").is_true:
         table.set("Suspended", False, "Resumed", "The run has been resumed.")
     elif before.condition("Suspended").type:
         table.set("Suspended", False, "NotSuspended", "The run is not suspended.")
@@ -299,9 +304,7 @@ def _find_suspension_loss(ctx: ReconcileContext) -> SuspensionLoss | None:
     else:  # all pods still exist
         holders = [ctx.pod_of(rank) for rank in ctx.plan.stateful_ranks]
         is_gone = any(holders) and all(pod is None or pod.temporary_output for pod in holders)
-    if is_gone:
-        return "CheckpointsDeleted"
-    return None if has_volume else "NoVolume"
+    return "CheckpointsDeleted" if is_gone else None
 
 
 def with_problem(

@@ -1,0 +1,192 @@
+"""A run gets claims by default, and a suspension never deletes the only copy of its training unasked."""
+
+from dataclasses import replace
+
+import pytest
+
+from action_names import deleted, made
+from api_objects import EPHEMERAL
+from gala import names
+from gala_operator.kube.parse import parse_child, parse_pod
+from gala_operator.manifests.defaults import add_remedy
+from gala_operator.observed import ANNOTATION_CLAIMS_BY_DEFAULT
+
+SUSPEND = {"suspend": True}
+CHOICES = ("volume.storageClassName", "spec.storage.uri", "volume.ephemeral")
+OWN_OUTPUT = {
+    "volumes": [{"name": "own", "persistentVolumeClaim": {"claimName": "own"}}],
+    "volumeMounts": [{"name": "own", "mountPath": names.OUTPUT_MOUNT}],
+}
+
+
+def list_claims(actions):
+    return {each["metadata"]["name"]: each["spec"] for each in actions.apply if each["kind"] == "PersistentVolumeClaim"}
+
+
+def list_mounted_claims(actions):
+    return [parse_pod({**pod, "metadata": {**pod["metadata"], "uid": "new"}}).claim for pod in actions.create]
+
+
+def forget(run, field):
+    run.run = replace(run.run, status={key: value for key, value in run.status.items() if key != field})
+
+
+def observe_claims(run, **spec):
+    """Let the first two claims be as the API server shows them with this spec, and their pods wait for them."""
+    for rank in (0, 1):
+        key = f"PersistentVolumeClaim/pong-{rank}"
+        seen = parse_child("PersistentVolumeClaim", {"metadata": {"name": f"pong-{rank}"}, "spec": spec})
+        run.children[key] = replace(run.children[key], storage_class=seen.storage_class, is_empty=seen.is_empty)
+        run.pod(rank, phase="Pending", ready=False, claim=f"pong-{rank}")
+
+
+@pytest.mark.parametrize(
+    ("spec", "size", "storage_class"),
+    [
+        ({}, "10Gi", None),
+        ({"checkpoint": {"volume": {"storageClassName": "fast"}}}, "10Gi", "fast"),
+        ({"checkpoint": {"volume": {"size": "1Gi", "ephemeral": False}}}, "1Gi", None),
+    ],
+)
+def test_a_run_without_storage_gets_claims_and_keeps_them_when_suspended(scene, spec, size, storage_class):
+    run = scene(learners=2, **spec)
+    actions = run.step()
+    claims = list_claims(actions)
+    assert list(claims) == list_mounted_claims(actions) == ["pong-0", "pong-1"]
+    assert {(each["resources"]["requests"]["storage"], each.get("storageClassName")) for each in claims.values()} == {
+        (size, storage_class)
+    }
+    run.start().edit(runPolicy=SUSPEND)
+    actions = run.step()
+    assert (deleted(actions), actions.delete_claims) == (["pong-0", "pong-1"], ())
+    run.pods.clear()
+    assert "suspensionLoss" not in run.step().status
+    run.edit(runPolicy={})
+    assert list_mounted_claims(run.step()) == ["pong-0", "pong-1"]
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [{"checkpoint": EPHEMERAL}, {"storage": {"uri": "s3://runs"}}, {"worker": {"podTemplate": {"spec": OWN_OUTPUT}}}],
+)
+def test_a_run_that_keeps_its_files_elsewhere_gets_no_claims(scene, spec):
+    actions = scene(**spec).step()
+    assert (list_claims(actions), list_mounted_claims(actions)) == ({}, [None] * 3)
+
+
+def test_the_final_model_outlives_its_pod(scene):
+    run = scene().start().end()
+    del run.pods["pong-results"]
+    assert list_mounted_claims(run.step(after=60)) == ["pong-results"]
+
+
+@pytest.mark.parametrize("lost", ["status", "plan"])
+def test_a_run_keeps_its_claims_when_one_record_of_them_is_lost(scene, lost):
+    run = scene().start()
+    if lost == "status":
+        forget(run, "claimsByDefault")
+    else:
+        del run.children["ConfigMap/pong-plan"]
+    del run.pods["pong-1"]
+    assert list_mounted_claims(run.step(after=20)) == ["pong-1"]
+    assert run.status["claimsByDefault"]
+
+
+def test_a_cluster_without_a_default_class_is_reported_with_the_choices(scene):
+    run = scene(learners=2)
+    run.step()
+    observe_claims(run)
+    actions = run.step()
+    assert (run.condition("PodsReady")["reason"], actions.delete_claims) == ("NoStorageClass", ())
+    [event] = (each for each in actions.events if each.reason == "NoStorageClass")
+    assert all(choice in text for choice in CHOICES for text in (event.message, run.status["message"]))
+    observe_claims(run, storageClassName="standard")  # an administrator has named a default
+    run.step()
+    assert run.condition("PodsReady")["reason"] == "Waiting"
+
+
+@pytest.mark.parametrize("volume", [{"storageClassName": "fast"}, {"ephemeral": True}, {"claimName": "mine"}])
+@pytest.mark.parametrize(
+    ("claim", "is_replaced"),
+    [({}, True), ({"storageClassName": "typo"}, True), ({"volumeName": "a"}, False), ({"dataSource": {"a": 1}}, False)],
+)
+def test_only_empty_claims_make_way_for_another_choice(scene, volume, claim, is_replaced):
+    run = scene(learners=2)
+    run.step()
+    observe_claims(run, **claim)
+    run.edit(checkpoint={"volume": volume})
+    actions = run.step()
+    assert [each.name for each in actions.delete_claims] == deleted(actions) == ["pong-0", "pong-1"] * is_replaced
+
+
+def test_a_quota_that_refuses_a_claim_is_reported_with_the_choices():
+    refusal = 'persistentvolumeclaims "pong-0" is forbidden: exceeded quota: team, requested: requests.storage=10Gi'
+    assert all(choice in add_remedy(refusal) for choice in CHOICES)
+
+
+@pytest.fixture
+def earlier(scene):
+    """A run that an operator without default claims has started."""
+    run = scene(checkpoint=EPHEMERAL).start().place("a", "b", "c")
+    run.edit(checkpoint={})
+    forget(run, "claimsByDefault")
+    del run.children["ConfigMap/pong-plan"].annotations[ANNOTATION_CLAIMS_BY_DEFAULT]
+    return run
+
+
+def test_a_run_of_an_earlier_operator_stays_as_it_is(earlier):
+    del earlier.pods["pong-1"]
+    actions = earlier.step(after=20)
+    assert (list_claims(actions), actions.delete, list_mounted_claims(actions)) == ({}, (), [None])
+    assert (earlier.status["epoch"], "claimsByDefault" in earlier.status) == (0, False)
+
+
+def refuse_suspension(run):
+    run.edit(runPolicy=SUSPEND)
+    actions = run.step()
+    assert (actions.delete, actions.poll, run.status["state"]) == ((), True, "Running")
+    assert [run.condition("Suspended")[key] for key in ("status", "reason")] == ["False", "OnlyCopy"]
+    assert [(each.type, each.reason) for each in actions.events] == [("Warning", "OnlyCopy")]
+    assert "kubectl delete pod" in run.status["message"]
+    assert run.step(after=3600).events == ()
+
+
+def test_its_suspension_waits_until_a_learner_with_a_claim_has_the_training(earlier):
+    refuse_suspension(earlier)
+    earlier.edit(checkpoint={"volume": {"size": "1Gi"}})
+    del earlier.pods["pong-1"]
+    assert list_mounted_claims(earlier.step(after=20)) == ["pong-1"]
+    earlier.pod(1, ready=False, claim="pong-1")
+    assert deleted(earlier.step()) == []
+    earlier.pod(1, ready=True)
+    assert sorted(deleted(earlier.step())) == ["pong-0", "pong-1", "pong-2"]
+    assert "suspensionLoss" not in earlier.status
+
+
+@pytest.mark.parametrize("way", ["ephemeral", "deleted pods"])
+def test_its_user_can_give_the_training_up(earlier, way):
+    refuse_suspension(earlier)
+    if way == "ephemeral":
+        earlier.edit(checkpoint=EPHEMERAL)
+    else:
+        for rank in range(3):
+            earlier.pod(rank, deleting=True)
+    assert len(deleted(earlier.step())) == 3 * (way == "ephemeral")
+    earlier.pods.clear()
+    assert made(earlier.step()) == []
+    assert (earlier.status["state"], earlier.status["suspensionLoss"]) == ("Suspended", "CheckpointsDeleted")
+
+
+def test_its_code_cannot_change_while_the_suspension_waits(earlier):
+    refuse_suspension(earlier)
+    earlier.edit(code={"requirements": ["minigrid"]})
+    assert earlier.step().apply == ()
+    assert earlier.condition("Accepted")["reason"] == "ImmutableFieldChanged"
+
+
+def test_an_edit_of_an_ended_run_leaves_no_condition_that_kubectl_wait_ignores(scene):
+    run = scene().start().end()
+    run.edit(runPolicy={"ttlSecondsAfterFinished": 3600})
+    run.step()
+    assert run.condition("Succeeded")["status"] == "True"
+    assert {each["observedGeneration"] for each in run.status["conditions"]} == {2}
