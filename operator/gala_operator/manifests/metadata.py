@@ -35,6 +35,8 @@ _IMMUTABLE: Final[dict[str, Any]] = {
     "seed": True,
 }
 """`gala.spec.immutable_fields` in pydantic's include format."""
+_FIRST_DEFAULTS: Final = {"algorithm": "GALA-A2C", "learners": 4}
+"""The values that hashes leave out for the fields whose default has changed. Running runs have such hashes."""
 _POD_FIELDS: Final[dict[str, Any]] = {
     "worker": True,
     "checkpoint": {"volume"},
@@ -148,4 +150,8 @@ def hash_json(content: Any) -> str:
 def _dump_non_defaults(spec: RunSpec, include: IncEx | None = None, exclude: IncEx | None = None) -> dict[str, Any]:
     """Return the spec's fields that differ from their defaults."""
     chosen = spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, include=include, exclude=exclude)
+    for name, first in _FIRST_DEFAULTS.items():
+        chosen.pop(name, None)
+        if getattr(spec, name) != first and (include is None or name in include):
+            chosen[name] = getattr(spec, name)
     return {key: value for key, value in chosen.items() if value != {}}
