@@ -81,7 +81,7 @@ class RewardNormalisation:
         Rows that are not `present` pad the columns of simulators that made fewer steps, and leave their returns alone.
         """
         statistics, returns = self._statistics, np.empty(rewards.shape)
-        limit = MAX_NORMALISED_REWARD * self._scale or math.inf
+        limit = MAX_NORMALISED_REWARD * self.scale or math.inf
         low, high = np.array(statistics.mean - limit), np.array(statistics.mean + limit)
         discounts = np.where(np.ones((len(rewards), 1), np.bool_) if present is None else present, self._discount, 1.0)
         for row, reward, discount, continues in zip(returns, rewards.astype(np.float64), discounts, ~over, strict=True):
@@ -92,15 +92,15 @@ class RewardNormalisation:
         statistics.add(returns[valid & np.isfinite(returns)])
         is_finite = np.isfinite(rewards)
         largest = float(np.maximum.reduce(np.abs(rewards), None, initial=0.0, where=valid & is_finite))
-        if largest > MAX_NORMALISED_REWARD * self._scale:
+        if largest > MAX_NORMALISED_REWARD * self.scale:
             if largest > limit * self._growth:
                 largest, self._growth = limit * self._growth, 10.0 * self._growth
             statistics.variance = max(statistics.variance, (largest / MAX_NORMALISED_REWARD) ** 2)
-        scaled = rewards.astype(np.float64) / (self._scale or 1.0)
+        scaled = rewards.astype(np.float64) / (self.scale or 1.0)
         clipped = np.minimum(np.maximum(scaled, -MAX_NORMALISED_REWARD), MAX_NORMALISED_REWARD)
         return np.where(is_finite, clipped, scaled).astype(np.float32)
 
     @property
-    def _scale(self) -> float:
+    def scale(self) -> float:
         """The divisor for rewards; 0 until the first non-zero reward."""
         return max(math.sqrt(self._statistics.variance), 2.0 * abs(self._statistics.mean) / MAX_NORMALISED_REWARD)
