@@ -12,7 +12,6 @@ from gymnasium import spaces
 import gala
 import staged_training
 from gala import names
-from gala.formats.notices import Kind
 from gala.spec import Policy
 from gala_worker.checkpointing.state import Counters, capture, restore
 from gala_worker.model import make_policy
@@ -54,7 +53,7 @@ def test_learners_that_build_different_frozen_tensors_end_with_the_same(tmp_path
     )
     one, other = (torch.load(tmp_path / "run" / names.learner_directory(rank) / "projection.pt") for rank in (0, 1))
     torch.testing.assert_close(one, other)
-    assert Kind.FROZEN_TENSORS_DIFFER in (tmp_path / "run" / names.FINAL_DIRECTORY / names.CARD_FILE).read_text()
+    assert "differs each time the network is built" in (tmp_path / "run/learner-1" / names.LOG_FILE).read_text()
 
 
 @pytest.mark.learning

@@ -49,7 +49,6 @@ class Kind(enum.StrEnum):
     WORSE_THAN_CONTROLLER = "WorseThanController"
     COMPARISON_INCOMPLETE = "ComparisonIncomplete"
     # The network
-    PROBABILITIES_DIFFER = "ActionProbabilitiesDiffer"
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
     FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
     FROZEN_TENSORS_DIFFER = "FrozenTensorsDiffer"

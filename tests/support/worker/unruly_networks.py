@@ -102,6 +102,17 @@ class RandomFeatures(nn.Module):
         return (inputs @ self.projection).tanh()
 
 
+class Shuffled(nn.Linear):
+    """Has integers that differ between processes."""
+
+    def __init__(self, space):
+        super().__init__(1, 32)
+        self.register_buffer("order", AT_IMPORT.flatten().argsort())
+
+    def forward(self, inputs):
+        return super().forward(inputs)[:, self.order]
+
+
 class SaveAtEnd:
     """A callback that stores the projection which its learner ends with. The actors of a hub write no model."""
 

@@ -1,14 +1,15 @@
 """A rank whose constructor gives other frozen weights than the run's, as after a change on a model hub."""
 
 import contextlib
+from contextlib import nullcontext
 
 import pytest
 import torch
 
+from gala.errors import SimulatorError
 from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.checkpointing.frozen_weights import hash_tensors
-from gala_worker.system.notices import Channel
 from ports import hold_port
 from ranks import Rank
 from synchronous_ranks import Synchronous, run_concurrently
@@ -47,7 +48,7 @@ def test_a_synchronous_rank_gets_the_runs_weights(stack, loop_thread, tmp_path, 
 
 @pytest.mark.parametrize("algorithm", ["A3C", "IMPALA"])
 @pytest.mark.parametrize(("factor", "differs"), [(1 + 1e-6, False), (1.1, True)], ids=["rounding", "other"])
-def test_an_actor_with_other_weights_trains_with_a_notice(stack, loop_thread, algorithm, factor, differs):
+def test_an_actor_with_other_weights_is_refused(stack, loop_thread, algorithm, factor, differs):
     made = make_plan(stack, algorithm)
     server, actor = two = [Rank(made, rank, loop_thread) for rank in range(2)]
     next(iter(actor.flat.list_frozen().values())).data.mul_(factor)
@@ -55,12 +56,9 @@ def test_an_actor_with_other_weights_trains_with_a_notice(stack, loop_thread, al
         stack.callback(rank.close)
         rank.algorithm.open()
     server.begin()
-    with Channel() as channel:
+    with pytest.raises(SimulatorError, match="learner 1 has other frozen weights") if differs else nullcontext():
         actor.begin()
         actor.until(lambda: actor.counters.steps, server)
-    assert [each.kind for each in channel.pending if "learner 1 has other" in each.message] == [
-        "FrozenTensorsDiffer"
-    ] * differs
 
 
 def test_a_gossip_learner_that_catches_up_takes_the_neighbours_weights_and_stores_them_once(tmp_path, monkeypatch):

@@ -89,6 +89,12 @@ def test_the_model_of_a_built_in_network_is_checked_too(tmp_path, monkeypatch, i
     )
 
 
+@pytest.mark.processes
+def test_a_ring_whose_learners_would_build_different_integers_is_refused(tmp_path):
+    with pytest.raises(SimulatorError, match=r"trunk\.body\.order differs each time.*fixed seed"):
+        run(tmp_path, "Shuffled", learners=2)
+
+
 def test_rounding_is_no_difference_even_for_a_narrow_gaussian():
     actions = make_distribution(spaces.Box(-1, 1, (1,)))
     exact = torch.tensor([[0.3, -12.0], [-0.7, -12.0]])

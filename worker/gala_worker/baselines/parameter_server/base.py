@@ -16,8 +16,9 @@ from typing import Any, Final
 
 from torch import nn
 
-from gala.formats.notices import Kind
+from gala.errors import SimulatorError
 from gala.plan import RunPlan
+from gala.processes.restarts import REFUSAL
 from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.algorithms.base import WAIT_SECONDS, Algorithm, Setup
 from gala_worker.algorithms.updates.a2c import Update
@@ -26,7 +27,6 @@ from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerpri
 from gala_worker.checkpointing.state import Counters
 from gala_worker.rollout import Collector
 from gala_worker.system import time_shares
-from gala_worker.system.notices import notify
 from gala_worker.transport.messages import Refusal
 from gala_worker.transport.stats import GossipStats
 
@@ -243,15 +243,14 @@ class ParameterServerWorker(Algorithm):
         return True
 
     def _check_frozen(self, theirs: tuple[float, ...]) -> None:
-        """Give a notice unless this rank's frozen parameters are the server's, which it does not send."""
+        """Raise SimulatorError unless this rank's frozen parameters are the server's, which it does not send."""
         ours = _fingerprint_frozen(self.setup)
         if all(abs(own - other) <= ROUNDING * ours[0] for own, other in zip(ours, theirs, strict=False)):
             return
-        message = (
+        raise SimulatorError(
             f"spec.policy: learner {self.setup.me.rank} has other frozen weights than the run trains with; restore the "
-            "weights that its network or encoders loaded when the run began, such as by pinning their revision"
+            f"weights that its network or encoders loaded when the run began, or pin their revision{REFUSAL}"
         )
-        notify(message, Kind.FROZEN_TENSORS_DIFFER)
 
     def push(self, payload: Sequence[BytesLike], num_steps: int) -> None:
         """Send a contribution. Without flow-control credit it is kept, and `step` retries it before anything else."""

@@ -6,6 +6,7 @@ decides this by itself from the run's code, so all come to the same answer in wh
 
 from __future__ import annotations
 
+import logging
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -16,16 +17,16 @@ import torch
 from torch import Tensor
 
 from gala.errors import SimulatorError
-from gala.formats.notices import Kind
 from gala.support import atomic
 from gala_worker.checkpointing.frozen_weights import ROUNDING, compute_fingerprint, make_waves
 from gala_worker.model import ActorCritic
 from gala_worker.model.actor import read_tensors
 from gala_worker.model.networks import encoders
 from gala_worker.model.networks.unfreezing import unfreezes_elsewhere
-from gala_worker.system.notices import notify
 from gala_worker.system.user_code.user_modules import import_object, import_user_module
 from gala_worker.training.policy.fresh_policy import Blueprint, FreshPolicy
+
+log = logging.getLogger(__name__)
 
 FINGERPRINTS_FILE: Final = ".fingerprints"
 """In the folder of the first rank that acts: those of its second build. A cache for the learners on the same disk."""
@@ -39,7 +40,7 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
         is_first: this is the first rank that acts. Only it checks the encoders.
         folder: that rank's, if the run has one.
     Raises:
-        SimulatorError: an encoder differs between builds.
+        SimulatorError: an encoder differs between builds, or a tensor that has no average.
     """
     has_encoders = policy.encoders is not None
     if not (policy.frozen_tensors or has_encoders):
@@ -71,15 +72,12 @@ def classify_frozen_tensors(fresh: FreshPolicy, policy: ActorCritic, *, is_first
     if floats.intersection(differing):
         # All of them: a small tensor may be equal by chance in one learner's comparison and not in another's.
         policy.sent_tensors = policy.frozen_tensors & floats
-    others = [name for name in differing if name not in floats]
-    effect = "cannot be averaged, so learners keep different ones and their average is wrong"
-    effect = effect if others else "learners therefore send and average their frozen tensors"
-    notify(
-        f"spec.policy.network: the frozen tensor {(others or differing)[0]} differs each time the network is built, "
-        f"and {effect}; draw it in the constructor from a generator with a fixed seed",
-        Kind.FROZEN_TENSORS_DIFFER,
-        source="gala_worker.model.frozen",
-    )
+        log.info("messages hold the frozen tensors, since %s differs each time the network is built", differing[0])
+    if (others := [name for name in differing if name not in floats]) and fresh.blueprint.spec.learners > 1:
+        raise SimulatorError(
+            f"spec.policy.network: the frozen tensor {others[0]} differs each time the network is built, and learners "
+            "cannot average it; draw it in the constructor from a generator with a fixed seed"
+        )
 
 
 def _wait_for(file: Path) -> None:
