@@ -33,7 +33,8 @@ def test_a_run_whose_sidecar_stays_down_ends_with_its_model(namespace, make_run)
         "startupProbe": {"tcpSocket": {"port": 2000}, "periodSeconds": 2, "failureThreshold": 60},
     }
     namespace.apply(make_run("once", sidecar=sidecar, totalSteps=200, supervision={"startTimeoutSeconds": 30}))
-    status = namespace.wait_succeeded("once")
+    namespace.wait_condition("once", "Failed", "NoScore")
+    status = namespace.wait("galaruns", "once", lambda run: "finalModel" in run["status"])["status"]
     assert {"sha256", "evaluationError"} <= status["finalModel"].keys()
     assert "already running" in status["complaints"][0]["message"]
     namespace.wait("galaruns", "once", lambda run: run["status"]["finalModel"]["location"] == "pod/once-results")

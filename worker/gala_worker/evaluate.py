@@ -21,8 +21,9 @@ from rich.table import Table
 
 from gala import names, scores
 from gala.errors import MAX_SHOWN_VALUE, RunError, UsageError, translate_read_errors
-from gala.formats import comparison, worker_status
+from gala.formats import comparison, simulator_restarts, worker_status
 from gala.run_folder.summaries import format_evaluation
+from gala.support import safe_json
 from gala_worker.evaluation.progress import ProgressCallback, throttle
 from gala_worker.system.lifecycle.entrypoint import run_command
 from gala_worker.system.lifecycle.slow_imports import exit_now, exit_on_ctrl_c
@@ -130,6 +131,11 @@ def _evaluate(options: argparse.Namespace) -> None:
                 so_far = EvaluationResult.from_outcomes(plan.spec.environment.id, mode, list(ended.values()))
                 sys.stderr.write(f"interrupted; the partial score is: {format_evaluation(so_far.document())}\n")
             raise
+        card = safe_json.json_file(run_dir / names.FINAL_DIRECTORY / names.CARD_FILE)
+        if (safe_json.count(card, "globalSteps") or 0) >= plan.total_steps:
+            result = result.excuse_crashes(
+                safe_json.number(card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE)
+            )
         sys.stderr.writelines(f"warning: {problem}\n" for problem in result.describe_problems().values())
         if not math.isfinite(result.mean_return):
             if plan.spec.trainer is not None:

@@ -15,10 +15,11 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from gala.formats import comparison, model_card, worker_status
+from gala.formats import comparison, model_card, simulator_restarts, worker_status
 from gala.formats.notices import Kind, Notice, parse_notice
 from gala.plan import RunPlan
 from gala.scores import format_score
+from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.evaluation import agreement, controller, cost
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
@@ -98,7 +99,8 @@ class FinalScores:
                 self._save()
         if not any(result.left_out for result in results.values()):  # scores on other tasks cannot be compared
             sampled = results.get("sampled")
-            self._notices += agreement.check_final_score(self._run_dir, self._plan, card["averaged"], sampled)
+            ended = sampled and sampled.without_crashes()  # as the training's episodes
+            self._notices += agreement.check_final_score(self._run_dir, self._plan, card["averaged"], ended)
             self._notices += agreement.check_modes(results.get("greedy"), sampled)
         if best is not None and "greedy" in results:
             # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
@@ -158,6 +160,7 @@ class FinalScores:
         finally:
             self._passes -= 1
         self._spent_steps += sum(result.episode_steps)
+        result = result.excuse_crashes(number(self._card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE))
         self._progress({"event": "evaluated", **result.document(), **label})
         return result
 

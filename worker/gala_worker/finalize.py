@@ -3,7 +3,7 @@
 The launcher runs it after the last learner has exited with 0. It prints its progress as one JSON object a line, and
 writes final/model.safetensors, best/ (see `best_model`) and a final/card.json without a score, in that order and before
 any environment is made. It then evaluates in a child process and keeps the card up to date. If that fails, the
-card's `evaluationError` gives the reason, and the exit code is still 0.
+card's `evaluationError` gives the reason, and the launcher fails the run. The exit code here is still 0.
 """
 
 from __future__ import annotations
@@ -40,10 +40,9 @@ from gala.formats.notices import (
     select_notices,
     write_notices,
 )
-from gala.formats.simulator_restarts import LARGE_SHARE, REMEDY, RestartTally, describe_rise, split_training
+from gala.formats.simulator_restarts import ACTIONS_AT_FAULT, CHANCE_RATE, REMEDY, RestartTally
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
-from gala.spec.checks.advice import describe_bias
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
 from gala_worker import final_scores
@@ -53,7 +52,7 @@ from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
 from gala_worker.evaluation.episodes import EvaluationResult, Mode
-from gala_worker.evaluation.failure_cause import do_actions_cause_failures
+from gala_worker.evaluation.failure_cause import Evidence, do_actions_cause_failures
 from gala_worker.evaluation.isolation import has_independent_instances
 from gala_worker.evaluation.progress import throttle
 from gala_worker.final_scores import FinalScores
@@ -74,13 +73,8 @@ early, or restarted from an old state near the end."""
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-MIN_RISE_ERRORS: Final = 2.0
-CARD_FORMAT: Final = 9
-"""A card without `format` is of format 1, which always has its scores and has no network and no notices. Format 3 adds
-`code`, the SHA-256 of the bundle that the run trained with, format 4 `sha256`, that of the model file, format 5
-`noticeKinds`, format 6 `simulatorFailures` and an evaluation's interrupted episodes, format 7 the keys of
-`RelatedModels`, format 8 `model_card.SOURCES` and `host_records.CARD_KEY`, and format 9 `comparison.KEY` and
-`model_card.PARTIAL`."""
+CARD_FORMAT: Final = 10
+"""See common/gala/formats/README.md."""
 UNFINISHED: Final = final_scores.UNFINISHED
 
 Progress = Callable[[dict[str, Any]], None]
@@ -115,7 +109,8 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     if lost := _count_lost_steps(plan, files):
         card[worker_status.LOST_STEPS] = lost
     of_training += describe_lost_steps(lost) + _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
-    of_training += [*itertools.chain.from_iterable(map(read_notices, files)), *_add_restarts(card, files, plan)]
+    of_training += itertools.chain.from_iterable(map(read_notices, files))
+    is_suspicious = _add_restarts(card, files, plan)
     of_training += servers.check_learners(read_records(file, "event") for file in files)
     # A status has room for only the first of the card's notices, which must include those of the final evaluation.
     notices = select_notices(of_training, MAX_NOTICES // 2)
@@ -136,12 +131,15 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         _set_notices(card, [*notices, *found, *of_training])
         _write_card(final, card | dict(unfinished))
 
-    notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(tensors, best, threads)
+    line = {"event": "playing", "words": "final model: looking for the cause of the simulator's failures"}
+    on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
+    if is_suspicious and do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
+        card[worker_status.EVALUATION_ERROR] = f"{ACTIONS_AT_FAULT}; {REMEDY}, and raise spec.totalSteps"
+        save((), {})
+    else:
+        notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(tensors, best, threads)
     # After the evaluation has closed its simulator, which may hold the only licence.
-    found = _check_failure_cause(card, plan, tensors, progress)
-    if _may_depend_on_hash_seed(plan, notices):
-        found += hash_order.check_hash_order(plan.spec)
-    if found:
+    if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
         save(found, {})
     progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
     return card
@@ -193,38 +191,16 @@ def _add_hosts(card: dict[str, Any], files: Mapping[int, Path]) -> list[Notice]:
     return host_records.compare_packages(last)
 
 
-def _add_restarts(card: dict[str, Any], files: Sequence[Path], plan: RunPlan) -> list[Notice]:
-    """Add the simulators' restarts in the learners' metrics files to `card`, and return their notice, if any."""
+def _add_restarts(card: dict[str, Any], files: Sequence[Path], plan: RunPlan) -> bool:
+    """Add the simulators' restarts in the learners' metrics files to `card`. Return whether to suspect the actions."""
     tally = RestartTally.total(RestartTally.read(read_last_train_record(file)) for file in files)
     card |= tally.to_json()
-    if not tally.cut_episodes:
-        return []
-    histories = [[RestartTally(), *map(RestartTally.read, read_records(file, "train"))] for file in files]
-    card[simulator_restarts.KEY][simulator_restarts.LATE_SHARE] = split_training(histories, 0.5)[1].share
-    if rise := describe_rise(histories, MIN_RISE_ERRORS):
-        return [Notice(Kind.CUT_EPISODES_RISE, rise)]
-    message = f"{tally.describe()}, and no score counts them{describe_bias(plan.spec)}; {REMEDY}"
-    return [Notice(Kind.MANY_EPISODES_CUT, message)] if tally.share >= LARGE_SHARE else []
-
-
-def _check_failure_cause(
-    card: Mapping[str, Any], plan: RunPlan, tensors: Mapping[str, Tensor], progress: Progress
-) -> list[Notice]:
-    """Return a notice if the model causes its simulator's failures. That costs episodes, so only where it decides."""
-    least, lower = plan.spec.evaluation.min_return, simulator_restarts.count_cut_episodes(card)
-    score = safe_json.number(card, "evaluation", "greedy", "meanReturn")
-    has_risen = Kind.CUT_EPISODES_RISE in card.get(KINDS, ())
-    if least is None or lower is None or score is None or not (has_risen and lower < least <= score):
-        return []
-    line = {"event": "playing", "words": "final model: repeating the episodes that fail"}
-    on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
-    if not do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
-        return []
-    message = (
-        "the final model makes its simulator fail: in an experiment, random actions made it fail less often; "
-        "set spec.supervision.failurePenalty, so that it learns to avoid them"
-    )
-    return [Notice(Kind.ACTIONS_CAUSE_FAILURES, message)]
+    if not tally.restarts or (plan.spec.supervision and plan.spec.supervision.failure_penalty is not None):
+        return False
+    evidence = Evidence([list(read_records(file, "train")) for file in files])
+    if evidence.chance_rate and not plan.given_up:  # a learner may have ended with the proof
+        card[simulator_restarts.KEY][CHANCE_RATE] = evidence.chance_rate
+    return evidence.is_suspicious
 
 
 def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:

@@ -241,10 +241,13 @@ class _Runner:
             self._display.log(f"{run.name}: {line}")
 
     def _report_end(self, run: PlannedRun) -> None:
-        card = json_file(self._folder.run_directory(run.name).card_file) if run.entry.state == "finished" else {}
+        card = (
+            json_file(self._folder.run_directory(run.name).card_file)
+            if run.entry.state in ("finished", "failed")
+            else {}
+        )
         self._show_remarks(run, remarks.list_remarks(card))
-        unscored = summaries.describe_missing_score(card)
-        self._display.log(f"{run.name} {_describe_end(run.entry)}" + (f"; {unscored}" if unscored else ""))
+        self._display.log(f"{run.name} {_describe_end(run.entry)}")
 
     def _start_queued(self) -> None:
         for _ in range(len(self._queue)):

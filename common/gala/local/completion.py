@@ -9,6 +9,7 @@ from functools import partial
 from gala import names
 from gala.display.console import print_line
 from gala.errors import HostsLostError, RunError, UsageError
+from gala.formats.simulator_restarts import ACTIONS_AT_FAULT
 from gala.local.forks import ForkServer
 from gala.local.process import WorkerProcess
 from gala.local.session_state import Session
@@ -111,7 +112,7 @@ def _finish(session: Session) -> int:
     )[len(shown) :]:
         print_line(session.options.console, line)
     if missed:
-        raise RunError(missed)
+        raise (UsageError if ACTIONS_AT_FAULT in missed else RunError)(missed)
     return 0
 
 

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Literal
 
+from gala.formats.simulator_restarts import ACTIONS_AT_FAULT
 from gala.plan import RunPlan
 from gala.processes import closing
 from gala.processes.guarded import GuardedProcess
@@ -116,7 +117,8 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
             # A process that is stopped while it starts has no signal handler yet.
             if learner.terminated_at is None or code != -signal.SIGTERM:
                 self.record_crash(rank, self.unsaved_exits[rank], process.log_tail())
-        if code == EXIT_USAGE_ERROR and not self.has_trained and self.usage_error is None and not is_over:
+        concerns_all = not self.has_trained or ACTIONS_AT_FAULT in learner.last_line
+        if code == EXIT_USAGE_ERROR and concerns_all and self.usage_error is None and not is_over:
             self.usage_error = _read_usage_error(rank, process)
             learner.phase = "given up"
             self.stop(now)

@@ -16,7 +16,7 @@ from gala.display.table import format_duration
 from gala.errors import describe_installation
 from gala.formats import comparison, host_records, model_card, worker_status
 from gala.formats.ring_split import name_learners
-from gala.formats.simulator_restarts import REMEDY, RestartTally, find_checked_return
+from gala.formats.simulator_restarts import RestartTally
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, add_name_suffix
 from gala.storage import run_uri
@@ -254,24 +254,15 @@ def format_path(path: Path) -> str:
 
 
 def check_min_return(directory: RunDirectory, min_return: float | None, resume_command: str) -> str | None:
-    """Return an error message if the final model's score is below `evaluation.minReturn`, else None."""
+    """Return an error message if the final model has no score, or one below `evaluation.minReturn`; else None."""
     card = json_file(directory.card_file)
-    score = number(card, "evaluation", "greedy", "meanReturn")
-    if min_return is not None and (checked := find_checked_return(card)) is not None and checked < min_return:
-        return (
-            f"spec.evaluation.minReturn: with the episodes that failures cut off, the final model's mean return is "
-            f"{checked:g}, below {min_return:g}; {REMEDY}"
-        )
-    if min_return is None or (score is not None and score >= min_return):
+    if (score := number(card, "evaluation", "greedy", "meanReturn")) is None:
+        why = describe_missing_score(card) or "the final model is saved, but has no score: its return is not finite"
+        return f"{why.rstrip('.')}; {resume_command} tries again"
+    if min_return is None or score >= min_return:
         return None
-    if describe_missing_score(card):
-        return (
-            f"spec.evaluation.minReturn: the final model has no score to compare with {min_return:g}; "
-            f"{resume_command} evaluates it again"
-        )
-    known = "unknown" if score is None else f"{score:g}"
     return (
-        f"spec.evaluation.minReturn: the final model's mean return is {known}, below {min_return:g}; "
+        f"spec.evaluation.minReturn: the final model's mean return is {score:g}, below {min_return:g}; "
         f"{resume_command} with a larger spec.totalSteps continues training"
     )
 
@@ -312,6 +303,8 @@ def format_evaluation(result: Mapping[str, Any]) -> str:
     if (success := number(result, worker_status.SUCCESS_RATE)) is not None:
         line += f", success {success:.0%}"
     line += format_info(result)
+    if crashed := count(result, "crashedEpisodes"):
+        line += f"; the simulator failed in {crashed:,} of them"
     if cut := count(result, "cutEpisodes"):
         line += f"; {cut:,} did not end and {'was' if cut == 1 else 'were'} cut off"
     return line

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from gala import names
 from gala.crd.status_schema import ControllerComparison, FinalModel, RequestedSize, ResultsStatus, RunStatus
 from gala.formats import comparison, notices, pod_status, worker_status
-from gala.formats.simulator_restarts import RestartTally, find_checked_return
+from gala.formats.simulator_restarts import RestartTally
 from gala.placement import pods
 from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import count, mapping, number, text
@@ -504,27 +504,29 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
     if not outcome.succeeded:
         return outcome
     message = outcome.message
-    if tally.cut_episodes and not model.evaluation_error:
-        message += f" {tally.describe()}, and no score counts them."
+    if tally.cut_episodes:
+        message += f" {tally.describe()}."
     return replace(outcome, message=f"{ctx.early_end.describe()}. {message}" if ctx.early_end else message)
 
 
 def judge_model(model: FinalModel, least: float | None, *, fail_if_worse: bool = False) -> RunOutcome:
     """Return the outcome of a run with this model, `least` as its `evaluation.minReturn`, and its `failIfWorse`."""
     greedy, checked = model.mean_return, model.checked_mean_return
-    message = f"The final model's mean return is {_format_score(greedy)}."
-    if error := model.evaluation_error:
-        unchecked = "" if least is None else f", so it does not meet evaluation.minReturn {least:g}"
-        message = f"The final model is saved but has no score{unchecked}: {error.rstrip('. ')}."
-    elif least is not None and (greedy is None or greedy < least):
-        message = f"The final model's mean return is {_format_score(greedy)}, below evaluation.minReturn {least:g}."
-    elif least is not None and checked is not None and checked < least:
+    if greedy is None:
+        error = (model.evaluation_error or "its return is not finite").rstrip(". ")
+        message = f"The final model is saved but has no score: {error}."
+        reason = "NoScore" if least is None and not fail_if_worse else "ScoreTooLow"
+        return RunOutcome(succeeded=False, reason=reason, message=message, final_model=model.to_json())
+    message = f"The final model's mean return is {greedy:g}."
+    if least is not None and greedy < least:
+        message = f"The final model's mean return is {greedy:g}, below evaluation.minReturn {least:g}."
+    elif least is not None and checked is not None and checked < least:  # in a status of 0.6.0 to 0.8.0
         greedy = checked
         message += f" With the episodes that failures cut off it is {checked:g}, below evaluation.minReturn {least:g}."
-    succeeded = least is None or (greedy is not None and greedy >= least)
+    succeeded = least is None or greedy >= least
     compared = model.controller.to_json() if model.controller else {}
     is_refused = fail_if_worse and not comparison.passes(compared)
-    if is_refused or (compared and not error):
+    if is_refused or compared:
         unmet = "does not meet evaluation.failIfWorse, since it " * is_refused
         message += f" It {unmet}is {comparison.describe(compared).rstrip('. ')}."
     succeeded = succeeded and not is_refused
@@ -541,7 +543,6 @@ def read_final_model(answer: ResultsProgress) -> FinalModel:
         global_steps=count(card, "globalSteps"),
         mean_return=greedy,
         sampled_mean_return=sampled,
-        checked_mean_return=find_checked_return(card),
         success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
         info=_read_info(mapping(card, "evaluation", "greedy")) if comparison.KEY in card else None,
         controller=_read_comparison(mapping(card, comparison.KEY)),
@@ -576,7 +577,3 @@ def _parse_ranks(value: Any) -> list[int] | None:
     """Return a list of ranks, or None if it is malformed: a status that the server refuses would block the end."""
     ranks = [count(rank) for rank in value] if isinstance(value, list | tuple) else [None]
     return [rank for rank in ranks if rank is not None] if None not in ranks else None
-
-
-def _format_score(score: float | None) -> str:
-    return "unknown" if score is None else f"{score:g}"

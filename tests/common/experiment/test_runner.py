@@ -383,7 +383,7 @@ def test_notices_are_shown_once_and_a_model_without_a_score_is_named(workspace: 
         process = workspace.gala(stdout=stdout)
     workspace.eventually(lambda: "poles-s1: notice: no episode ends" in screen.read_text())
     workspace.script("all", "finish")
-    assert process.wait() == 0
+    assert process.wait() == 1
     text = screen.read_text()
     assert [text.count(notice) for notice in card["notices"]] == [1, 1]
-    assert "poles-s2 is done; the final model is saved, but has no score: every episode failed" in text
+    assert "the final model is saved, but has no score: every episode failed" in text

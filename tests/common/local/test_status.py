@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from gala.display.table import RunSnapshot, format_progress_line
+from gala.formats.simulator_restarts import ACTIONS_AT_FAULT
 from gala.local import admission
 from gala.local.status import PolledStatus, StatusPoller, build_row, build_snapshot
 from gala.placement import memory
@@ -146,12 +147,13 @@ def test_the_network_and_each_notice_are_shown_once_as_soon_as_they_are_known(ma
         assert screen.read_text().count(line) == 1
 
 
-def test_a_final_model_without_a_score_fails_the_run_only_if_a_score_is_required(machine: Machine) -> None:
-    (machine.folder / "fake-card").write_text(json.dumps({"evaluation": {}, "evaluationError": "every episode failed"}))
+@pytest.mark.parametrize(("error", "code"), [("every episode failed", 1), ("", 1), (ACTIONS_AT_FAULT, 2)])
+def test_a_final_model_without_a_score_fails_the_run(machine: Machine, error: str, code: int) -> None:
+    (machine.folder / "fake-card").write_text(json.dumps({"evaluation": {}, "evaluationError": error}))
     machine.script("all", "finish")
-    text = machine.wait_for_exit(machine.gala("--set", "spec.evaluation.minReturn=1"), 1)
-    assert "spec.evaluation.minReturn: the final model has no score" in text
-    assert "is saved, but has no score: every episode failed" in machine.wait_for_exit(machine.gala(), 0)
+    assert f"error: the final model is saved, but has no score: {error}" in machine.wait_for_exit(machine.gala(), code)
+    (machine.folder / "fake-card").unlink()
+    machine.wait_for_exit(machine.gala(), 0)
 
 
 def test_a_crash_of_the_final_evaluation_names_the_saved_model(machine: Machine) -> None:

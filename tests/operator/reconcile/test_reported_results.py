@@ -59,14 +59,14 @@ def test_a_failed_environment_check_ends_the_run_without_restarts_and_keeps_the_
     assert message in run.status["message"]
 
 
-@pytest.mark.parametrize(("evaluation", "state"), [({}, "Succeeded"), ({"minReturn": 5}, "Failed")])
-def test_a_final_model_without_a_score_is_kept_and_the_message_says_why(scene, evaluation, state):
+@pytest.mark.parametrize(("evaluation", "reason"), [({}, "NoScore"), ({"minReturn": 5}, "ScoreTooLow")])
+def test_a_final_model_without_a_score_is_kept_and_the_message_says_why(scene, evaluation, reason):
     run = scene(evaluation=evaluation).start().finish()
     run.answer_results()
     card = {**run.results.card, "evaluation": {}, "evaluationError": "KeyError: 7"}
     run.results = dataclasses.replace(run.results, card=card)
     run.step()
-    assert run.status["state"] == state
+    assert (run.status["state"], run.condition("Failed")["reason"]) == ("Failed", reason)
     assert "has no score" in run.status["message"]
     assert "KeyError: 7" in run.status["message"]
     assert run.status["finalModel"]["evaluationError"] == "KeyError: 7"

@@ -6,8 +6,10 @@ import pytest
 
 from action_names import made
 from gala import names
+from gala.crd.status_schema import FinalModel
 from gala.formats.model_card import ENV_RUN_HAS_ENDED, EXIT_NO_MODEL
 from gala_operator.observed import ResultsProgress
+from gala_operator.reconcile import results
 
 VOLUME = {"volume": {"size": "1Gi"}}
 CLAIM = "PersistentVolumeClaim/pong-0"
@@ -169,7 +171,10 @@ def test_an_ended_run_says_that_it_does_not_train_and_is_judged_by_its_present_s
 @pytest.mark.parametrize("is_of_0_6_0", [False, True])
 @pytest.mark.parametrize(("least", "state"), [(9, "Failed"), (4, "Succeeded")])
 def test_episodes_that_counted_against_its_score_still_do(scene, monkeypatch, least, state, is_of_0_6_0):
-    monkeypatch.setattr("gala_operator.reconcile.results.find_checked_return", lambda card: 4.5)
+    def read_as_0_8_0(answer, read=results.read_final_model):
+        return read(answer) | FinalModel(checked_mean_return=4.5)
+
+    monkeypatch.setattr(results, "read_final_model", read_as_0_8_0)
     run = end(scene(checkpoint=VOLUME, evaluation={"minReturn": 8}))
     notes, key = run.children["ConfigMap/pong-plan"].annotations, names.ANNOTATION_FINAL_STATUS
     assert (run.status["state"], '"checkedMeanReturn":4.5,' in notes[key]) == ("Failed", True)

@@ -80,7 +80,7 @@ def test_a_finished_learner_whose_sidecar_is_down_makes_the_model(scene):
     made = ResultsProgress(pod_uid="uid-pong-0", state="ready", card={"evaluationError": "Connection refused"})
     run.answer(0, state="finished", results=made)
     run.step()
-    assert (run.status["state"], run.condition("ModelAvailable")["status"]) == ("Succeeded", "True")
+    assert (run.status["state"], run.condition("ModelAvailable")["status"]) == ("Failed", "True")
     assert "OOMKilled" in run.condition("LearnersHealthy")["message"]
 
 

@@ -50,19 +50,14 @@ def test_the_status_shows_the_wait_for_a_server_and_then_the_restarts(scene):
     assert (run.entry(0)["simulatorRestarts"], run.entry(0)["lastSimulatorFailure"][-7:]) == (2, "SIGSEGV")
 
 
-@pytest.mark.parametrize(
-    ("kind", "state", "words"),
-    [("CutEpisodesRise", "Succeeded", "30 of 100 training episodes"), ("ActionsCauseFailures", "Failed", "it is 20")],
-)
-def test_episodes_that_were_cut_off_fail_a_run_only_if_its_actions_are_the_cause(scene, kind, state, words):
+def test_the_message_counts_the_episodes_that_were_cut_off(scene):
     run = scene(evaluation={"minReturn": 38}).start().finish()
     run.answer_results()
-    failures = {"restarts": 30, "cutEpisodes": 30, "endedEpisodes": 70, "lateCutShare": 0.5}
+    failures = {"restarts": 30, "cutEpisodes": 30, "endedEpisodes": 70}
     card = {"evaluation": {"greedy": {"meanReturn": 40}}, "simulatorFailures": failures}
-    run.results = dataclasses.replace(run.results, card=card | {"notices": ["rose"], "noticeKinds": [kind]})
+    run.results = dataclasses.replace(run.results, card=card)
     run.step()
-    assert run.status["state"] == state
-    assert words in run.condition(state)["message"]
+    assert "30 of 100 training episodes" in run.condition("Succeeded")["message"]
 
 
 @pytest.mark.parametrize(("resources", "is_told"), [({}, True), ({"requests": {"cpu": 9}}, False)])

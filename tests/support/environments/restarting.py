@@ -84,6 +84,31 @@ class Road(Base):
         return observation, reward, is_over, False, {"is_success": not self.is_wrecked}
 
 
+class Engine(Base):
+    """Lasts 20 steps. Each action has its pay, and its risk of an exception `delay` steps later."""
+
+    observation_space = spaces.Box(-1, 1, (1,), np.float32)
+
+    def __init__(self, risks=(0, 0.03), pays=(1, 1.2), delay=0, continuous=False, by_side=False):
+        """With `by_side`, the sign of the observation swaps the risks."""
+        self.risks, self.pays, self.by_side, self.owed = risks, pays, by_side, [0] * delay
+        self.side = self.owed_seconds = 0
+        if continuous:
+            self.action_space = spaces.Box(-1, 1, (1,))
+
+    def reset(self, **options):
+        self.side = 0
+        return np.float32([-1]), super().reset(**options)[1]
+
+    def step(self, action):
+        choice, self.age = int(np.sum(action) > 0), self.age + 1
+        self.owed.append(self.risks[choice ^ (self.side and self.by_side)])
+        if self.np_random.random() < self.owed.pop(0):
+            raise RuntimeError("the engine has blown up")
+        self.side, self.owed_seconds = int(self.np_random.random() < 0.5), 0.04
+        return np.float32([2 * self.side - 1]), float(self.pays[choice]), self.age == 20, False, {}
+
+
 def wrecks(num_envs):
     return gymnasium.vector.SyncVectorEnv([lambda: Road("reset", 1.0)] * num_envs)
 

@@ -8,24 +8,29 @@ from run_documents import lasting
 pytestmark = [pytest.mark.processes, pytest.mark.learning, pytest.mark.timeout(600)]
 
 
-def train(live_run, breaks, min_return, **fields):
-    environment = {"id": "restarting:Road", "simulators": 1, "processes": 1, "kwargs": {"breaks": breaks}}
-    fields |= {"environment": environment, "hyperparameters": {"rolloutLength": 150, "learningRate": 1e-3}}
-    document = lasting("road", algorithm="GALA-PPO", learners=1, **fields)
-    document["spec"] |= {"totalSteps": 1200, "evaluation": {"everySteps": 0, "episodes": 20, "minReturn": min_return}}
-    run = live_run(document)
-    run.process.wait(500)
-    return run
+def start(live_run, kwargs, **fields):
+    environment = {"id": "restarting:Engine", "simulators": 2, "independent": True, "kwargs": kwargs}
+    document = lasting("engine", algorithm="GALA-PPO", environment=environment, hyperparameters={"rolloutLength": 128})
+    document["spec"] |= fields
+    return live_run(document)
 
 
-def test_episodes_that_are_cut_off_stand_beside_the_score_and_count_against_it(live_run):
-    run = train(live_run, "step", 1.9)
+def test_a_run_whose_actions_crash_the_simulator_stops_at_once_and_asks_for_the_penalty(live_run):
+    run = start(live_run, {"risks": [0, 0.05]}, learners=2)
+    assert run.process.wait(500) == 2
+    assert "error: the policy's actions make the simulator fail" in run.log.read_text()
+    assert [len(run.events(rank, "started")) for rank in range(2)] == [1, 1]
+    assert list(run.directory.glob("learner-*/checkpoints/step-*"))
+
+
+def test_failures_by_chance_stand_beside_the_score_and_do_not_lower_it(live_run):
+    evaluation = {"everySteps": 0, "minReturn": 20}
+    run = start(live_run, {"risks": [0.025, 0.025]}, learners=1, totalSteps=2000, evaluation=evaluation)
+    assert run.process.wait(500) == 0, run.log.read_text()
     card, output, report = run.card(), run.log.read_text(), (run.directory / "report.html").read_text()
     greedy, failures = card["evaluation"]["greedy"], card["simulatorFailures"]
-    assert (greedy["meanReturn"], greedy["successRate"]) == (2, 20 / (20 + greedy["interruptedEpisodes"]))
-    assert (run.process.returncode, "minReturn: with the episodes that failures cut off" in output) == (1, True)
+    assert (greedy["episodes"], greedy["interruptedEpisodes"] > 0) == (10, True)
     assert failures["cutEpisodes"] == len(run.events(0, "simulator-restart")) > 20
-    assert {"CutEpisodesRise", "ActionsCauseFailures"} <= set(card["noticeKinds"])
     for page in (output, report):
         assert f"{failures['restarts']} simulator restarts" in page
         assert f"{failures['cutShare']:.1%}" in page

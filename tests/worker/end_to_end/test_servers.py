@@ -45,16 +45,23 @@ def test_a_run_waits_for_its_servers_survives_their_crashes_and_evaluates_on_its
     assert {"SimulatorRaised", "SimulatorsShareServer"} & {*run.card()["noticeKinds"]} == {"SimulatorRaised"}
 
 
-def test_evaluations_on_the_trainings_servers_are_told(live_run, make_worlds):
+def test_no_evaluation_drives_the_trainings_servers(live_run, make_worlds):
     for world in (worlds := make_worlds(0, 0)):
         world.open()
-    run = live_run(make_run("shared", "fragile:Client", worlds))
-    run.until(lambda: (run.directory / "plan.json").exists(), "it has a plan")
-    run.until(lambda: "EvaluationBelowTraining" in run.status(0).get("noticeKinds", ()), "the score is told", 400)
-    run.until(lambda: "SimulatorsShareServer" in run.status(0).get("noticeKinds", ()), "so is the server")
-    shared = [text for text in run.status(0)["notices"] if "127.0.0.1" in text]
-    assert ["spec.evaluation.servers" in text for text in shared] == [True]
-    assert run.stop() == 130
+    document = make_run("shared", "fragile:Client", worlds)
+    document["spec"]["totalSteps"] = 2500
+    run = live_run(document)
+    assert run.process.wait(500) == 0, run.log.read_text()
+    assert [world.most_clients for world in worlds] == [1, 1]
+    assert ["spec.evaluation.servers" in text for text in run.card()["notices"] if "127.0.0.1" in text] == [True]
+
+
+def test_a_run_that_needs_periodic_scores_must_have_servers_for_them(live_run, make_worlds):
+    for world in (worlds := make_worlds(0, 0)):
+        world.open()
+    run = live_run(make_run("refused", "fragile:Client", worlds, patience=3))
+    assert run.process.wait(500) == 2
+    assert "set spec.evaluation.servers" in run.log.read_text()
 
 
 def test_a_crash_in_the_learners_process_names_the_field_and_leaves_no_server(live_run, tmp_path):

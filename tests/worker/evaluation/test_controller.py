@@ -128,7 +128,8 @@ def test_episodes_that_the_model_loses_do_not_shift_the_pairs(tmp_path):
     card = finalize.finalize(end_run(tmp_path, fails_below=0.6))
     found, lost = card["controller"], sum(each < 60 for each in card["controller"]["returns"])
     assert 0 < lost <= card["evaluation"]["greedy"]["failedEpisodes"]
-    assert differences(card) == pytest.approx([1.0] * (10 - lost), abs=1e-4)
+    assert differences(card)[: 10 - lost] == pytest.approx([1.0] * (10 - lost), abs=1e-4)
+    assert [own for own, _ in found["pairs"][10 - lost :]] == [0] * lost
     assert ("model's episodes failed" in found["error"], comparison.passes(found)) == (True, False)
 
 

@@ -69,7 +69,7 @@ def test_without_a_limit_the_training_shows_the_length(notices):
         training.counters.episodes += 1
         check.on_tick(training, 0.0)
         assert bool(notices) == is_told
-    assert "no time limit, and last 510 steps or more" in notices[0].message
+    assert "episodes took 510 steps" in notices[0].message
 
 
 def test_an_episode_that_goes_on_counts_before_it_ends(notices):
@@ -79,13 +79,15 @@ def test_an_episode_that_goes_on_counts_before_it_ends(notices):
         assert bool(notices) == is_told
 
 
-def test_a_training_in_which_no_episode_has_ended_is_told_before_the_final_evaluation(notices):
-    check, training = start(describe(100, {}, episodes=1))
+def test_a_short_episode_is_awaited_and_no_time_limit_is_said_to_be_missing(notices):
+    check, training = start(describe(400, {"controller": {"id": "zero"}}, episodes=20))
+    training.counters.steps = 4 * 8
+    check.on_tick(training, 0.0)
     check.on_end(training, lambda: False)
-    assert notices == []  # without a step, nothing is known
-    training.counters.steps = 100
-    check.on_end(training, lambda: False)
-    assert ["may take 4,000 steps" in notice.message for notice in notices] == [True]
+    assert notices == []
+    check.on_episodes([Episode(0.0, 10)])
+    check.on_tick(training, 0.0)
+    assert notices[0].message.startswith("the last training episodes took 10 steps, so the evaluations may take 600 ")
 
 
 @pytest.mark.slow

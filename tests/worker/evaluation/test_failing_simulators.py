@@ -26,7 +26,20 @@ def test_each_task_has_its_own_seed_and_one_that_has_worked_is_waited_for(tmp_pa
     monkeypatch.setattr(readiness, "MAX_DELAY_SECONDS", 0.0)
     kwargs = {"file": str(failures := tmp_path / "failures")}
     result = play(3, {"id": "restarting:Rebooting", "simulators": 3, "processes": processes, "kwargs": kwargs})
-    assert (len(set(result.returns)), result.left_out, failures.read_text()) == (3, {}, 13 * "x")
+    assert (len(set(result.without_crashes().returns)), result.left_out, failures.read_text()) == (3, {}, 13 * "x")
+
+
+def test_episodes_that_the_policy_crashes_count_unless_chance_explains_them():
+    result = play(100, {"id": "restarting:Engine", "kwargs": {"risks": [0.03, 0.03], "pays": [1.2, 1.2]}})
+    assert result.mean_return == pytest.approx(17.7, abs=1.5)
+    assert result.document()["crashedEpisodes"] == len(result.returns) - 100 > 50
+    assert [result.excuse_crashes(rate).crashed_episodes > 0 for rate in (None, 0.01, 0.03)] == [True, True, False]
+    assert result.excuse_crashes(0.03).mean_return == pytest.approx(24)
+
+
+def test_a_crash_saves_no_costs():
+    result = play(10, {"id": "restarting:Engine", "kwargs": {"risks": [0.03, 0.03], "pays": [-1, -1]}})
+    assert (set(result.returns), result.crashed_episodes > 0) == ({-20}, True)
 
 
 @pytest.mark.slow

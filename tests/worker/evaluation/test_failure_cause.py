@@ -7,7 +7,7 @@ import pytest
 
 from gala import spec
 from gala_worker.evaluation.evaluators import Player
-from gala_worker.evaluation.failure_cause import _does_model_fail_more, do_actions_cause_failures
+from gala_worker.evaluation.failure_cause import Evidence, _does_model_fail_more, do_actions_cause_failures
 from gala_worker.evaluation.outcomes import FailedEpisode
 from run_documents import lasting
 
@@ -46,6 +46,18 @@ class Bridge(gymnasium.Env):
             raise ConnectionResetError("the server has dropped its client")
         return np.zeros(1, np.float32), float(action), self.steps == 3, False, {}
 """
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "log_odds", "expected"),
+    [(2, 2, -2.0, (False, 0.02)), (2, 2, 0.0, (False, None)), (2, 2, 1.0, (True, None)), (1, 4, -2.0, (True, None))],
+)
+def test_the_training_clears_the_actions_or_leads_to_the_experiment(first, last, log_odds, expected):
+    """Each of two learners has these failures in 100 steps, in the first and the last half."""
+    counts = [first * min(n, 10) + last * max(0, n - 10) for n in range(1, 21)]
+    failures = ({"restarts": each, "logOdds": log_odds} for each in counts)
+    evidence = Evidence([[{"steps": 100 * n, "simulatorFailures": each} for n, each in enumerate(failures, 1)]] * 2)
+    assert (evidence.is_suspicious, evidence.chance_rate) == expected
 
 
 @pytest.mark.processes

@@ -77,18 +77,18 @@ def test_the_card_and_the_command_have_the_evaluation_kwargs_successes_and_info(
     card = finalize.finalize(run.directory)
     greedy = card["evaluation"]["greedy"]
     assert (greedy["meanReturn"], greedy["successRate"], greedy["info"]) == (12.0, 0.5, {"distance": 4.0})
-    assert (card["format"], card["notices"], card["network"]["name"]) == (9, [], "mlp")
+    assert (card["format"], card["notices"], card["network"]["name"]) == (10, [], "mlp")
     assert card["network"]["parameters"] == len(run.flat.trainable)
     assert worker_status.EVALUATION_ERROR not in stored_card(run)
     assert evaluate.main([str(tmp_path)]) == 0
     assert "success rate: 50%\nmean distance: 4\n" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize(("fault", "error"), [("raise", "the solver broke"), ("exit", "exit code 7")])
-def test_a_failed_episode_is_retried_with_another_seed_and_reported(tmp_path, fault, error):
+@pytest.mark.parametrize(("fault", "error", "earned"), [("raise", "the solver broke", 2), ("exit", "exit code 7", 0)])
+def test_a_failed_episode_is_retried_with_another_seed_and_counts(tmp_path, fault, error, earned):
     card = finalize.finalize(ended_run(tmp_path, fault=fault, fails_below=first_seed() + 2).directory)
     greedy = card["evaluation"]["greedy"]
-    assert (greedy["returns"], greedy["failedEpisodes"]) == ([5.0] * 4, 2)
+    assert (greedy["returns"], greedy["failedEpisodes"], greedy["crashedEpisodes"]) == ([5.0] * 4 + [earned] * 2, 2, 2)
     assert [failure["seed"] for failure in greedy["failures"]] == [first_seed(), first_seed() + 1]
     assert "2 of 6 greedy" in card["notices"][0]
     assert error in card["notices"][0]
@@ -143,9 +143,17 @@ def test_an_endless_episode_is_cut_early_if_none_has_ended_in_training(tmp_path)
     assert "spec.environment.kwargs.max_episode_steps" in card["notices"][0]
 
 
+def test_a_learner_that_leaves_before_its_first_episode_ends_claims_nothing(tmp_path, monkeypatch):
+    harness = WorkerHarness(tmp_path, monkeypatch)
+    harness.write_plan(learners=1, environment=environment(length=100))
+    assert harness.run(over_after(2))
+    assert "has ended" not in str(read_notices(harness.worker.learner.monitor.status()))
+
+
 @pytest.mark.parametrize(("kwargs", "is_endless"), [({}, True), ({"max_episode_steps": 50}, False)])
 def test_training_says_so_if_no_episode_ends_and_there_is_no_time_limit(tmp_path, monkeypatch, kwargs, is_endless):
     harness = WorkerHarness(tmp_path, monkeypatch)
+    monkeypatch.setattr("gala_worker.training.checks.endless_episodes.ENDLESS_STEPS", 2)
     harness.write_plan(learners=1, environment=environment(length=-1, **kwargs))
     assert harness.run(over_after(2))
     notices = read_notices(harness.worker.learner.monitor.status())

@@ -65,13 +65,13 @@ def test_tasks_of_different_pods_have_their_own_seeds(monkeypatch):
 @pytest.mark.parametrize("name", ["client", "Lottery"])
 @pytest.mark.parametrize("processes", [None, pytest.param(1, marks=pytest.mark.processes)])
 def test_the_successor_of_a_failed_simulator_plays_other_episodes(name, processes):
-    result = play(describe(name, simulators=1, processes=processes, lasts=2))
+    result = play(describe(name, simulators=1, processes=processes, lasts=2)).without_crashes()
     assert (len(set(result.returns)), len(result.failures)) == (6, 2)
 
 
 def test_a_simulator_that_fails_in_its_first_episode_is_not_created_with_that_seed_again():
     with make_evaluator(describe("Unlucky"), 40) as player:
-        result = player.evaluate(mode="greedy", seed=100)
+        result = player.evaluate(mode="greedy", seed=100).without_crashes()
     assert len(set(result.returns)) == 40
     assert len(result.failures) >= 5
 

@@ -41,6 +41,8 @@ def test_every_simulator_plays_equally_often(terrain, simulators, episodes, play
 
 def test_a_failed_scene_is_played_again_as_a_whole() -> None:
     result = score(course(16, terrain="cycles", bad_seed=1))
+    assert (result.crashed_episodes, result.returns[-1]) == (1, 0)
+    result = result.without_crashes()
     assert (result.mean_return, len(result.returns), [failure.seed for failure in result.failures]) == (15, 16, [1])
 
 

@@ -123,7 +123,7 @@ def test_a_failed_episode_is_played_again_and_a_simulator_that_cannot_start_is_d
     assert score(describe("Cue", 3, {"parallel": True}, folder=str(tmp_path)))[1] == expected
     (tmp_path / "signal-0").touch()
     greedy, sampled = score(describe("Cue", 3, {"parallel": True}, folder=str(tmp_path)))
-    assert (len(greedy.returns), ["SIGSEGV" in each.error for each in greedy.failures]) == (12, [True])
+    assert (len(greedy.returns), ["SIGSEGV" in each.error for each in greedy.failures]) == (12 + 1, [True])
     assert sampled == expected
 
 

@@ -57,6 +57,8 @@ class Transition:
     lost: Flags | None = None
     """bool `[B]`: the simulator has failed, so the step was not made and its episode is cut off; None if none has.
     These rows are `terminated`, `starts` and not `valid`. The learner bootstraps from the observation before."""
+    suspects: Flags | None = None
+    """bool `[B]`: the `lost` rows in whose own step the failure may have happened."""
     last_observations: Mapping[int, Observations] | None = None
     """With `keeps_last`, the usable last observations of the episodes that ended, by row, as the environment gave them.
     `observations` may have a new episode's there, or a stand-in for a terminal one."""

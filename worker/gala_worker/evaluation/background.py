@@ -40,6 +40,16 @@ FREE_SECONDS: Final = 30.0
 """Evaluation time that a learner always has, so that short runs keep all of their evaluations."""
 
 
+def describe_occupied(spec: RunSpec) -> str:
+    """Return the reason and the remedy if evaluations could drive a server of this learner's training; else ""."""
+    if spec.evaluation.servers is not None or not (used := connections.list_servers()):
+        return ""
+    return (
+        f"periodic evaluations could drive the training's server {min(used)}; set spec.evaluation.servers to the "
+        "number of further servers that they may use, or to 1 if each client gets its own world, or to 0"
+    )
+
+
 class BackgroundEvaluator:
     """Evaluates parameter snapshots without ever blocking the training.
 
@@ -101,6 +111,9 @@ class BackgroundEvaluator:
 
     def submit(self, vector: Tensor, *, global_steps: int) -> None:
         """Queue a copy of `vector` [N] for evaluation and return at once."""
+        if self._thread is None and not self._stop.is_set() and (occupied := describe_occupied(self._spec)):
+            self._stop.set()
+            notify(f"only the final model is evaluated, since {occupied}")
         if self._stop.is_set():
             return
         snapshot = vector.detach().to("cpu", copy=True)

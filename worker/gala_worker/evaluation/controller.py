@@ -26,6 +26,7 @@ def compare(
 ) -> dict[str, Any]:
     """Return the value of `comparison.KEY`. `error` says why a result is missing or partial."""
     assert spec.environment.controller is not None
+    controller = controller and controller.without_crashes()  # any model would beat one that raises errors
     found = {"id": spec.environment.controller.id, **(controller.document() if controller else {})}
     found.pop("mode", None)
     if model is not None and controller is not None:

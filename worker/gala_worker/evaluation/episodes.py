@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import math
 import random
 import threading
 import zlib
@@ -41,6 +42,7 @@ MAX_PARALLEL_EPISODES: Final = 10
 MAX_EPISODE_STEPS: Final = 27_000
 """The step limit of an episode (Atari's 108,000 frames), unless the environment declares a longer one."""
 ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
+CHANCE_ERRORS: Final = 3.0
 MAX_LISTED_FAILURES: Final = 10
 MAX_LISTED_TASKS: Final = 32
 SLOW_SECONDS: Final = 60.0
@@ -62,7 +64,7 @@ class EvaluationResult:
     environment_id: str
     mode: Mode
     returns: tuple[float, ...]
-    """Raw, undiscounted, unclipped; one for each episode."""
+    """Raw, undiscounted, unclipped; one for each episode. The last `crashed_episodes` did not end."""
     episode_steps: tuple[int, ...]
     """The length of each episode; empty if a custom trainer produced the scores."""
     episode_ids: tuple[EpisodeId, ...] = field(default=(), compare=False)
@@ -71,7 +73,9 @@ class EvaluationResult:
     info_summary: Mapping[str, Any] = field(default_factory=dict, hash=False)
     """`successRate` and `info`, where the environment reports them; see `outcomes.summarise_info`."""
     failures: tuple[FailedEpisode, ...] = ()
-    """The episodes that failed. They have no part in the scores."""
+    """The episodes that failed without `spec.supervision.failurePenalty`. Others were played in their place."""
+    crashed_episodes: int = 0
+    """The number of those that count, each with what it had earned, but at most as the worst episode that ended."""
     cut_episodes: int = 0
     """The number of episodes that had not ended at the evaluation's step limit."""
     penalised_episodes: int = 0
@@ -92,20 +96,35 @@ class EvaluationResult:
         """Return the result of these episodes."""
         played = [outcome for outcome in outcomes if isinstance(outcome, PlayedEpisode)]
         failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode) and not each.is_scored)
-        interrupted = sum(each.earned is not None for each in failures)
+        returns = [each.episode.return_ for each in played]
+        crashed = [each for each in failures if each.earned is not None]
+        worst = min(returns, default=0.0)
         return cls(
             environment_id=environment_id,
             mode=mode,
-            returns=tuple(each.episode.return_ for each in played),
-            episode_steps=tuple(each.episode.steps for each in played),
-            episode_ids=tuple(each.id for each in played),
+            returns=(*returns, *(min(each.earned or 0.0, worst) for each in crashed)),
+            episode_steps=(*(each.episode.steps for each in played), *(each.steps or 0 for each in crashed)),
+            episode_ids=(*(each.id for each in played), *(each.id or EpisodeId(None, each.seed) for each in crashed)),
             episode_starts=tuple(each.start for each in played),
-            info_summary=summarise_info((each.episode for each in played), interrupted),
+            info_summary=summarise_info((each.episode for each in played), len(crashed)),
+            crashed_episodes=len(crashed),
             failures=failures,
             cut_episodes=sum(each.is_cut for each in played),
             penalised_episodes=sum(each.episode.is_failed for each in played),
             stuck_episodes=sum(each.is_stuck for each in played),
         )
+
+    def without_crashes(self) -> EvaluationResult:
+        """Return the result of the episodes that ended."""
+        end = -self.crashed_episodes or None
+        steps, ids = self.episode_steps[:end], self.episode_ids[:end]
+        return replace(self, returns=self.returns[:end], episode_steps=steps, episode_ids=ids, crashed_episodes=0)
+
+    def excuse_crashes(self, chance_rate: float | None) -> EvaluationResult:
+        """Return `without_crashes` if this rate of failures per step, which no policy can avoid, explains them."""
+        expected = (chance_rate or 0.0) * sum(self.episode_steps)
+        is_chance = expected > 0 and self.crashed_episodes <= 1 + expected + CHANCE_ERRORS * math.sqrt(expected)
+        return self.without_crashes() if is_chance else self
 
     @property
     def mean_return(self) -> float:
@@ -148,6 +167,8 @@ class EvaluationResult:
             document["failures"] = [{"seed": failure.seed, "error": failure.error} for failure in listed]
         if earned := [each.earned for each in self.failures if each.earned is not None]:
             document |= {"interruptedEpisodes": len(earned), "interruptedReturn": number(float(np.mean(earned)))}
+        if self.crashed_episodes:
+            document["crashedEpisodes"] = self.crashed_episodes
         if cut := self.cut_episodes + self.stuck_episodes:
             document["cutEpisodes"] = cut
         return document
@@ -170,11 +191,13 @@ class EvaluationResult:
                 "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
             )
         if self.failures:
-            first = self.failures[0]
+            first, ended = self.failures[0], len(self.returns) - self.crashed_episodes
+            score = f"the score is that of the other {ended:,}"
+            if self.crashed_episodes:
+                score = f"the score counts {self.crashed_episodes:,} of them, at most as the worst of the others"
             problems["failed episodes"] = (
-                f"{len(self.failures):,} of {len(self.failures) + len(self.returns):,} {self.mode} evaluation episodes "
-                f"failed and were retried with other seeds; the score is that of the other {len(self.returns):,}; "
-                f"seed {first.seed} failed with {first.error}"
+                f"{len(self.failures):,} of {len(self.failures) + ended:,} {self.mode} evaluation episodes "
+                f"failed and were retried with other seeds; {score}; seed {first.seed} failed with {first.error}"
             )
         if self.penalised_episodes:
             problems["penalised episodes"] = (

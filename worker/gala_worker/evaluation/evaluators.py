@@ -244,6 +244,7 @@ class Player(Evaluator):
                 self._scheduler.check_stop()
                 if batch is None:
                     job.unfinished = _continue_episode(job.unfinished, last, update)
+                job.is_in_scene = self._is_scene
                 job.has_reset, progress, last = True, progress.advance(last, update), update
                 if on_progress is not None:
                     on_progress(progress)

@@ -1,30 +1,39 @@
-"""An experiment that shows whether a model's actions make its simulator fail.
+"""The verdict on the cause of a run's simulator failures, if no learner has had proof (`rollout.suspicion`).
 
-Counts of failures cannot: they also rise when episodes grow or a server gets worse. So an episode that has failed is
-played twice more from its seed. The model's actions are the cause if they fail at the same step again, while random
-actions get past that step. If a failure does not recur, the seed does not determine the simulator. The model and random
-actions then play in random order, and must differ in how often they fail at the same step of an episode.
+A suspicion, or a rise of the failures per step, leads to an experiment with the final model. The latter alone shows
+nothing, since a server may get worse. An episode that has failed is played twice more from its seed. The model's
+actions are the cause if they fail at the same step again, while random actions get past that step. If a failure does
+not recur, the seed does not determine the simulator. The model and random actions then play in random order, and must
+differ in how often they fail at the same step of an episode.
 """
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import itertools
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 import torch
 from torch import Tensor
 
+from gala.formats.simulator_restarts import RestartTally
 from gala.spec import RunSpec
+from gala.support.safe_json import count
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
 from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.process import EvaluationProcess, can_fork
 from gala_worker.evaluation.progress import ProgressCallback
 
+SUSPECTED, CLEARED = math.log(5), math.log(0.4)
+"""The sum of the learners' `RestartTally.log_odds` that leads to the experiment, and the mean that clears a policy."""
+BEGINNINGS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
+"""The parts of the training whose failures per step are compared with the rest."""
+MIN_RISE, MIN_RISE_ERRORS = 1.25, 2.5
 PROOFS: Final = 6
 """Episodes that must show it. If a tenth of all steps fail at random, chance repeats them all once in a million."""
 MAX_FAILURES: Final = 40
@@ -34,6 +43,29 @@ ODDS: Final = (1 / 20, 10_000)
 MAX_COMPARED_EPISODES: Final = 2_000
 MAX_UNMATCHED_FAILURES: Final = 10
 """Failures at steps that few episodes of the other player reach. If most are such, the comparison can show nothing."""
+
+
+class Evidence:
+    """What the learners' `train` records, oldest first, say about their simulators' failures."""
+
+    def __init__(self, learners: Sequence[Sequence[Mapping[str, Any]]]) -> None:
+        self._histories = [
+            [(0, 0), *((count(record, "steps") or 0, RestartTally.read(record).restarts) for record in records)]
+            for records in learners
+        ]
+        self._steps, self._failures = (sum(each[-1][field] for each in self._histories) for field in (0, 1))
+        odds = [tally.log_odds for each in learners if each and (tally := RestartTally.read(each[-1])).restarts]
+        self.is_suspicious = sum(odds) >= SUSPECTED or any(map(self._has_risen, BEGINNINGS))
+        is_cleared = not self.is_suspicious and sum(odds) < CLEARED * len(odds)
+        self.chance_rate = self._failures / max(1, self._steps) if is_cleared else None
+        """The failures per step, if they are shown to have nothing to do with the actions."""
+
+    def _has_risen(self, part: float) -> bool:
+        early = [each[bisect.bisect_left(each, (part * each[-1][0],), hi=len(each) - 1)] for each in self._histories]
+        share, failures = sum(each[0] for each in early) / max(1, self._steps), sum(each[1] for each in early)
+        if not 0 < share < 1 or (self._failures - failures) * share <= MIN_RISE * failures * (1 - share):
+            return False
+        return share * self._failures - failures >= MIN_RISE_ERRORS * math.sqrt(self._failures * share * (1 - share))
 
 
 def do_actions_cause_failures(
@@ -47,8 +79,8 @@ def do_actions_cause_failures(
 
         def play(is_model: bool, seed: int) -> EvaluationResult:
             if is_model:
-                return process.evaluate(tensors, mode="greedy", seed=seed, on_progress=on_progress)
-            return process.evaluate(uniform, mode="sampled", seed=seed, on_progress=on_progress)
+                return process.evaluate(tensors, mode="greedy", seed=seed, on_progress=on_progress).without_crashes()
+            return process.evaluate(uniform, mode="sampled", seed=seed, on_progress=on_progress).without_crashes()
 
         for seed in itertools.count(first_seed, MAX_PARALLEL_EPISODES):
             if proofs == PROOFS or failures == MAX_FAILURES or without_failure == MAX_EPISODES_WITHOUT_FAILURE:

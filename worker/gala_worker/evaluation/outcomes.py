@@ -48,11 +48,12 @@ class FailedEpisode(NamedTuple):
     """False if the simulator could not be made or reset."""
     job: int = 0
     earned: float | None = None
-    """Its return so far, if it is known to have failed in a step."""
+    """Its return so far, or 0 if that is unknown. None unless it has failed in a step, and is not played again."""
     is_scored: bool = False
     """Whether it is also a `PlayedEpisode`, which ends with `spec.supervision.failurePenalty`."""
     steps: int | None = None
-    """Its steps before the one that failed, where `earned` is known."""
+    """Its steps before the one that failed, if they are known."""
+    id: EpisodeId | None = None
 
 
 class Attempt(NamedTuple):

@@ -183,7 +183,7 @@ class EvaluationProcess:
                 if self._spec.trainer is not None:
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
-                outcomes.append(FailedEpisode(attempt.seed, str(error), job=attempt.job))
+                outcomes.append(FailedEpisode(attempt.seed, str(error), job=attempt.job, earned=0.0))
                 _, streak, is_over = choose_retry(Failure("death"), streak)
         require_score(outcomes)
         return EvaluationResult.from_outcomes(self._spec.environment.id, mode, outcomes)

@@ -75,6 +75,8 @@ class Job:
     """The last episode that an attempt has begun."""
     unfinished: Episode | None = None
     """The attempt's episode so far, while a single simulator is in one."""
+    is_in_scene: bool = False
+    """Whether the attempt is stepping a scene, all of whose episodes a failure takes."""
     is_skipped: bool = False
 
     @property
@@ -218,6 +220,7 @@ class Scheduler:
     def _attempt(self, slot: Slot, job: Job, seed: int) -> Failure | None:
         """Play the job's missing episodes from `seed`, and return the failure that has interrupted them, if any."""
         job.has_reset, job.error, job.unfinished, job.last_id = False, "", None, EpisodeId(job.task, seed)
+        job.is_in_scene = False
         cause: Cause | None = None
         try:
             self._play(slot, job, seed)
@@ -250,9 +253,9 @@ class Scheduler:
 
     def _record_failure(self, job: Job, *, is_penalised: bool) -> None:
         episode = job.unfinished
-        earned, steps = (episode.return_, episode.steps) if episode else (None, None)
+        earned, steps = (episode.return_, episode.steps) if episode else (0.0 if job.is_in_scene else None, None)
         failed = FailedEpisode(job.last_id.seed, job.error, job.has_reset, job.index, earned, is_penalised, steps)
-        outcomes: list[Outcome] = [failed]
+        outcomes: list[Outcome] = [failed._replace(id=job.last_id)]
         if is_penalised and episode and self.penalty is not None:
             ended = Episode(episode.return_ - self.penalty, episode.steps + 1, is_failed=True)
             outcomes.insert(0, PlayedEpisode(ended, job=job.index, id=job.last_id))

@@ -35,6 +35,7 @@ from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.model_file import CHECKPOINT_RECORD
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
+from gala_worker.evaluation.background import describe_occupied
 from gala_worker.learner.long_calls import LongCalls
 from gala_worker.learner.startup import copy_frozen_tensors, fetch_other_states, load_frozen_tensors
 from gala_worker.observability.monitor import Monitor
@@ -274,6 +275,9 @@ class Learner:
                 self._collector.training_rewards = self._callbacks.compute_rewards
             if generator_state is not None:
                 self._collector.restore_rng_state(generator_state)
+        evaluation, occupied = self._plan.spec.evaluation, describe_occupied(self._plan.spec)
+        if occupied and (evaluation.stop_at_return is not None or evaluation.patience is not None):
+            raise SimulatorError(f"spec.evaluation: stopAtReturn and patience need scores, but {occupied}{REFUSAL}")
         if self._checkpoints:
             training.callback(self._checkpoints.close)
             training.enter_context(self._checkpoints.saving_on_error(self._counters, self._generator))
@@ -444,7 +448,8 @@ class Learner:
         self._announce_mode()
         for event in self._algorithm.events():
             self.monitor.metrics.event(**event)
-        self.monitor.check_simulators()
+        suspicion = self._collector.suspicion if self._collector else None
+        self.monitor.check_simulators(suspicion.log_odds if suspicion else 0.0)
         for check in self._checks:
             check.on_tick(self._training, time.monotonic())
         stats = self._algorithm.stats()

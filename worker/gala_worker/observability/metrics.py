@@ -60,8 +60,7 @@ LAST_EPISODES_FORMAT: Final = 6
 """The `format` of a record that has `lastEpisodes`. It may also have the keys of formats 2 to 4."""
 RESTART_EVENT: Final = "simulator-restart"
 FAILURES_FORMAT: Final = 8
-"""The `format` of that event, of `server` events, and of a record that has one of `FAILURE_KEYS`."""
-FAILURE_KEYS: Final = frozenset({simulator_restarts.KEY, "interruptedEpisodes"})
+"""The `format` of that event, of `server` events, and of a record that has `interruptedEpisodes`."""
 DISCARDED_FORMAT: Final = 9
 """The `format` of a record that has `discardedSteps`."""
 REPLAY_FORMAT: Final = 10
@@ -72,6 +71,8 @@ LOST_FORMAT: Final = 12
 """The `format` of a record of GALA-SAC that has `lostSteps` and `repeatedSteps`."""
 LATEST_FORMAT: Final = 13
 """The `format` of a record that has `latestReturn`. It may also have the keys of all earlier formats."""
+CRASHED_FORMAT: Final = 14
+"""The `format` of a record that has `logOdds` or `crashedEpisodes`, and perhaps the keys of all earlier formats."""
 
 
 class MetricsWriter:
@@ -174,6 +175,8 @@ class MetricsWriter:
         }
         if EVENT_KIND in record:
             stamped["format"] = NOTICE_KIND_FORMAT
+        elif simulator_restarts.KEY in record or "crashedEpisodes" in record:
+            stamped["format"] = CRASHED_FORMAT
         elif worker_status.LATEST_RETURN in record:
             stamped["format"] = LATEST_FORMAT
         elif worker_status.LOST_STEPS in record:
@@ -184,7 +187,7 @@ class MetricsWriter:
             stamped["format"] = HOST_FORMAT
         elif worker_status.DISCARDED_STEPS in record:
             stamped["format"] = DISCARDED_FORMAT
-        elif record.get("event") in (RESTART_EVENT, servers.EVENT) or not FAILURE_KEYS.isdisjoint(record):
+        elif record.get("event") in (RESTART_EVENT, servers.EVENT) or "interruptedEpisodes" in record:
             stamped["format"] = FAILURES_FORMAT
         elif "lastEpisodes" in record:
             stamped["format"] = LAST_EPISODES_FORMAT

@@ -15,7 +15,7 @@ from gala import names
 from gala.formats import host_records, worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.formats.notices import Kind, Notice, select_notices
-from gala.formats.simulator_restarts import RestartTally, describe_rise
+from gala.formats.simulator_restarts import RestartTally
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala_worker.environments.creation import connections
@@ -30,10 +30,6 @@ from gala_worker.system.notices import notify
 from gala_worker.system.user_code import debugging, packages
 
 MAX_SERVERS: Final = 1024
-TALLY_GROWTH: Final = 1.1
-"""The growth of the episodes after which the share of cut ones is checked again."""
-MIN_RISE_ERRORS: Final = 3.5
-"""More than at the end of the run, since every learner checks many times."""
 
 
 class Monitor:
@@ -62,7 +58,6 @@ class Monitor:
             num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
         self.telemetry.tally = RestartTally.read(read_last_train_record(config.learner_dir / names.METRICS_FILE))
-        self._tallies: list[RestartTally] = []
         self._servers: set[str] = set()
         self._host: dict[str, Any] = {}
         """See `host_records.KEY`; empty unless the run is on several machines."""
@@ -96,8 +91,8 @@ class Monitor:
         self.metrics.notice(notice)
         self.telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self.telemetry.notices)))))
 
-    def check_simulators(self) -> None:
-        """Record their servers and packages, and give the notices on shared servers and on a rise of cut episodes."""
+    def check_simulators(self, log_odds: float = 0.0) -> None:
+        """Record their servers, their packages and `RestartTally.log_odds`, and give the notice on shared servers."""
         if ranks := os.environ.get(names.ENV_HOST_RANKS):
             host = {"name": socket.gethostname(), "firstRank": int(ranks.partition(",")[0])}
             if (latest := host | {host_records.PACKAGES: packages.list_versions()}) != self._host:
@@ -109,9 +104,8 @@ class Monitor:
                 self.metrics.event(servers.EVENT, address=server)
             if is_shared:
                 notify(servers.describe_shared(server), Kind.SHARED_SERVER)
-        if not self._tallies or self.telemetry.tally.episodes > TALLY_GROWTH * self._tallies[-1].episodes:
-            self._tallies.append(self.telemetry.tally)
-            notify(describe_rise([self._tallies], MIN_RISE_ERRORS), Kind.CUT_EPISODES_RISE)
+        if log_odds:
+            self.telemetry.tally = self.telemetry.tally._replace(log_odds=log_odds)
 
     def status(self) -> dict[str, Any]:
         """Return the body of /status. Runs on the asyncio thread."""

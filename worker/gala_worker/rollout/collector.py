@@ -13,6 +13,7 @@ import logging
 import math
 import operator
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -29,10 +30,12 @@ from gala_worker.environments.pool.simulators import PooledSimulators, Rows
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
+from gala_worker.model.distributions import StateDependentGaussian
 from gala_worker.model.transitions import Outcomes, Transitions, select_transitions
 from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
 from gala_worker.rollout.records import Recording, Rollout, Segment
 from gala_worker.rollout.rewards import RewardNormalisation
+from gala_worker.rollout.suspicion import MAX_ENTRIES, Steps, Suspicion
 from gala_worker.system import time_shares
 from gala_worker.system.user_code.seeding import derive_action_seed
 
@@ -151,6 +154,9 @@ class Collector:
         self._time_limits: list[_TimeLimit] = []
         self._lost: list[npt.NDArray[np.intp]] = []
         """The positions, in a flattened array [T, B], of the segment's steps that simulators have failed to make."""
+        self.suspicion: Suspicion | None = None
+        """None until a simulator has failed in a step, and with gSDE, whose noise cannot be drawn again."""
+        self._total_steps = 0
 
     @property
     def observations(self) -> Tensor:
@@ -234,7 +240,7 @@ class Collector:
     def _begin_segment(self, *, is_whole: bool) -> npt.NDArray[np.intp]:
         """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
         self._rewards, self._flags = np.zeros(self._shape, np.float32), np.zeros((3, *self._shape), np.bool_)
-        self._shared_ends = 0
+        self._suspects, self._shared_ends = np.zeros(self._shape, np.bool_), 0
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
         self._idle: Transition | None = None
         self._update_statistics()
@@ -278,6 +284,7 @@ class Collector:
         flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
         if step.lost is not None:
             self._lost.append((t * self._shape[1] + self._columns[rows])[step.lost])
+            self._suspects[t, rows] = step.suspects
         last = step.last_observations
         if self._copies_last:
             ended = np.flatnonzero(step.terminated | step.truncated).tolist()
@@ -377,8 +384,26 @@ class Collector:
             rewards.view(-1).index_copy_(0, lost, values.detach().flatten()[lost].to(rewards.dtype))
         terminated, truncated, valid = map(self._upload, flags)
         num_steps, self._is_first = int(np.count_nonzero(flags[2])), False
+        self._total_steps += num_steps
         self._last = Rollout(self._cache, actions, values, rewards, terminated, truncated, valid, num_steps, recording)
+        if isinstance(self._simulators, PooledSimulators):
+            self._last = replace(self._last, survival=1 - self._simulators.cut_rows / max(1, self._total_steps))
+            self._judge_failures(stored, flags[2], self._suspects[:longest])
         return Segment(self._last, lengths, ended)
+
+    def _judge_failures(self, stored: dict[str, Any], valid: Flags, failed: Flags) -> None:
+        if self.suspicion is None and failed.any() and not isinstance(self._policy.actions, StateDependentGaussian):
+            self.suspicion = Suspicion(self._policy.actions)
+        if self.suspicion is None:
+            return
+        vectors = torch.zeros(*valid.shape, 0)
+        if self._has_vector and "observations" in stored:
+            found = self._policy.extract_vector(torch.as_tensor(stored["observations"][:-1]).flatten(0, 1))
+            assert found is not None
+            vectors = found[:, :MAX_ENTRIES].reshape(*valid.shape, -1)
+        parts = stored["parameters"][:-1], stored["actions"][:-1], vectors
+        parameters, actions, vectors = (to_device(part, torch.device("cpu")) for part in parts)
+        self.suspicion.add(Steps(parameters, actions, vectors, valid | failed), failed)
 
     def _compute_rewards(
         self, actions: Tensor, recording: Recording | None, ended: Flags, present: Flags

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -13,6 +13,9 @@ from torch import Tensor
 from gala_worker.environments.base import Flags
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.transitions import Outcomes
+
+MAX_WEIGHT: Final = 16.0
+"""The largest weight of a TD error that makes up for episodes which were cut off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,19 @@ class Rollout:
     """bool [T, B], the valid steps and the earlier ones that only a memory replays; None without those."""
     estimate_advantages: Callable[[Rollout, Tensor], Tensor] | None = None
     """Maps this rollout and values [T + 1, B] to the advantages [T, B], if they are not the usual ones."""
+    survival: float = 1.0
+    """The probability that no failure cuts an episode off in one step."""
+
+    def correct_lambda(self, gae_lambda: float | None, discount: float) -> float | None:
+        """Return `gaeLambda / survival`, within `MAX_WEIGHT`. None stands for 1.
+
+        A reward that is k steps away is seen with the probability survival^k, so its weight is divided by that.
+        Failures would otherwise favour early rewards.
+        """
+        if self.survival == 1 or not discount:
+            return gae_lambda
+        most: float = MAX_WEIGHT ** (1 / len(self.rewards)) / discount
+        return min((1.0 if gae_lambda is None else gae_lambda) / max(self.survival, 0.5), most)
 
 
 class Segment(NamedTuple):

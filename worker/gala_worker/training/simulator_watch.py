@@ -14,7 +14,6 @@ from gala.formats.complaints import SIMULATOR_NOT_READY, write_complaints
 from gala.formats.notices import Kind
 from gala.plan import RunPlan
 from gala.spec import RunSpec, Supervision
-from gala.spec.checks.advice import describe_bias
 from gala.spec.supervision import DEFAULT_START_SECONDS
 from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.simulators import Restart
@@ -111,8 +110,7 @@ class SimulatorWatch:
             self._tracebacks.add(failure.traceback)
             details["traceback"] = failure.traceback
         monitor.metrics.event(RESTART_EVENT, **details)
-        cut = f"; an episode that is cut off counts in no score{describe_bias(self._plan.spec)}"
-        text = f"{sentence}, and is restarted alone; see the learner's log{cut if restart.cut_episodes else ''}"
+        text = f"{sentence}, and is restarted alone; see the learner's log"
         notify(text, NOTICE_KINDS.get(failure.kind, Kind.SIMULATOR_RAISED))
         if restart.has_undeclared_calls:
             notify(f"{restart.name} was restarted after a callback's calls{calls}", Kind.CALLS_AFTER_RESTART)

@@ -23,6 +23,8 @@ from gala.errors import FAILED_CONNECTION, GalaError
 
 HTTPS_PORT: Final = 443
 """Its servers, such as a model hub, are made for many clients."""
+FIRST_FREE_PORT: Final = 32768
+"""From here on, ports are those that the system hands out to a server that asks for any."""
 
 _watches: dict[ConnectionWatch, tuple[threading.Thread, list[int]]] = {}
 """Those in progress, each with its thread and the descriptors that this has tried to connect."""
@@ -31,7 +33,7 @@ _networked: set[int] = set()
 
 
 def list_servers() -> dict[str, bool]:
-    """Return the `host:port` of the servers that this process's simulators have used, and whether each was shared."""
+    """Return the addresses of the servers that this process's simulators have used, and whether each was shared."""
     return _servers.copy()
 
 
@@ -82,6 +84,8 @@ class ConnectionWatch:
         self._own: set[tuple[Any, Any]] = set()
         self._failed: dict[object, Any] = {}
         """By socket, the addresses that it has not reached."""
+        self._reached: set[str] = set()
+        """The servers that Python has connected to, of which some get a new connection for each request."""
         self._other_threads = set(threading.enumerate() if os.getpid() in _networked else ())
 
     @contextmanager
@@ -102,12 +106,22 @@ class ConnectionWatch:
             del _watches[self]
             found = map(_read_ends, tried if before is None else dict(list_sockets() - before))
             self._own |= (new := {ends for ends in found if ends and ends[1] and ends[1][1] != HTTPS_PORT})
+        reached, self._reached, others = self._reached | {_name(server) for _, server in new}, set(), set[str]()
         if new:  # of two clients on one machine, the later sees the other
-            others = set()
             with suppress(psutil.Error, OSError):  # macOS shows them only to root
                 live = (each for each in psutil.net_connections("tcp") if each.status == psutil.CONN_ESTABLISHED)
                 others = {_name(each.raddr) for each in live if (each.laddr, each.raddr) not in self._own}
-            add_servers({_name(server): _name(server) in others for _, server in new})
+        private = _list_private_ports() if reached else set()
+        add_servers({it: it in others for it in reached if it in others or it.rpartition(":")[2] not in private})
+
+
+def _list_private_ports() -> set[str]:
+    """Return the free ports on which this process's children listen. Another simulator would start its own server."""
+    found: set[str] = set()
+    for child in psutil.Process().children(recursive=True):
+        with suppress(psutil.Error, OSError):
+            found |= {str(each.laddr.port) for each in child.net_connections("tcp") if each.laddr}
+    return {port for port in found if int(port) >= FIRST_FREE_PORT}
 
 
 def _name(address: Any) -> str:
@@ -144,6 +158,11 @@ def _record(client: socket.socket | None, address: Any, *, has_failed: bool) -> 
         if client and thread is owner:
             tried.append(client.fileno())
         if not has_failed:
+            # multiprocessing's own socket files are in a folder with that prefix.
+            is_server = address[1] != HTTPS_PORT if isinstance(address, tuple) else "pymp-" not in repr(address)
+            if client and is_server and (thread is owner or thread not in watch._other_threads):
+                with suppress(OSError):
+                    watch._reached.add(_name(client.getpeername()))
             # A name such as localhost has an IPv6 and an IPv4 address, and one of them is enough.
             for key, other in watch._failed.copy().items():
                 is_same_port = type(other) is type(address) is tuple and other[1:2] == address[1:2]

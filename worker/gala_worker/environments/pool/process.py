@@ -26,6 +26,7 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 import numpy as np
 
 from gala.errors import SimulatorError
+from gala.formats.simulator_restarts import REMEDY
 from gala.support.plural import format_plural
 from gala_worker.environments.creation import connections, readiness
 from gala_worker.environments.creation.registry import CLOSE_SECONDS, TOTAL_CLOSE_SECONDS
@@ -421,4 +422,6 @@ class SimulatorProcess:
         if owed := self.budget.owed:
             restarts = format_plural(owed, "restart")
             message += f", after {restarts} without enough progress between them (spec.supervision.maxRestarts)"
+            if self._owner.limits.penalty is None:
+                message += f"; if the policy's actions are at fault, {REMEDY}"
         return TimeoutError(message) if failure.kind == "timeout" else RuntimeError(message)

@@ -32,8 +32,9 @@ from gala_worker.environments.pool.journal import Journal
 from gala_worker.environments.pool.process import Limits, Request, SimulatorProcess
 from gala_worker.environments.pool.supervisor import CHECK_SECONDS, Supervisor
 from gala_worker.environments.pool.worker import Layout, StepDetails, create, encode
-from gala_worker.system.notices import notify
 
+MAX_SUSPECTS: Final = 16
+"""In a larger batch, a failure says too little about any one row."""
 Rows = slice | npt.NDArray[np.intp]
 """Some of the B rows, in ascending order."""
 _Result = TypeVar("_Result")
@@ -73,6 +74,8 @@ class _Member:
     saved: dict[int, FinishedStep] = field(default_factory=dict)
     """By row, the steps that it had finished at its failure."""
     cut_episodes: int = 0
+    suspects: range = range(0)
+    """The rows in whose step it may have failed."""
 
 
 class PooledSimulators:
@@ -120,6 +123,8 @@ class PooledSimulators:
         self._episodes: list[Episode] = []
         self._memory: heap.Arena | None = None
         self._members: list[_Member] = []
+        self.cut_rows = 0
+        """The episodes that failures have cut off, each agent's apart."""
         self.uneven_seconds = 0.0
         """The time for which, within `step`, the average process has waited for the slowest."""
         try:
@@ -150,12 +155,10 @@ class PooledSimulators:
             process.on_loss = partial(self._assess_loss, self._members[-1])
         self.num_simulators, self.is_batched, self._num_agents = num, first.is_batched, first.num_agents
         if self._penalty is not None and (first.is_batched or first.num_agents > 1):
-            self._penalty = None
-            notify(
-                f"spec.supervision.failurePenalty: has no effect, because the simulators or agents of {self._id} fail "
-                "together, and none is known to be at fault; catch the failure in its step(), and end the episode "
-                "there",
-                source=__name__,
+            raise SimulatorError(
+                f"spec.supervision.failurePenalty: cannot apply, because the simulators or agents of {self._id} fail "
+                "together, and none is known to be at fault; remove it, catch the failure in step(), and end the "
+                "episode there"
             )
         self.max_episode_steps, self.normalisers = first.max_episode_steps, first.normalisers
         self.environment_action_space = first.environment_action_space
@@ -277,12 +280,15 @@ class PooledSimulators:
         row, last = (entries[-1][0] + 1, entries[-1][1]) if entries else (0, None)
         is_in_reset = self._resets_at_once and last is not None and (last.terminated or last.truncated)
         if is_in_step and not is_in_reset and row < len(starts) and (is_cut[row] or starts[row]):
-            is_cut[row] = self._penalty is None
+            is_cut[row], num = self._penalty is None, len(starts) if self.is_batched else self._num_agents
+            if self._penalty is None and num <= MAX_SUSPECTS:
+                member.suspects = range(row - row % num, row - row % num + num)
             if self._penalty is not None:
                 earned, steps = self._totals[:, member.rows.start + row].tolist()
                 episode = Episode(earned - self._penalty, int(steps) + 1, simulator=row, is_failed=True)
                 saved[row], is_penalised = FinishedStep(-self._penalty, True, False, None, True, episode), True
         member.cut_episodes = int(is_cut.reshape(-1, self._num_agents).any(1).sum())
+        self.cut_rows += int(is_cut.sum())
         return is_penalised
 
     def _write_saved(self, member: _Member, before: Observations) -> StepDetails:
@@ -317,6 +323,10 @@ class PooledSimulators:
         step = Transition(self._observations[rows], self._rewards[rows], *self._flags[:, rows])
         if any(each.is_lost for each in ready):
             step.lost = np.array([each.is_lost for each in ready for _ in _to_range(each.rows)]) & ~step.valid
+            own = [row - each.rows.start in each.suspects for each in ready for row in _to_range(each.rows)]
+            step.suspects = step.lost & np.array(own)
+            for each in ready:
+                each.suspects = range(0)
         if self._penalty is not None:
             self._totals[:, rows] = np.where(step.starts, 0.0, self._totals[:, rows] + [step.rewards, step.valid])
         if details := [each.details for each in ready if each.details is not None and each.details.resets_at_once]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from gala.spec import Environment
@@ -24,16 +23,10 @@ class EndlessEpisodes(Check):
         """The counters when an episode was last seen to end."""
 
     def on_tick(self, training: Training, now: float) -> None:
-        self._check(training.counters, is_last=False)
-
-    def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
-        self._check(training.counters, is_last=True)
-
-    def _check(self, counters: Counters, *, is_last: bool) -> None:
+        counters = training.counters
         steps = counters.steps - counters.adopted
         if counters.episodes != self._episodes:
             self._episodes, self._steps = counters.episodes, steps
-        each = (steps - self._steps) // self._environment.simulators
-        if each >= ENDLESS_STEPS or (is_last and each > 0 and counters.episodes == 0):
-            span = "the whole training" if each < ENDLESS_STEPS else f"{ENDLESS_STEPS:,} steps of each simulator"
+        if (steps - self._steps) // self._environment.simulators >= ENDLESS_STEPS:
+            span = f"{ENDLESS_STEPS:,} steps of each simulator"
             notify(f"no episode of {self._environment.id} has ended in {span}; {ENDLESS_REMEDY}", topic="endless")

@@ -17,11 +17,12 @@ from gala_worker.environments.factory import is_native_atari
 from gala_worker.evaluation.choice import Traits, choose_evaluation
 from gala_worker.evaluation.cost import count_final_passes, describe_remedy, exceeds_training
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
-from gala_worker.players import MIN_ENDLESS_STEPS
 from gala_worker.system.notices import notify
 from gala_worker.training.checks.base import Check, Training
 
 RECENT_EPISODES: Final = 10
+MIN_RUNNING_STEPS: Final = 200
+"""Up to this length, an episode is awaited, so that the notice can give the true cost."""
 
 
 class EvaluationCost(Check):
@@ -48,20 +49,19 @@ class EvaluationCost(Check):
 
     def on_end(self, training: Training, give_up: Callable[[], bool]) -> None:
         self._check(training.plan, training.counters)
-        # See `find_endless_steps`. An actor of IMPALA starts without counters, and may have no step left to take.
-        if self._limit is None and training.counters.steps and not training.counters.episodes:
-            self._tell(training.plan, 0, 1, MIN_ENDLESS_STEPS, "no episode has ended in training")
 
     def _check(self, plan: RunPlan, counters: Counters) -> None:
         spec, steps = plan.spec, counters.steps - counters.adopted
         if counters.episodes != self._episodes:
             self._episodes, self._steps = counters.episodes, steps
         running = min((steps - self._steps) // spec.environment.simulators, MAX_EPISODE_STEPS)
-        length = self._limit or max(running, sum(self._lengths) // max(1, len(self._lengths)))
-        reason = f"episodes have no time limit, and last {length:,} steps or more in training"
+        length = sum(self._lengths) // max(1, len(self._lengths))
+        reason = f"the last training episodes took {length:,} steps"
+        if running > max(length, MIN_RUNNING_STEPS):
+            length, reason = running, f"no episode has ended in {running:,} steps of each simulator"
         every = spec.evaluation.every_steps
         periodic = (plan.total_steps - 1) // every if every and spec.evaluation.servers != 0 else 0
-        self._tell(plan, periodic, self._count_episodes(spec), length, "" if self._limit else reason)
+        self._tell(plan, periodic, self._count_episodes(spec), self._limit or length, "" if self._limit else reason)
 
     def _count_episodes(self, spec: RunSpec) -> int:
         """Return the episodes of one pass. Every task plays equally many, and a scene one more that does not count."""
