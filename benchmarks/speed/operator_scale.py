@@ -310,7 +310,12 @@ def galarun(name: str, learners: int) -> dict[str, Any]:
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": name, "namespace": NAMESPACE},
-        "spec": {"environment": {"id": "CartPole-v1"}, "learners": learners, "totalSteps": 10**15},
+        "spec": {
+            "algorithm": "GALA-A2C",
+            "environment": {"id": "CartPole-v1"},
+            "learners": learners,
+            "totalSteps": 10**15,
+        },
     }
 
 

@@ -210,6 +210,7 @@ def slow_pole(namespace: Namespace) -> Callable[..., Object]:
             "kind": "GalaRun",
             "metadata": {"name": name},
             "spec": {
+                "algorithm": "GALA-A2C",
                 "environment": {"id": "slow_pole:SlowPole-v0", "simulators": 2},
                 "learners": 2,
                 "totalSteps": 10**12,

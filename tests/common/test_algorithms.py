@@ -21,7 +21,7 @@ def run(**changes: Any) -> GalaRun:
             "apiVersion": "gala.dev/v1alpha1",
             "kind": "GalaRun",
             "metadata": {"name": "x"},
-            "spec": {"environment": {"id": "CartPole-v1"}, "learners": 3, **changes},
+            "spec": {"algorithm": "GALA-A2C", "environment": {"id": "CartPole-v1"}, "learners": 3, **changes},
         }
     )
 

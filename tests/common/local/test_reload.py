@@ -18,7 +18,7 @@ def run_of(**spec: object) -> GalaRun:
             "apiVersion": "gala.dev/v1alpha1",
             "kind": "GalaRun",
             "metadata": {"name": "pole"},
-            "spec": {"environment": {"id": "CartPole-v1"}, **spec},
+            "spec": {"algorithm": "GALA-A2C", "learners": 4, "environment": {"id": "CartPole-v1"}, **spec},
         }
     )
 

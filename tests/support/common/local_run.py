@@ -13,6 +13,12 @@ def a_run(**spec: Any) -> GalaRun:
             "apiVersion": "gala.dev/v1alpha1",
             "kind": "GalaRun",
             "metadata": {"name": "pole"},
-            "spec": {"environment": {"id": "CartPole-v1"}, "learners": 3, "runPolicy": {"backoffLimit": 2}, **spec},
+            "spec": {
+                "algorithm": "GALA-A2C",
+                "environment": {"id": "CartPole-v1"},
+                "learners": 3,
+                "runPolicy": {"backoffLimit": 2},
+                **spec,
+            },
         }
     )

@@ -31,7 +31,7 @@ def run_with(**spec: Any) -> GalaRun:
             "apiVersion": "gala.dev/v1alpha1",
             "kind": "GalaRun",
             "metadata": {"name": "pong", "namespace": "lab"},
-            "spec": {"environment": {"id": "ALE/Pong-v5"}, **own, **spec},
+            "spec": {"learners": 4, "environment": {"id": "ALE/Pong-v5"}, **own, **spec},
         }
     )
 

@@ -28,7 +28,13 @@ def make_plan(environment: str = "CartPole-v1", **spec: Any) -> RunPlan:
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": "test"},
-        "spec": {"environment": {"id": environment}, "learners": 3, "evaluation": {"episodes": 2}, **spec},
+        "spec": {
+            "algorithm": "GALA-A2C",
+            "environment": {"id": environment},
+            "learners": 3,
+            "evaluation": {"episodes": 2},
+            **spec,
+        },
     }
     return plan(parse(document), uid="uid-1")
 

@@ -90,6 +90,7 @@ def spec(environment: str = "CartPole-v1", *, episodes: int = 2, **policy: Any) 
             "kind": "GalaRun",
             "metadata": {"name": "test"},
             "spec": {
+                "algorithm": "GALA-A2C",
                 "environment": {"id": environment},
                 "learners": 2,
                 "policy": policy,

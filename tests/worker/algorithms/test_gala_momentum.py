@@ -33,7 +33,12 @@ def make_plan():
                 "apiVersion": "gala.dev/v1alpha1",
                 "kind": "GalaRun",
                 "metadata": {"name": "ring"},
-                "spec": {"environment": {"id": "CartPole-v1", "simulators": 2}, "learners": 4, **spec},
+                "spec": {
+                    "algorithm": "GALA-A2C",
+                    "environment": {"id": "CartPole-v1", "simulators": 2},
+                    "learners": 4,
+                    **spec,
+                },
             }
             return plan(parse(document), epoch=epoch, uid="u", address=address)
 

@@ -32,7 +32,7 @@ def two_learners(stack: ExitStack, loop_thread: LoopThread, **spec: Any) -> list
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": "pair"},
-        "spec": {"environment": {"id": "CartPole-v1", "simulators": 1}, "learners": 2, **spec},
+        "spec": {"algorithm": "GALA-A2C", "environment": {"id": "CartPole-v1", "simulators": 1}, "learners": 2, **spec},
     }
     run = plan(parse(document), uid="u", address=lambda rank: Address(gossip=f"127.0.0.1:{ports[rank]}", http="no:1"))
     learners = [Rank(run, rank, loop_thread) for rank in run.ranks]

@@ -51,6 +51,7 @@ def ring(loop_thread: LoopThread) -> Iterator[Callable[..., list[Learner]]]:
                 "kind": "GalaRun",
                 "metadata": {"name": "ring"},
                 "spec": {
+                    "algorithm": "GALA-A2C",
                     "environment": {"id": "CartPole-v1", "simulators": 1},
                     "learners": 4,
                     "totalSteps": 1000,

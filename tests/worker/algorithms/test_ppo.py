@@ -131,6 +131,7 @@ def hyperparameters(**changes: Any) -> Hyperparameters:
         "kind": "GalaRun",
         "metadata": {"name": "test"},
         "spec": {
+            "learners": 4,
             "algorithm": "GALA-PPO",
             "environment": {"id": "CartPole-v1", "simulators": 4},
             "hyperparameters": {"rolloutLength": 8, "learningRate": 1e-3, **changes},

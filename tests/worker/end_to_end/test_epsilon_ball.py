@@ -24,6 +24,7 @@ def document(name: str, **spec: Any) -> dict[str, Any]:
         "kind": "GalaRun",
         "metadata": {"name": name},
         "spec": {
+            "algorithm": "GALA-A2C",
             "environment": {"id": "CartPole-v1", "simulators": 4},
             "learners": 3,
             "totalSteps": 4000,

@@ -30,7 +30,7 @@ def document(name: str, environment: dict[str, Any] | None, **spec: Any) -> dict
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": name},
-        "spec": {"environment": environment, "learners": 2, "worker": {"gpus": 0}, **spec},
+        "spec": {"algorithm": "GALA-A2C", "environment": environment, "learners": 2, "worker": {"gpus": 0}, **spec},
     }
 
 

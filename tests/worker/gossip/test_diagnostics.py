@@ -195,7 +195,7 @@ def test_a_run_without_diagnostics_has_none(tmp_path: Path) -> None:
             "apiVersion": "gala.dev/v1alpha1",
             "kind": "GalaRun",
             "metadata": {"name": "x"},
-            "spec": {"environment": environment, "diagnostics": diagnostics},
+            "spec": {"algorithm": "GALA-A2C", "learners": 4, "environment": environment, "diagnostics": diagnostics},
         }
         return parse(document).spec
 
