@@ -1,6 +1,7 @@
 """`srun gala run` under a real Slurm, with the batch file of `gala init slurm`."""
 
 import json
+import pickle
 import re
 
 import pytest
@@ -33,7 +34,7 @@ def test_two_nodes_train_one_model_and_a_further_job_ends_at_once(slurm):
 
 def test_a_run_resumes_after_the_warning_and_a_requeue_on_other_nodes_and_outlives_a_node(slurm):
     run = HostedRun(slurm.home, learners=3, environment={"id": "world:World", "simulators": 2, "independent": True})
-    slurm.run("gala init slurm; sbatch gala.sbatch --force")
+    slurm.run("gala init slurm; SLURM_RESTART_COUNT=1 sbatch gala.sbatch --force")  # as from a requeued job
     training = ["training"] * 3
 
     def interrupt(script, times):
@@ -110,3 +111,37 @@ def test_a_heterogeneous_job_from_an_interactive_shell_trains_one_ring_under_a_g
     eventually(lambda: f"{folder.name} resumes:" in slurm.read_output(2), PATIENCE_SECONDS, pause=0.5)
     assert list(slurm.home.glob("runs/*")) == [folder]
     assert slurm.read_output(2).count(f"{folder.name} gets 3 of its 3 tasks") == 2
+
+
+SUBMITIT = """
+import gala, submitit
+
+class Training(submitit.helpers.Checkpointable):
+    def __call__(self):
+        return gala.train("galarun.yaml", force=True).path.name
+
+executor = submitit.SlurmExecutor("jobs")
+executor.update_parameters(time=60, cpus_per_task=2)
+executor.submit(Training())
+"""
+
+
+def test_a_job_of_submitit_with_an_inherited_restart_count_outlives_a_preemption_and_a_warning(slurm):
+    run, result = HostedRun(slurm.home, learners=1), slurm.home / "jobs/1_0_result.pkl"
+    (slurm.home / "submit.py").write_text(SUBMITIT)
+    slurm.run("scontrol update partition=all GraceTime=20; SLURM_RESTART_COUNT=1 python submit.py")
+    run.wait_for("training")
+    uid = run.directory.read_record().uid
+
+    preempt = "sbatch --partition=high --nodes=3 --exclusive --wrap=true"
+    for restarts, script in enumerate((preempt, "scancel --signal=USR2 1"), start=1):
+        steps = run.wait_for("training", steps=run.directory.saved_steps() + 300).global_steps
+        slurm.run(script)
+        eventually(lambda: slurm.read_job(1)["JobState"] != "RUNNING", PATIENCE_SECONDS, pause=0.5)
+        assert (slurm.read_job(1)["Restarts"], result.exists()) == (str(restarts), False)
+        assert (run.directory.read_record().state, run.directory.saved_steps() >= steps) == ("stopped", True)
+        run.wait_for("training", steps=steps)
+        assert (run.directory.read_record().uid, run.read_starts(0)[-1][0]) == (uid, "resumed")
+    run.finish()
+    assert slurm.wait_for_end(1) == "COMPLETED"
+    assert pickle.loads(result.read_bytes()) == ("success", "ring")
