@@ -20,7 +20,7 @@ from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
 from gala.display.console import create_console, print_line
-from gala.errors import FinishedError, GalaError, RunError, UsageError, require_training
+from gala.errors import FinishedError, GalaError, RunError, UsageError, require_training, translate_read_errors
 from gala.local.job_commands import JobCommand
 from gala.pickled import code_file
 from gala.processes.signals import is_submitits
@@ -88,8 +88,9 @@ def train(
     generated_name = spec.with_generated_name(document.data) is not document.data
     directory = RunDirectory(Path(output, run.metadata.name))
     if not recalled:
-        if force or directory.read_plan() is None:  # a stored run may have Python spellings, and must still resume
-            spec.check_new_document(document.data)
+        with translate_read_errors(directory.path):
+            if force or not directory.has_results():  # a run that has trained with such values must remain resumable
+                spec.check_new_document(document.data)
         if not generated_name:
             command.record(document.data, run, force=force)
     # `local.start` would pass the document to a live launcher and return at once.

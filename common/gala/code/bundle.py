@@ -135,7 +135,7 @@ def unpack(data: bytes, target: Path) -> None:
     """
     partial = target.with_name(f".{target.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
-    partial.mkdir(parents=True)
+    partial.mkdir(mode=0o700, parents=True)
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
             tar.extract(file, partial, max_bytes=MAX_BYTES, max_files=MAX_FILES, keep_executable=True)

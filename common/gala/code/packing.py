@@ -118,6 +118,12 @@ def _pack(spec: RunSpec, code: Code, file: Path | None, extra: Mapping[str, byte
         selections.append(_select_modules(home.folder, found))
         imported |= found
     files: dict[str, Path | bytes] = {name: path for each in selections[::-1] for name, path in each.files.items()}
+    for name in (name for name, content in extra.items() if main.holds_secret(name, content)):
+        raise UsageError(
+            f"spec.code: the run needs {name}, which {SECRET}: a class or function of your script has captured one; "
+            "read it from os.environ inside that class or function, and pass it in a variable of spec.worker.env, or "
+            f"ship the file by adding the line !{name} to {root / '.galaignore'}"
+        )
     files |= extra
     left_out = {
         name: reason for each in selections[::-1] for name, reason in selection.narrow(each.left_out, each.root, files)

@@ -11,6 +11,7 @@ from typing import Final
 from gala import names
 from gala.code import bundle, ignore_rules, manifest
 from gala.code.ignore_rules import Rule, Scope
+from gala.spec import credentials
 from gala.support.paths import relative
 
 SECRET: Final = "looks like a secret"
@@ -30,11 +31,6 @@ _SECRET_NAME: Final = re.compile(
     r"|(kubeconfig|(.*[-_.])?(credentials|secrets?))(\.(json|ya?ml|toml|ini|txt|csv))?|token(\.(txt|json))?",
     re.IGNORECASE,
 )
-_SECRET_CONTENT: Final = re.compile(
-    rb"-----BEGIN [A-Z ]*PRIVATE KEY-----(\s|\\n)+[A-Za-z0-9+/]{4}|client-key-data: *\S|\nkind: Secret\s"
-    rb"|AKIA(?<![A-Za-z0-9+/]AKIA)[A-Z2-7]{16}\b|ghp_[A-Za-z0-9]{36}\b|github_pat_\w{60}|hf_[A-Za-z]{34}\b"
-)
-"""Private keys, kubeconfigs, Secret manifests, and tokens of AWS, GitHub and Hugging Face."""
 _SCANNED_BYTES: Final = 256 * 1024
 
 
@@ -80,6 +76,12 @@ class Selection:
     def is_secret(self, file: Path) -> bool:
         """Return whether a file below the root looks like a secret, and no .galaignore says that it is none."""
         return _looks_secret(file) and not _is_vouched_for(self._find_rule(file))
+
+    def holds_secret(self, name: str, content: bytes) -> bool:
+        """Like `is_secret`, for pickled code. That may also have the value of a variable of `os.environ`."""
+        own = (value for key, value in os.environ.items() if len(value) >= 12 and credentials.is_credential(key, value))
+        has_one = credentials.TOKENS.search(content) or any(os.fsencode(value) in content for value in own)
+        return bool(has_one) and not _is_vouched_for(self._find_rule(self.root / name))
 
     def is_disowned(self, file: Path) -> bool:
         """Return whether .galaignore ignores a file below the root."""
@@ -179,4 +181,4 @@ def _looks_secret(file: Path) -> bool:
         return True
     with file.open("rb") as opened:
         start = opened.read(_SCANNED_BYTES)
-    return b"\0" not in start and bool(_SECRET_CONTENT.search(b"\n" + start))
+    return b"\0" not in start and bool(credentials.TOKENS.search(b"\n" + start))

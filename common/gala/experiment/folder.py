@@ -15,6 +15,7 @@ from gala.run_folder.changes import changed_fields, describe_changes, with_bundl
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
 from gala.spec import GalaRun, parse
 from gala.spec.checks.former_defaults import keep_former_defaults
+from gala.spec.credentials import may_hold_secrets
 from gala.spec.parsing import loader
 from gala.support import atomic
 from gala.support.safe_json import count, items, json_file, text
@@ -57,7 +58,8 @@ class ExperimentFolder:
         return self.path / LOGS / f"{name}.txt"
 
     def write_definition(self, text: str) -> None:
-        atomic.replace(self.path / DEFINITION_FILE, text.encode())
+        is_private = may_hold_secrets(loader.parse(text, DEFINITION_FILE))
+        atomic.replace(self.path / DEFINITION_FILE, text.encode(), private=is_private)
 
     def write_index(self, index: Index) -> None:
         atomic.replace(self.path / INDEX_FILE, index.to_json().encode())
@@ -70,7 +72,7 @@ class ExperimentFolder:
         """Write the GalaRun document that is passed to `gala run`, and return its path."""
         path = self.path / DOCUMENTS / f"{run.name}.yaml"
         path.parent.mkdir(exist_ok=True)
-        atomic.replace(path, loader.dump(dict(run.document)).encode())
+        atomic.replace(path, loader.dump(dict(run.document)).encode(), private=may_hold_secrets(run.document))
         return path
 
     def find_unlisted_runs(self, expected: set[str]) -> list[str]:

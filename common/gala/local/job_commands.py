@@ -69,7 +69,7 @@ class JobCommand:
                 atomic.make_folder(folder := requeue.find_folder(directory.path))
                 record = {"data": data, "metadata": run.document()["metadata"], "found": _read_record(directory).uid}
                 record["epoch"] = None if has_begun else directory.read_plan_epoch()
-                atomic.replace(folder / name, loader.dump(record).encode())
+                atomic.replace(folder / name, loader.dump(record).encode(), private=True)
 
     def recall(
         self, read: Callable[[], dict[str, Any]], report: Callable[[str], None], *, keeps_generated: bool = True

@@ -39,7 +39,7 @@ def prepare(session: Session) -> list[str] | None:
             path = session.directory.path / name
             previous[path] = path.read_bytes() if path.exists() else None
             atomic.make_folder(path.parent)
-            atomic.replace(path, content)
+            atomic.replace(path, content, private=True)
         # The fork server imports torch while the environment is checked.
         if session.options.commands.worker == Commands().worker and not session.options.debug:
             environment = session.build_environment(0)
@@ -91,7 +91,7 @@ def _undo_preparation(session: Session, previous: Mapping[Path, bytes | None]) -
             if content is None:
                 path.unlink(missing_ok=True)
             else:
-                atomic.replace(path, content)
+                atomic.replace(path, content, private=True)
         return ""
     restored = session.restore_replaced_run()
     if not restored:

@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import Final
 
 from gala import names, storage
-from gala.errors import SupersededError, UsageError
+from gala.errors import SpecError, SupersededError, UsageError
 from gala.formats import conventions
 from gala.local.admission import foreign_directory_error
 from gala.run_folder.rundir import RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.spec import GalaRun, RunSpec
 from gala.spec.checks.former_defaults import keep_former_defaults
+from gala.spec.credentials import find_credentials
 from gala.storage.format import layout
 from gala.storage.format.claims import suggest_other_name
 from gala.storage.writer.restoring import refuse_separate_history
@@ -61,6 +62,8 @@ class StoredRun:
                 f"{self.uri} and {format_path(directory.path)} hold different runs of the same name; give the local "
                 "one another spec.storage.uri, or resume the stored one with another --output"
             )
+        if stored is None and (force or not directory.has_results()) and (found := find_credentials(run.document())):
+            raise SpecError(found)
         if stored is not None and not is_unrelated:  # before the lease, so that a refused folder takes nothing over
             refuse_separate_history(files, stored, directory.path)
         run = run if stored is None else keep_former_defaults(run, stored.spec)
@@ -99,6 +102,7 @@ class StoredRun:
     def _restore(self, run: GalaRun) -> None:
         directory = self._directory
         if restored := storage.restore(self._lease, directory.path, report=self._report):
+            directory.protect_secrets()
             self._report(f"restored {len(restored):,} files from {self.uri}, at {directory.saved_steps():,} steps")
         # In a cluster, learners may have stored checkpoints although rank 0, which stores these files, never started.
         if conventions.read(directory.path) != self._lease.conventions:

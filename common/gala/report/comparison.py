@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from gala.scores import find_critical_t, format_score
+from gala.spec.credentials import hide_credentials
 
 _Run = TypeVar("_Run")
 
@@ -44,7 +45,7 @@ class Rank(NamedTuple):
 
 
 def flatten(spec: Mapping[str, Any]) -> dict[str, str]:
-    """Return a spec's fields that have a value, by dotted path, as text."""
+    """Return a spec's fields that have a value, by dotted path, as text. Credentials are hidden."""
 
     def walk(path: str, value: object) -> Iterator[tuple[str, str]]:
         if isinstance(value, Mapping):
@@ -53,7 +54,7 @@ def flatten(spec: Mapping[str, Any]) -> dict[str, str]:
         elif value not in (None, [], ()):
             yield path, value if isinstance(value, str) else json.dumps(value, default=str)
 
-    return dict(walk("", spec))
+    return dict(walk("", hide_credentials(spec)))
 
 
 def group_seeds(runs: Iterable[tuple[_Run, Mapping[str, str]]]) -> list[tuple[dict[str, str], list[_Run]]]:

@@ -25,8 +25,10 @@ from typing import IO, Any, Final, Literal
 from gala import names, spec
 from gala.early_end import lifts_a_limit
 from gala.errors import MAX_SHOWN_VALUE, RunError, SpecError, UsageError
+from gala.pickled import code_file
 from gala.plan import RunPlan
 from gala.run_folder import heartbeat
+from gala.spec.credentials import may_hold_secrets
 from gala.spec.parsing import loader
 from gala.support import atomic, locks, safe_json
 from gala.support.arguments import spell_option, spell_switch
@@ -377,7 +379,8 @@ class RunDirectory:
         return spec.load(self.spec_file)
 
     def write_run(self, run: spec.GalaRun) -> None:
-        atomic.replace(self.spec_file, loader.dump(run.document()).encode())
+        document = run.document()
+        atomic.replace(self.spec_file, loader.dump(document).encode(), private=may_hold_secrets(document))
 
     def read_planned_spec(self) -> spec.RunSpec:
         """Return the spec that the workers last used: the plan's, or that of galarun.yaml if there is no plan.
@@ -411,7 +414,16 @@ class RunDirectory:
 
     def write_plan(self, plan: RunPlan) -> None:
         """Replace plan.json atomically. Running workers pick up the change."""
-        atomic.replace(self.plan_file, plan.to_json().encode())
+        text = plan.to_json()
+        atomic.replace(self.plan_file, text.encode(), private=may_hold_secrets(json.loads(text)))
+
+    def protect_secrets(self) -> None:
+        """Make the files private that may hold secrets, after they were copied here."""
+        has_secrets = may_hold_secrets(safe_json.json_file(self.plan_file))
+        documents = [self.spec_file, self.plan_file] if has_secrets else []
+        for file in (self.path / code_file.FILE, *self.path.glob(f"{names.CODE_DIRECTORY}/*.tar.gz"), *documents):
+            with contextlib.suppress(OSError):  # it is missing, or the file system has no modes
+                file.chmod(0o600)
 
 
 def read_last_train_record(metrics: Path) -> dict[str, Any]:

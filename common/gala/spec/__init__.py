@@ -1,6 +1,6 @@
 """The GalaRun spec: models, defaults, bounds and validation. The top-level models are in `gala.spec.run`."""
 
-from gala.spec.checks.admission import find_cluster_problems, find_local_references, validate
+from gala.spec.checks.admission import check_new_document, find_cluster_problems, find_local_references, validate
 from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
 from gala.spec.code import Bundle, Code
@@ -9,7 +9,6 @@ from gala.spec.evaluation import Evaluation
 from gala.spec.gossip import Gossip, Topology
 from gala.spec.hooks import Callback, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
-from gala.spec.parsing.spellings import check_new_document
 from gala.spec.policy import Policy, Trainer
 from gala.spec.run import (
     OTHER_METADATA,

@@ -1,11 +1,13 @@
 """The choice of the files that are packed for a run."""
 
+import functools
 import os
 import subprocess
 
 import pytest
 
 from gala import spec
+from gala.api.documents import build_document
 from gala.code import bundle, pack_run
 from gala.errors import SpecError, UsageError
 from user_project import write_document, write_files
@@ -113,6 +115,42 @@ def test_a_needed_module_with_a_secret_is_refused_until_it_is_allowed(project):
         pack(project)
     write_files(project, {".galaignore": "!maze.py"})
     assert pack(project).files == ("maze.py",)
+
+
+def capture(how, secret):
+    """Return an environment, as `gala.train` takes it, that has captured a value as a script's would."""
+    script = {"__name__": "__main__", "TOKEN": secret}
+    exec("def read_global(): return TOKEN", script)
+
+    class Remote:
+        token = secret
+
+    return {
+        "global": script["read_global"],
+        "closure": lambda: secret,
+        "default": lambda token=secret: None,
+        "attribute": Remote,
+        "partial": functools.partial(dict, headers={"x": secret.encode()}),
+        "kwargs": {"id": dict, "kwargs": {"login": ("me", secret)}},
+    }[how]
+
+
+def pack_script(environment):
+    document = build_document(None, {"environment": environment}, name="maze")
+    return pack_run(spec.parse(document.data).spec, None, document.files, for_pods=True)
+
+
+@pytest.mark.parametrize("how", ["global", "closure", "default", "attribute", "partial", "kwargs"])
+@pytest.mark.parametrize("secret", ["hf_" + "x" * 34, "of no known format"])
+def test_a_token_that_a_script_has_captured_is_refused_until_it_is_allowed(project, monkeypatch, how, secret):
+    monkeypatch.setenv("MAZE_API_KEY", "of no known format")
+    monkeypatch.setenv("MAZE_LEVEL", "an ordinary value")
+    assert pack_script(capture(how, "an ordinary value")).files == ("code.pkl",)
+    with pytest.raises(UsageError, match=r"code\.pkl, which looks like a secret.*os\.environ.*!code\.pkl") as refusal:
+        pack_script(capture(how, secret))
+    assert secret not in str(refusal.value)
+    write_files(project, {".galaignore": "!code.pkl"})
+    assert pack_script(capture(how, secret)).files == ("code.pkl",)
 
 
 def test_a_requirements_file_brings_its_includes_and_wheels(project):

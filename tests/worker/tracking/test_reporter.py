@@ -15,6 +15,7 @@ from gala.spec import Tracking
 from gala_worker.tracking import __main__ as tracking
 from gala_worker.tracking import thinning
 from gala_worker.tracking.base import Source
+from gala_worker.tracking.reporter import Reporter
 from local_run import a_run
 from waiting import eventually
 
@@ -221,3 +222,10 @@ os.kill(os.getpid(), 9)
     eventually(lambda: sorted(said) == ["mlflow", "mlflow", "wandb"])
     assert running.close(30, give_up=lambda: running._unsent == {"wandb"}) == ["wandb"]
     assert (running.close(30), running._processes) == ([], {})
+
+
+def test_a_credential_of_a_stored_run_is_not_among_the_settings(tmp_path, server):
+    environment = RUN.spec.environment.with_kwargs(api_key="abc", level=2)
+    run = RUN.model_copy(update={"spec": RUN.spec.model_copy(update={"environment": environment})})
+    Reporter(Source(plan=plan(run, uid="ours"), run_dir=tmp_path), server).send_settings(plan(run, uid="ours"))
+    assert [server.settings[f"environment.kwargs.{key}"] for key in ("api_key", "level")] == ["(not shown)", 2]

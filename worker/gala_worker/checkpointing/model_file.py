@@ -34,6 +34,7 @@ from gala.errors import CheckpointError, UsageError
 from gala.formats import conventions, model_card
 from gala.plan import RunPlan
 from gala.spec import Policy, RunSpec
+from gala.spec.credentials import hide_credentials
 from gala.support import atomic, safe_json
 from gala_worker.checkpointing import original_bounds
 from gala_worker.checkpointing.checkpoint import VECTOR, LearnerCheckpoint
@@ -241,9 +242,9 @@ def _serialise_bounds(description: ModelDescription) -> dict[str, list[float | N
 
 
 def without_secrets(spec: RunSpec) -> dict[str, Any]:
-    """Return the spec as JSON without `worker.env` and init containers: models get shared, and both may hold tokens."""
+    """Return the spec as JSON without `worker.env`, init containers and credentials, since models get shared."""
     worker: Any = {"env": True, "pod_template": {"spec": {"init_containers"}}}
-    return spec.model_dump(mode="json", by_alias=True, exclude={"worker": worker})
+    return dict(hide_credentials(spec.model_dump(mode="json", by_alias=True, exclude={"worker": worker})))
 
 
 def load_model(path: Path, schema: Schema | None = None, built: Source = dict) -> Model:

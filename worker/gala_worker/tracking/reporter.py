@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from gala import names
 from gala.plan import RunPlan
+from gala.spec.credentials import hide_credentials
 from gala.support.safe_json import count, json_file, json_object, mapping, number, text
 from gala_worker.observability.tensorboard import scalars
 from gala_worker.tracking.base import Row, Source, TrackerRun
@@ -49,9 +50,9 @@ class Reporter:
         """The state that follows from the learner's events so far, if it exits now."""
 
     def send_settings(self, plan: RunPlan) -> None:
-        """Send the spec, without the variables of `spec.worker.env`, which may hold tokens."""
+        """Send the spec, without credentials and the variables of `spec.worker.env`, which may hold some."""
         spec = plan.spec.model_dump(mode="json", by_alias=True, exclude={"worker": {"env", "pod_template"}})
-        self._run.configure(dict(_flatten(spec, "")))
+        self._run.configure(dict(_flatten(hide_credentials(spec), "")))
 
     def send_curves(self, *, is_last: bool) -> None:
         """Send the points that the tracker lacks. With `is_last`, each curve also gets its newest record."""

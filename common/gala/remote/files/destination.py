@@ -89,6 +89,7 @@ class Destination:
             checksums = {**earlier, **checksums}
         listing = json.dumps({"format": 1, "files": checksums}, indent=2) + "\n"
         (self.content / CHECKSUMS_FILE).write_bytes(listing.encode())
+        RunDirectory(self.content).protect_secrets()
         self.directory.set_aside()
         try:
             for entry in self.content.iterdir():

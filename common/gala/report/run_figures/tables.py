@@ -26,6 +26,7 @@ from gala.report.render.formats import (
 )
 from gala.report.render.markup import escape, render_details, render_note, render_table
 from gala.report.run_figures import ring
+from gala.spec.credentials import HIDDEN, hide_credentials
 from gala.support.safe_json import mapping, text
 
 MAX_EVENTS = 200
@@ -187,17 +188,16 @@ def render_spec(run: Run) -> str:
 
 
 def redact_secrets(spec: Record) -> dict[str, Any]:
-    """Return the spec without environment variable values, which may hold tokens; reports get shared."""
-    hidden = "(not shown)"
-    result = dict(spec)
+    """Return the spec without credentials and the values of variables, which may be some; reports get shared."""
+    result = dict(hide_credentials(spec))
     worker = dict(mapping(spec, "worker"))
     if worker.get("env"):
         variables = worker["env"] if isinstance(worker["env"], list) else []
-        names = [{"name": text(variable, "name"), "value": hidden} for variable in variables]
-        result["worker"] = {**worker, "env": names or hidden}
+        names = [{"name": text(variable, "name"), "value": HIDDEN} for variable in variables]
+        result["worker"] = {**worker, "env": names or HIDDEN}
     if worker.get("podTemplate"):
         # The template is free-form and may contain environment variables anywhere.
-        result["worker"] = {**mapping(result, "worker"), "podTemplate": hidden}
+        result["worker"] = {**mapping(result, "worker"), "podTemplate": HIDDEN}
     return result
 
 

@@ -21,6 +21,7 @@ from gala import names
 from gala.errors import MISSING, Problem, SpecError
 from gala.spec import code
 from gala.spec.base import LABEL_KEY, LABEL_VALUE, PATTERN_MESSAGES, QUANTITY, is_dns_subdomain, is_qualified_name
+from gala.spec.credentials import find_credentials
 from gala.spec.hooks import TRACKER_CREDENTIALS
 from gala.spec.parsing import problems
 from gala.spec.parsing.spellings import find_python_spellings
@@ -82,6 +83,16 @@ def validate(data: Mapping[str, Any]) -> GalaRun:
     return run
 
 
+def check_new_document(data: Mapping[str, Any]) -> None:
+    """Refuse Python spellings and credentials in `kwargs`. Raises: SpecError with all of them.
+
+    A run with storage may be a stored one, so the launcher looks for its credentials once it knows.
+    """
+    may_be_stored = at(data, "spec", "storage") or at(data, "spec", "base", "storage")
+    if found := find_python_spellings(data) + ([] if may_be_stored else find_credentials(data)):
+        raise SpecError(found)
+
+
 def find_cluster_problems(run: GalaRun) -> list[Problem]:
     """Return the settings of a parsed run that an API server would refuse, or that would keep its pods from running."""
     found = [
@@ -90,6 +101,7 @@ def find_cluster_problems(run: GalaRun) -> list[Problem]:
         *_check_worker("spec.worker", run.spec.worker),
         *_check_object_names("spec.gossip.tls", secretName=run.spec.gossip.tls.secret_name),
         *code.list_problems(run.spec.code),
+        *find_credentials(run.document()),
     ]
     if (common := run.spec.common_metadata) is not None:
         for check in (_check_metadata, _check_pod_group):

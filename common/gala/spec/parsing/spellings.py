@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
+from gala.errors import MAX_SHOWN_VALUE, Problem
 
 MAX_PARTS: Final = 16
 """A tuple with more parts is reported by its first part alone."""
@@ -40,12 +40,6 @@ class PythonSpelling(str):
 def mark(text: str) -> str:
     """Return the text of an unquoted YAML value, as a `PythonSpelling` if it is one."""
     return PythonSpelling(text) if any(pattern.fullmatch(text) for pattern, _ in _SPELLINGS) else text
-
-
-def check_new_document(data: Mapping[str, Any]) -> None:
-    """Refuse Python spellings in the `kwargs` of a document from the loader. Raises: SpecError with all of them."""
-    if found := find_python_spellings(data):
-        raise SpecError(found)
 
 
 def find_python_spellings(data: Any) -> list[Problem]:
