@@ -199,7 +199,7 @@ class Aim(gymnasium.Env):
     def step(self, action):
         self.steps += 1
         reward = -((float(action[0]) / self.units[1] - self.find_best(self.shown)) ** 2)
-        reward = self.bad_rewards.get(str(self.steps), self.units[2] * reward)
+        reward = float(self.bad_rewards.get(str(self.steps), self.units[2] * reward))
         return np.float32([self.units[0] * self.shown]), reward, True, False, {}
 
 

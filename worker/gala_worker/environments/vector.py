@@ -40,6 +40,7 @@ from gala_worker.environments.spaces.actions import Adapter, count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.masks import MASK_KEY, Masks
 from gala_worker.environments.spaces.observations import MAX_ONE_HOT
+from gala_worker.environments.spaces.rewards import narrow_rewards
 from gala_worker.environments.spaces.tensors import DeviceAdapter, find_device, map_leaves, to_host, upload
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.notices import notify
@@ -279,7 +280,7 @@ class VectorSimulators:
             rows = self._observe(observations, infos, ended, terminated)
         else:
             rows = self._observe(observations, infos)
-        return Transition(rows, rewards.astype(np.float32), terminated, truncated, valid, starts)
+        return Transition(rows, narrow_rewards(rewards), terminated, truncated, valid, starts)
 
     def _finish_same_step(
         self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
@@ -292,7 +293,7 @@ class VectorSimulators:
             masks = None if self.action_masks is None else np.ones_like(self.action_masks[truncated])
             final = self._convert(final, int(np.count_nonzero(truncated)), masks, None)
         rows = self._observe(observations, infos)
-        return Transition(rows, rewards.astype(np.float32), terminated, truncated, self._all, ended, True, final)
+        return Transition(rows, narrow_rewards(rewards), terminated, truncated, self._all, ended, True, final)
 
     def _finish_games_step(
         self, observations: Any, rewards: Any, terminated: Flags, truncated: Flags, infos: Infos
@@ -303,8 +304,8 @@ class VectorSimulators:
             self._log.finish(step.ended, partial(self._read_episode_info, infos))
         rows = self._observe(observations, infos, (terminated | truncated) & ~step.starts, terminated & ~step.starts)
         played = np.asarray(step.valid.reshape(len(step.ended), -1).any(1))
-        games = Transition(rows, step.rewards.astype(np.float32), step.ended, np.zeros_like(played), played, ~played)
-        return Transition(rows, rewards.astype(np.float32), terminated, truncated, step.valid, step.starts, games=games)
+        games = Transition(rows, narrow_rewards(step.rewards), step.ended, np.zeros_like(played), played, ~played)
+        return Transition(rows, narrow_rewards(rewards), terminated, truncated, step.valid, step.starts, games=games)
 
     def _convert(self, observations: Any, num: int, masks: Masks | None, terminated: Flags | None) -> Any:
         """Return the policy's rows for `num` observations. Only `step_on_device` passes tensors on."""

@@ -132,3 +132,14 @@ def test_return_statistics_from_beyond_the_range_are_reset(variance, count):
 def test_an_empty_range_is_refused():
     with pytest.raises(SpecError, match=r"rewardRange\.min.*must be less than max"):
         make_run("Aim", 64, hyper={"rewardRange": {"min": 1, "max": 1}})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("independent", [False, True])
+def test_the_range_bounds_a_reward_beyond_float32(independent):
+    kwargs = {"bad_rewards": {"3": -1e40, "5": "-inf"}}
+    with make_run("Aim", 40, simulators=1, independent=independent, hyper=RANGE, kwargs=kwargs) as run:
+        run.train()
+        (learner,) = list_learners(run)
+        rewards = learner.sampler._limit(learner.buffer.steps.rewards)
+    assert (len(rewards), rewards[2]) == (run.steps - 1, -2)

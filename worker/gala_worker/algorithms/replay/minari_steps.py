@@ -19,6 +19,7 @@ from gala_worker.environments.creation.conformance import ObservationChecker
 from gala_worker.environments.spaces.actions import list_parts
 from gala_worker.environments.spaces.adapters import SpaceAdapter
 from gala_worker.environments.spaces.observations import abbreviate_space, is_text, walk_space
+from gala_worker.environments.spaces.rewards import narrow_rewards
 from gala_worker.environments.spaces.tensors import list_leaves, map_leaves
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.model.scaling import compute_action_scaling, describe_bounds
@@ -117,10 +118,8 @@ class MinariSteps:
 
     def _convert(self, episode: Any, episode_id: int) -> Steps:
         size = self._count_steps(episode)
-        rewards, terminated = (
-            np.asarray(each, kind).reshape(size)
-            for each, kind in ((episode.rewards, "f4"), (episode.terminations, "?"))
-        )
+        rewards = narrow_rewards(np.asarray(episode.rewards, np.float64).reshape(size))
+        terminated = np.asarray(episode.terminations, np.bool_).reshape(size)
         last = list_leaves(map_leaves(lambda part: np.asarray(part[size]), episode.observations))
         # As with the simulators, the observation before stands in for a terminal one and an unusable last one.
         is_finite = all(it.dtype.kind != "f" or np.isfinite(it).all() for it in last)
