@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import numpy as np
 import torch
 
 from gala.spec import Hyperparameters
@@ -16,6 +17,7 @@ from gala_worker.baselines.parameter_server.vtrace import vtrace
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
+from gala_worker.model.normalisation.divergence import DivergenceFilter
 
 
 class Impala:
@@ -75,5 +77,6 @@ class Impala:
         # Only after the update: a batch from the newest policy is on-policy only with the statistics that the actors
         # had.
         if not update.is_skipped:
-            policy.observe(batch.observations[:steps].flatten(0, 1), batch.valid.flatten())
+            columns = np.tile(np.arange(batch.valid.shape[1]), steps)  # they stand for the episodes
+            DivergenceFilter().observe(policy, batch.observations[:steps].flatten(0, 1), columns, batch.valid.flatten())
         return update

@@ -1,0 +1,65 @@
+"""Keeps the observations of a diverged episode out of the statistics, whose variance would hide all sound ones.
+
+Episodes are dealt into `GROUPS` groups in turn. For each entry x, with c its first value,
+
+    a group's peak = the largest |x - c| in its episodes
+    limit          = FACTOR x the largest peak without the top quarter of the groups, and at least without the top one
+
+A row with |x - c| > limit > 0 is left out. If a gauge stays within 1 of c, an episode's readings of 25 to 1e7 are. A
+new range that the policy has learned to reach counts once five episodes have been in it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy.typing as npt
+import torch
+from torch import Tensor
+
+from gala_worker.environments.spaces.tensors import upload
+from gala_worker.model.normalisation.observation_survey import MAX_MAGNITUDE
+from gala_worker.model.policy import ActorCritic
+
+GROUPS: Final = 16
+FACTOR: Final = 5.0
+FORGOTTEN_AFTER: Final = 64
+"""The rise of the episodes' numbers after which the top peaks are forgotten, so that rare divergences never add up."""
+
+
+class DivergenceFilter:
+    """Judges one stream of observations."""
+
+    def __init__(self) -> None:
+        self._state: tuple[Tensor, Tensor] | None = None
+        """c [D], and the peaks [`GROUPS`, D]."""
+        self._groups, self._period = set[int](), 0
+
+    def observe(
+        self, policy: ActorCritic, observations: Tensor, episodes: npt.NDArray[Any], valid: Tensor | None = None
+    ) -> None:
+        """Do what `ActorCritic.observe` does, with the sound rows."""
+        if policy.normalisation is not None and (vectors := policy.extract_vector(observations)) is not None:
+            is_sound = self.select(vectors, episodes)
+            policy.normalisation.update(vectors, is_sound if valid is None else is_sound & valid)
+
+    @torch.no_grad()
+    def select(self, vectors: Tensor, episodes: npt.NDArray[Any]) -> Tensor:
+        """Return the mask [N] of the sound rows among `vectors` [N, D]. A simulator's `episodes` [N] count upwards."""
+        if not len(vectors):
+            return vectors.new_ones(0, dtype=torch.bool)
+        vectors, groups = vectors.float(), episodes % GROUPS
+        if self._state is None:
+            first = vectors.nan_to_num(0.0, 0.0, 0.0).sort(0).values[len(vectors) // 2]
+            self._state = first.clone(), vectors.new_zeros(GROUPS, vectors.shape[1])
+        first, peaks = self._state
+        distances = (vectors - first).abs_()
+        distances = torch.where(distances < MAX_MAGNITUDE, distances, 0.0)  # the others are missing readings
+        peaks.scatter_reduce_(0, upload(groups, vectors.device).unsqueeze(1).expand_as(distances), distances, "amax")
+        if len(self._groups) < GROUPS:
+            self._groups.update(groups.tolist())
+        usual = peaks.topk(1 + max(1, len(self._groups) // 4), dim=0).values[-1]
+        if (period := int(episodes.max()) // FORGOTTEN_AFTER) > self._period:
+            self._period = period
+            peaks.clamp_(max=usual)
+        return ((distances <= FACTOR * usual) | (usual == 0)).all(1)
