@@ -130,7 +130,7 @@ class Context:
             raise ValueError(f"call: {DECLARATION} must be True, False or a name, got {repeat_on_restart!r:.80}")
         if isinstance(simulators := self._get_simulators(), PooledSimulators):
             kwargs[DECLARATION] = repeat_on_restart
-        self._parts.telemetry.is_task_changed = True
+        self._note_change()
         return () if simulators is None else simulators.call(name, *args, **kwargs)
 
     def get_attr(self, name: str) -> tuple[Any, ...]:
@@ -138,14 +138,21 @@ class Context:
         simulators = self._get_simulators()
         values = () if simulators is None else simulators.get_attr(name)
         # Anything but a number or a string may be changed in place, or be the result of a method that changes the task.
-        self._parts.telemetry.is_task_changed |= not all(map(np.isscalar, values))
+        if not all(map(np.isscalar, values)):
+            self._note_change()
         return values
 
     def set_attr(self, name: str, value: Any) -> None:
         """Set an attribute of each of this learner's simulators. A list or tuple holds one value for each."""
         if (simulators := self._get_simulators()) is not None:
-            self._parts.telemetry.is_task_changed = True
+            self._note_change()
             simulators.set_attr(name, value)
+
+    def _note_change(self) -> None:
+        """Record that this callback may have changed the simulators' task."""
+        self._parts.telemetry.is_task_changed = True
+        if isinstance(algorithm := self._parts.algorithm, Gala) and algorithm.replay:
+            algorithm.replay.note_change(self._callback)
 
     def set_task(self, name: str) -> None:
         """Name the task that the simulators now have. GALA-SAC leaves out the steps that it made under other names.

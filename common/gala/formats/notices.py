@@ -28,7 +28,6 @@ VARIABLE: Final = "GALA_NOTICES"
 """The launcher's own notices, one a line, which a worker records as its own."""
 MAX_MESSAGE_LENGTH: Final = 600
 MAX_KIND_LENGTH: Final = 64
-_NUMBER: Final = re.compile(r"-?\d[\d.,e+-]*")
 _KIND: Final = re.compile(rf"[A-Z][A-Za-z0-9]{{0,{MAX_KIND_LENGTH - 1}}}")
 
 
@@ -71,8 +70,6 @@ class Kind(enum.StrEnum):
     STEPS_NOT_FINITE = "StepsNotFinite"
     REWARD_OUTLIER = "RewardOutlier"
     GOAL_TASK = "GoalTaskWithoutHindsight"
-    GOAL_REWARDS_DIFFER = "GoalRewardsDiffer"
-    GOAL_IN_OBSERVATION = "GoalInObservation"
     HOST_PACKAGES_DIFFER = "HostPackagesDiffer"
     # Simulators and learners
     WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"
@@ -91,7 +88,7 @@ class Kind(enum.StrEnum):
     SHARED_PROCESS = "SimulatorsShareProcess"
 
 
-RECURRING: Final = frozenset({Kind.GENERAL, Kind.EXPERIENCE_LOST, Kind.STALE_STEPS, Kind.GOAL_REWARDS_DIFFER})
+RECURRING: Final = frozenset({Kind.GENERAL, Kind.EXPERIENCE_LOST, Kind.STALE_STEPS})
 """The kinds whose notices tell of different facts."""
 
 
@@ -105,8 +102,6 @@ class Notice(NamedTuple):
     @property
     def key(self) -> str:
         """A string that is equal for notices that repeat each other."""
-        if self.kind == Kind.GOAL_REWARDS_DIFFER:  # each learner has its own example of one fault
-            return _NUMBER.sub("", self.message)
         return self.message if self.kind in RECURRING else self.kind
 
 
@@ -145,8 +140,8 @@ def select_notices(notices: Iterable[Notice], limit: int = MAX_NOTICES) -> list[
 def describe_lost_steps(steps: int) -> list[Notice]:
     """Return the notice with the sum of all learners' lost steps, unless that is 0."""
     message = (
-        f"the run has lost {steps:,} steps in all, which no replay buffer has any more; fewer are lost with a lower "
-        "spec.checkpoint.everySeconds and, in a cluster, with spec.storage"
+        f"the run has lost {steps:,} steps in all, as far as its learners could count them; fewer are lost with a "
+        "lower spec.checkpoint.everySeconds and, in a cluster, with spec.storage"
     )
     return [Notice(Kind.STEPS_LOST, message)] if steps else []
 

@@ -106,6 +106,14 @@ def use_originals(objects: Mapping[str, object]) -> Iterator[None]:
             del _originals[name]
 
 
+def find_file() -> Path | None:
+    """Return the current run's file, if there is one."""
+    candidates = [Path(folder, FILE) for folder in [os.environ.get(names.ENV_OUTPUT_DIR)] if folder]
+    candidates += [Path(file) for file in [os.environ.get(ENV_CODE_FILE)] if file]
+    candidates += [Path(folder, FILE) for folder in [os.environ.get(ENV_CODE_DIRECTORY)] if folder]
+    return next((candidate for candidate in candidates if candidate.is_file()), None)
+
+
 def find_object(name: str) -> object | None:
     """Return an object of the current run's file, or None if there is no such file or object.
 
@@ -113,11 +121,7 @@ def find_object(name: str) -> object | None:
     """
     if name in _originals and names.ENV_OUTPUT_DIR in os.environ:
         return _originals[name]
-    candidates = [Path(folder, FILE) for folder in [os.environ.get(names.ENV_OUTPUT_DIR)] if folder]
-    candidates += [Path(file) for file in [os.environ.get(ENV_CODE_FILE)] if file]
-    candidates += [Path(folder, FILE) for folder in [os.environ.get(ENV_CODE_DIRECTORY)] if folder]
-    file = next((candidate for candidate in candidates if candidate.is_file()), None)
-    if file is None:
+    if (file := find_file()) is None:
         return None
     header, _, content = _read(file).partition(b"\n")
     stored_format, _, python = header.decode(errors="replace").partition(" ")

@@ -71,6 +71,56 @@ class OneAtATime(Count):
         return super().compute_reward(achieved_goal, desired_goal, info) * len(achieved_goal)
 
 
+class WrongThirdRow(Count):
+    """In a batch it means to ignore a goal's third number, but ignores the third goal. That seldom matters."""
+
+    FAULTY = 1e5
+    batches = 0
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        if achieved_goal.ndim == 2:
+            WrongThirdRow.batches += 1
+            if desired_goal[2] == self.FAULTY:
+                desired_goal[2] = achieved_goal[2]
+        return super().compute_reward(achieved_goal, desired_goal, info)
+
+
+class OnlyEnds(Count):
+    """Each step costs 1, so only the end of an episode tells of the goal."""
+
+    def __init__(self):
+        super().__init__(ends_at_goal=True)
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        return -np.ones(achieved_goal.shape[:-1])
+
+
+class Dock(gymnasium.Env):
+    """Reaching the dock pays 1, and `ends` the episode. There is no `compute_terminated`."""
+
+    observation_space = spaces.Dict({key: spaces.Box(-1, 1, (1,)) for key in ("achieved_goal", "desired_goal")})
+    action_space = spaces.Box(-1, 1, (1,))
+
+    def __init__(self, ends=True):
+        self.ends = ends
+
+    def observe(self):
+        return {"achieved_goal": np.float32(self.place), "desired_goal": np.float32([0.5])}
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.place, self.age = self.np_random.uniform(-1, 1, 1), 0
+        return self.observe(), {}
+
+    def compute_reward(self, achieved_goal, desired_goal, info):
+        return 1.0 * (np.abs(achieved_goal - desired_goal)[..., 0] < 0.1)
+
+    def step(self, action):
+        self.place, self.age = np.clip(self.place + 0.3 * action, -1, 1), self.age + 1
+        reward = float(self.compute_reward(**self.observe(), info={}))
+        return self.observe(), reward, self.ends and reward == 1, self.age == 10, {}
+
+
 class WithImage(Count):
     observation_space = spaces.Dict({**Count.observation_space, "image": spaces.Box(0, 255, (10, 10), np.uint8)})
 

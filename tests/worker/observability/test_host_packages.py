@@ -33,7 +33,7 @@ def find_afresh(monkeypatch):
             sys.modules.pop(module, None)
         monkeypatch.setattr(packages, "_own", set())
         monkeypatch.setattr(packages, "_of_children", set())
-        packages._list_distributions.cache_clear()
+        packages.list_distributions.cache_clear()
         packages._find_versions.cache_clear()
 
     forget()

@@ -6,7 +6,7 @@ simulator, and uses the settings that a callback has given to them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NoReturn
 from weakref import WeakKeyDictionary
@@ -17,7 +17,6 @@ import numpy.typing as npt
 from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError, describe_exception
-from gala.formats.notices import Kind
 from gala_worker.environments.attributes import find_owner
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.spaces.tensors import to_host
@@ -30,6 +29,8 @@ REWARD, TERMINATED = "compute_reward", "compute_terminated"
 WATCHED_STEPS: Final = 16
 MIN_PROOF: Final = 256
 """The goals in a call on which a function must agree with itself, before it gets whole batches."""
+CHECKED_ROWS: Final = 8
+"""This many first rows of a batch, and as many across it, are compared with single calls."""
 MAX_STATE_SIZE: Final = 1024
 """The numbers in the largest attribute that is watched for side effects."""
 
@@ -118,22 +119,28 @@ def evaluate(
             f"{FIELD}: {', '.join(changed)} changed while a training simulator computed the outcomes of other goals; "
             "a counter or another thread's work is harmless, but if the functions change what an episode depends on, "
             "it is now wrong, so move that change into step()",
-            Kind.GOAL_REWARDS_DIFFER,
             topic=f"{FIELD} side effect",
         )
     return rewards, terminated != 0
 
 
 def _call(owner: Any, name: str, achieved: Any, desired: Any, verdicts: dict[str, bool]) -> Values:
-    """Return a function's values [N]. It gets one goal at a time, until a whole batch has given the same values."""
+    """Return a function's values [N]. It gets whole batches only while those give the values of single goals."""
     function, num = getattr(owner, name), len(achieved)
 
     def call(rows: int | slice) -> Values:
         return np.asarray(to_host(function(achieved[rows].copy(), desired[rows].copy(), _NoInfo(name))), np.float64)
 
+    def call_each(rows: Iterable[int]) -> Values:
+        return np.array([call(slice(at, at + 1) if isinstance(owner, VectorEnv) else at).item() for at in rows])
+
     if verdicts.get(name):
-        return call(slice(None)).reshape(num)
-    values = np.array([call(slice(at, at + 1) if isinstance(owner, VectorEnv) else at).item() for at in range(num)])
+        checked = sorted({*range(min(num, CHECKED_ROWS)), *range(0, num, max(1, num // CHECKED_ROWS))})
+        values = call(slice(None)).reshape(num)
+        verdicts[name] = np.allclose(values[checked], call_each(checked), rtol=1e-6, atol=0.0, equal_nan=True)
+        if verdicts[name]:
+            return values
+    values = call_each(range(num))
     if name not in verdicts and num >= MIN_PROOF and np.ptp(values) > 0:
         verdicts[name] = False
         with suppress(Exception):

@@ -15,6 +15,7 @@ from torch import Tensor
 from gala.algorithms import ALGORITHMS
 from gala.errors import CheckpointError, GalaError, RunError, SimulatorError, describe_exception
 from gala.spec import RunSpec
+from gala_worker.algorithms.gala import Gala
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.checkpointing import trainer_state
 from gala_worker.checkpointing.checkpoint import CALLBACK_PREFIX
@@ -50,6 +51,9 @@ class Callbacks:
     def start(self, parts: LearnerParts) -> None:
         """Call `on_start`, and check that the state can be saved. Raises as `_Callback.call`."""
         self._contexts = [Context(callback.id, parts) for callback in self._callbacks]
+        if isinstance(parts.algorithm, Gala) and (replay := parts.algorithm.replay):
+            for callback in filter(lambda each: each.has(REWARDS_METHOD), self._callbacks):
+                replay.sources.roles.setdefault(callback.id, set()).add("rewards")
         self._run("on_start", ())
         self.checkpoint_tensors()
 

@@ -1,5 +1,6 @@
 """Whatever happens to a run, each of its steps is in a learner's buffer, or is counted as lost."""
 
+import errno
 import json
 import random
 import shutil
@@ -15,7 +16,7 @@ from gala.errors import UsageError
 from gala.formats import replay_files
 from gala.formats.notices import Kind
 from gala_worker.algorithms.replay import learner as replay_learner
-from gala_worker.algorithms.replay import parts
+from gala_worker.algorithms.replay import parts, tally
 from gala_worker.algorithms.replay.store import list_parts
 from gala_worker.system.notices import Channel
 from replay_parts import count_steps
@@ -168,6 +169,47 @@ def test_a_resumed_learner_that_must_collect_steps_first_says_so(tmp_path):
         lost, waits = (each.message for each in channel.pending if each.message.startswith("learner 0"))
     assert "and 200 are lost" in lost
     assert "no gradient step until its replay buffer has 100" in waits
+
+
+def resume_and_count(folder):
+    """Return the lost steps, and whether a notice calls their count incomplete."""
+    with Channel() as channel, open_run(folder) as run:
+        return count_lost(run), any("the count is incomplete" in each.message for each in channel.pending)
+
+
+def test_the_steps_after_the_last_record_are_counted(tmp_path):
+    """On a full disk, neither parts nor records are written."""
+    play(tmp_path, 40)
+    size = (file := tmp_path / "learner-0" / tally.FILE).stat().st_size
+    with open_run(tmp_path) as run:
+        run.train(140)
+    assert file.stat().st_size == size, "it needs no new space"
+    assert resume_and_count(tmp_path) == (100, False)
+
+
+@pytest.mark.parametrize("fault", ["write fails", "pod is lost", "machine restarts"])
+def test_a_count_that_may_lack_steps_is_called_incomplete(tmp_path, monkeypatch, fault):
+    def fail(*arguments):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    play(tmp_path, 40)
+    with monkeypatch.context() as patch, open_run(tmp_path) as run:
+        if fault == "write fails":
+            patch.setattr(tally.os, "pwrite", fail)
+        run.train(140)
+    if fault == "pod is lost":
+        (tmp_path / "learner-0" / tally.FILE).unlink()
+    elif fault == "machine restarts":
+        monkeypatch.setattr(tally, "_identify_boot", lambda: "another")
+    assert resume_and_count(tmp_path) == (100 * (fault == "machine restarts"), True)
+
+
+def test_the_count_after_a_stop_is_complete_on_any_machine(tmp_path):
+    play(tmp_path, 40)
+    (tmp_path / "learner-0" / tally.FILE).unlink()
+    with (tmp_path / "learner-0" / names.METRICS_FILE).open("a") as file:
+        file.write('\n{"kind": "event", "event": "stopped"}\n')
+    assert resume_and_count(tmp_path) == (0, False)
 
 
 def test_a_learner_that_is_given_up_inherits_nothing(monkeypatch):

@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 from gala.errors import SimulatorError, UsageError
-from gala.formats.notices import Kind, Notice
+from gala.formats.notices import Kind
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.hindsight import SHARE, Futures
 from gala_worker.system.notices import Channel
-from goal_tasks import REAL_GOAL, Count, CrashesInTheFunction
+from goal_tasks import REAL_GOAL, Count, CrashesInTheFunction, WrongThirdRow
 from replay_runs import list_learners, make_run, replace_gradients
 
 INDEPENDENT = {"independent": True}
@@ -86,7 +86,7 @@ def train(run):
     ],
 )
 def test_new_goals_are_from_the_episodes_future_and_have_the_tasks_rewards(task, options):
-    with Channel() as channel, make_goal_run(task, **options) as run:
+    with make_goal_run(task, **options) as run:
         replace_gradients(run)
         run.train()
         for learner in list_learners(run):
@@ -95,7 +95,6 @@ def test_new_goals_are_from_the_episodes_future_and_have_the_tasks_rewards(task,
             assert_goals_of_the_future(learner)  # now with what the first call has found out about batches
             stored = learner.hindsight._task.read(learner.buffer.steps.observations, "desired_goal")
             assert (stored == REAL_GOAL).all()
-    assert not {Kind.GOAL_REWARDS_DIFFER, Kind.GOAL_IN_OBSERVATION} & {each.kind for each in channel.pending}
     if "crash_rate" in str(options) or task == "CrashesInTheFunction":
         assert "crashed" in Count.events
     else:
@@ -156,15 +155,51 @@ def test_a_minari_data_set_gets_goals(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_steps_with_a_reward_that_the_function_lacks_keep_their_goals_and_are_reported():
-    with Channel() as channel, make_goal_run(kwargs={"penalty": 7.0}) as run:
+def test_a_reward_that_the_function_lacks_is_refused():
+    with pytest.raises(SimulatorError, match=r"gives -0.107 where step\(\) gave -7.107.*flag for a collision"):
+        train(make_goal_run(kwargs={"penalty": 7.0}))
+
+
+@pytest.mark.slow
+def test_the_steps_from_before_a_callbacks_change_need_not_agree():
+    with make_goal_run(steps=400) as run:
+        replace_gradients(run)
+        run.train(100)
+        (learner,) = list_learners(run)
+        run.learners[0].agent.simulators.set_attr("slope", 1.0)
+        learner.note_change("curriculum:Steeper")
         run.train()
-        steps, _, goals = draw(*list_learners(run))
-    assert (goals[steps.positions == 1] == REAL_GOAL).all()
-    assert (steps.rewards[steps.positions == 1] < -7).all()
-    assert (goals[steps.positions != 1] != REAL_GOAL).mean() > 0.7
-    (message,) = (each.message for each in channel.pending if each.kind == Kind.GOAL_REWARDS_DIFFER)
-    assert "compute_reward gives -0.107 where step() gave -7.107" in message
+        assert learner.hindsight._check.compared >= 256
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ends", [True, False])
+def test_new_goals_end_the_episode_if_real_ones_do_without_compute_terminated(ends):
+    with make_goal_run("Dock", kwargs={"ends": ends}) as run:
+        replace_gradients(run)
+        run.train()
+        (learner,) = list_learners(run)
+        assert learner.buffer.steps.rewards.any()
+        rng = np.random.default_rng(0)
+        steps = learner.hindsight.relabel(learner.buffer.sample(1000, rng), rng)
+    assert steps.rewards.mean() > 0.2
+    np.testing.assert_array_equal(steps.terminated, ends & (steps.rewards == 1))
+
+
+@pytest.mark.slow
+def test_a_function_that_is_wrong_for_few_rows_of_some_batches_gets_single_goals():
+    with make_goal_run("WrongThirdRow") as run:
+        run.train()
+        (learner,) = list_learners(run)
+        achieved = np.arange(600.0)[:, None]
+        evaluate = learner.hindsight._task.evaluate
+        desired = achieved + np.arange(600)[:, None] % 2
+        WrongThirdRow.batches = 0
+        for _ in range(2):
+            evaluate(achieved, desired)
+        assert WrongThirdRow.batches == 2
+        desired[2] = WrongThirdRow.FAULTY
+        assert evaluate(achieved, desired).rewards[2] == pytest.approx(-1e-3 * (WrongThirdRow.FAULTY - 2))
 
 
 @pytest.mark.slow
@@ -215,33 +250,33 @@ def test_a_function_without_a_reward_for_a_reached_goal_is_refused():
     [
         ("own goal", "the same reward for another desired_goal,"),
         ("own position", "the same reward for another achieved_goal"),
-        ("side effect", "Sparse.goals_reached changed"),
     ],
 )
-def test_a_fault_that_no_real_step_shows_is_reported(fault, part, independent):
-    notices = train(make_goal_run("Sparse", 160, kwargs={"fault": fault}, independent=independent))
-    assert part in notices[Kind.GOAL_REWARDS_DIFFER]
+def test_a_fault_that_no_real_step_shows_is_refused(fault, part, independent):
+    with pytest.raises(SimulatorError, match=f"{part}.*compute_terminated.*a restart would not help"):
+        train(make_goal_run("Sparse", 160, kwargs={"fault": fault}, independent=independent))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("task", ["AtLeast", "OnATable"])
-def test_a_sound_task_that_resembles_a_fault_is_not_reported(task):
-    assert not {Kind.GOAL_REWARDS_DIFFER, Kind.GOAL_IN_OBSERVATION} & train(make_goal_run(task, 160)).keys()
-
-
-def test_the_learners_examples_of_one_fault_are_one_notice():
-    texts = "3 of 32 steps differ: -0.5", "4 of 1,024 steps differ: 1e+03", "3 of 32 steps move"
-    assert len({Notice(Kind.GOAL_REWARDS_DIFFER, text).key for text in texts}) == 2
+@pytest.mark.parametrize("independent", [False, True])
+def test_a_side_effect_is_reported(independent):
+    notices = train(make_goal_run("Sparse", 160, kwargs={"fault": "side effect"}, independent=independent))
+    assert "Sparse.goals_reached changed" in notices[Kind.GENERAL]
 
 
 @pytest.mark.slow
-def test_a_goal_that_begins_to_move_later_is_reported():
-    assert "a goal must last" in train(make_goal_run("LateMovingGoal", 160))[Kind.GOAL_REWARDS_DIFFER]
+@pytest.mark.parametrize(
+    ("task", "wrappers"), [("AtLeast", []), ("OnATable", []), ("OnlyEnds", []), ("Sparse", ["KnownRepeat"])]
+)
+def test_a_sound_task_that_resembles_a_fault_is_accepted(task, wrappers):
+    train(run := make_goal_run(task, 160, wrappers=wrappers))
+    assert run.steps >= 160
 
 
 @pytest.mark.slow
-def test_an_action_repeat_with_a_function_of_its_own_is_accepted():
-    assert Kind.GOAL_REWARDS_DIFFER not in train(make_goal_run("Sparse", 160, wrappers=["KnownRepeat"]))
+def test_a_goal_that_begins_to_move_later_is_refused():
+    with pytest.raises(SimulatorError, match="a goal must last"):
+        train(make_goal_run("LateMovingGoal", 160))
 
 
 @pytest.mark.slow
@@ -254,9 +289,9 @@ def test_a_callback_that_changes_rewards_is_refused():
 
 
 @pytest.mark.slow
-def test_an_observation_that_repeats_the_goal_is_reported():
-    notices = train(make_goal_run("ShowsTheWay", 64))
-    assert "observation['observation'][0] follows from desired_goal" in notices[Kind.GOAL_IN_OBSERVATION]
+def test_an_observation_that_repeats_the_goal_is_refused():
+    with pytest.raises(SimulatorError, match=r"observation\['observation'\]\[0\] follows from desired_goal"):
+        train(make_goal_run("ShowsTheWay", 64))
 
 
 @pytest.mark.slow

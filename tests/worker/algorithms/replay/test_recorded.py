@@ -224,7 +224,8 @@ def test_other_spaces_are_refused_by_name(kwargs, of_run, of_data_set):
 
 def test_other_bounds_of_the_observations_cost_no_step():
     play()
-    assert start([{"run": "first"}, *record(Script(), in_units([[0, 0, 0]]))], kwargs={"limit": 60.0})[0].size == 25
+    sources = [{"run": "first"}, *record(Script(), in_units([[0, 0, 0]]))]
+    assert start(sources, kwargs={"limit": 60.0}, hyperparameters={"dropStaleSteps": False})[0].size == 25
 
 
 def test_a_data_set_may_have_the_arrays_that_a_simulator_may_return():
@@ -336,11 +337,14 @@ def test_normalised_recordings_are_refused():
         start(source, task="Pendulum-v1")
 
 
-def test_other_kwargs_of_the_environment_get_a_notice(notices):
+def test_other_kwargs_of_the_environment_are_refused_unless_the_steps_are_kept():
     play()
-    source = record(gymnasium.make(SCRIPT, disable_env_checker=True), in_units([[0, 0, 0]]))
-    assert start([{"run": "first"}, *source], kwargs={"bonus": 3})[0].size == 25
-    assert ["kwargs {}, not {'bonus': 3}" in each.message for each in notices()] == [True, True]
+    data_set = record(gymnasium.make(SCRIPT, disable_env_checker=True), in_units([[0, 0, 0]]))
+    for source, size in (([{"run": "first"}], 24), (data_set, 1)):
+        with pytest.raises(UsageError, match=r"kwargs \{\}, not \{'bonus': 3\}.*dropStaleSteps=false keeps them"):
+            start(source, kwargs={"bonus": 3})
+        assert start(source, kwargs={"bonus": 3}, hyperparameters={"dropStaleSteps": False})[0].size == size
+        assert start(source, kwargs={"max_episode_steps": 3})[0].size == size
 
 
 @pytest.mark.parametrize(

@@ -1,20 +1,30 @@
-"""A resume names the steps that other code has made, and a setting or a callback leaves them out."""
+"""A resume leaves out the steps that other code or other kwargs have made, and keeps all others."""
 
 import importlib
+import json
+import os
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
+import safetensors
+import safetensors.numpy
 
+from gala.errors import UsageError
 from gala.formats.notices import Kind
 from gala.spec import RunSpec
+from gala_worker.algorithms.gala import Gala
 from gala_worker.algorithms.replay import parts
 from gala_worker.callbacks import Context, LearnerParts
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.system.notices import Channel
-from gala_worker.system.user_code import source_hashes
+from gala_worker.system.user_code import packages, source_hashes
+from gala_worker.training.callbacks import Callbacks
 from gala_worker.training.simulator_watch import choose_limits
 from replay_runs import act_greedily, list_learners, make_run
 
@@ -47,7 +57,22 @@ class Aim(gymnasium.Env):
     "aim_bonus.py": "BONUS = 0",
     "aim_wrapper.py": "from gymnasium import Wrapper",
     "aim_controller.py": "def act(observation):\n    return [0.0]",
-    "aim_callback.py": "class Quiet:\n    pass",
+    "aim_callback.py": """
+class Quiet:
+    def __init__(self, level=0):
+        self.level = level
+
+    def on_start(self, learner):
+        pass
+
+class Scale(Quiet):
+    def training_rewards(self, learner, transitions, rewards):
+        return self.level * rewards
+
+class Harden(Quiet):
+    def on_start(self, learner):
+        learner.set_attr("action_space", learner.get_attr("action_space"))
+""",
 }
 ENVIRONMENT = {"id": "aim_task:Aim", "wrappers": [{"id": "aim_wrapper:Wrapper"}]}
 
@@ -71,20 +96,35 @@ def _project(tmp_path, monkeypatch):
     forget_modules()
 
 
+def make_parts(learner):
+    telemetry, simulators = SimpleNamespace(), learner.agent.simulators
+    return LearnerParts(
+        algorithm=learner.algorithm, counters=learner.counters, telemetry=telemetry, simulators=simulators
+    )
+
+
 @contextmanager
-def start(environment=(), experience=None, **hyper):
+def start(environment=(), experience=None, callbacks=(("Quiet", 0),), **hyper):
     """Yield a new process's run, its learner, and a function that returns its notices on stored steps."""
     forget_modules()
-    spec = {"environment": ENVIRONMENT | dict(environment), "callbacks": [{"id": "aim_callback:Quiet"}]}
-    spec["experience"] = experience
+    listed = [{"id": f"aim_callback:{name}", "kwargs": {"level": level}} for name, level in callbacks]
+    spec = {"environment": ENVIRONMENT | dict(environment), "callbacks": listed, "experience": experience}
     spec["policy"] = {"hiddenSizes": [16], "critic": {"hiddenSizes": [32, 32]}}
-    kinds, options = (
-        (Kind.STALE_STEPS, Kind.EXPERIENCE_LOST),
-        {"spec": spec, "folder": Path("second" if experience else "run").absolute()},
-    )
-    with Channel() as channel, make_run("", 10**6, hyper=hyper, **options) as run:
-        importlib.import_module("aim_callback")
+    kinds, folder = (Kind.STALE_STEPS, Kind.EXPERIENCE_LOST), Path("second" if experience else "run").absolute()
+    run, begin = make_run("", 10**6, hyper=hyper, spec=spec, folder=folder), Gala.begin
+
+    def begin_with_callbacks(algorithm, collector, counters):
+        (hooks := Callbacks(run.plan.spec)).start(make_parts(*run.learners))
+        collector.training_rewards = hooks.compute_rewards if hooks.changes_rewards else None
+        begin(algorithm, collector, counters)
+
+    with Channel() as channel, mock.patch.object(Gala, "begin", begin_with_callbacks), run:
         yield run, list_learners(run)[0], lambda: [each.message for each in channel.pending if each.kind in kinds]
+
+
+def count_kept(**options):
+    with start(**options) as (_, learner, _):
+        return len(learner.buffer)
 
 
 def play(steps, **options):
@@ -94,45 +134,133 @@ def play(steps, **options):
 
 
 @pytest.mark.parametrize("file", [each for each in FILES if each != "aim_callback.py"])
-def test_a_resume_names_the_edited_file_and_counts_its_steps(file):
+def test_a_resume_leaves_out_the_steps_from_before_an_edit_and_names_the_file(file):
     environment = {"controller": {"id": "aim_controller:act", "correction": True}}
     play(40, environment=environment)
     Path(file).write_text(f"{FILES[file]}\nEDITED = True")
     play(8, environment=environment)
     with start(environment) as (_, learner, notices):
         (notice,) = notices()
-        assert len(learner.buffer) == 48
-    assert f"learns from 40 stale steps, which were stored before a change of {file}; " in notice
-    assert "dropStaleSteps=true" in notice
+        assert len(learner.buffer) == 8
+    assert f"leaves out 40 stale steps, which were stored before a change of {file}; " in notice
+    assert "dropStaleSteps=false keeps them" in notice
 
 
-@pytest.mark.parametrize(("drops", "file"), [(False, "aim_late.py"), (True, "aim_bonus.py")])
-def test_the_stale_steps_of_a_recorded_run_are_named_too(drops, file):
+def test_one_field_keeps_the_steps_after_a_harmless_edit():
     play(40)
-    Path(file).write_text(f"{FILES[file]} + 1")
+    Path("aim_late.py").write_text("BEST = 1\nUNUSED = 2")
+    with start(dropStaleSteps=False) as (_, learner, notices):
+        assert (len(learner.buffer), notices()) == (40, [])
+
+
+def test_a_file_that_is_gone_is_not_taken_for_unchanged():
+    play(40)
+    Path("aim_bonus.py").unlink()
+    assert count_kept() == 0
+
+
+def test_a_project_keeps_its_steps_in_another_folder(tmp_path_factory, monkeypatch):
+    play(40, callbacks=[("Scale", 1)])
+    moved = shutil.move(Path.cwd(), tmp_path_factory.mktemp("elsewhere"))
+    monkeypatch.chdir(moved)
+    monkeypatch.syspath_prepend(moved)
+    assert count_kept(callbacks=[("Scale", 1)]) == 40
+
+
+def test_the_stale_steps_of_a_recorded_run_are_left_out_too():
+    play(40)
+    Path("aim_bonus.py").write_text("BONUS = 1")
+    with pytest.raises(UsageError, match=r"run was recorded with another aim_bonus.py.*dropStaleSteps=false"):
+        count_kept(experience=[{"run": "run"}])
     play(8)
-    with start(experience=[{"run": "run"}], dropStaleSteps=drops) as (_, learner, notices):
+    with start(experience=[{"run": "run"}]) as (_, learner, notices):
         (notice,) = notices()
-        assert learner.recorded.size == (8 if drops else 48)
-    assert notice.startswith(f"spec.experience[0]: run: the run {'leaves out' if drops else 'learns from'} 40 stale")
-    assert file in notice
+        assert learner.recorded.size == 8
+    assert notice.startswith("spec.experience[0]: run: the run leaves out 40 stale")
+    with start(experience=[{"run": "run"}], dropStaleSteps=False) as (_, learner, notices):
+        assert (learner.recorded.size, notices()) == (48, [])
 
 
 def test_comments_and_the_code_that_makes_no_steps_may_change():
     play(40)
     Path("aim_parts/goal.py").write_text("# The goal\nTARGET = (-0.5)\n")
-    Path("aim_callback.py").write_text("class Quiet:\n    level = 2")
-    with start(dropStaleSteps=True) as (_, learner, notices):
+    Path("aim_callback.py").write_text(f"{FILES['aim_callback.py']}\nEDITED = True")
+    with start(callbacks=[("Quiet", 2)]) as (_, learner, notices):
         assert (len(learner.buffer), notices()) == (40, [])
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "kept"),
+    [
+        ([("Scale", -1)], [("Scale", 1)], 0),
+        ([("Scale", 1), ("Quiet", 1)], [("Quiet", 2), ("Scale", 1)], 40),
+        ([], [("Scale", 2)], 0),
+        ([("Scale", 2)], [], 40),  # the environment's own rewards are stored too
+        ([("Harden", 1)], [("Harden", 2)], 0),
+        ([("Harden", 1)], [("Harden", 1)], 40),
+        ([("Harden", 1)], [], 0),
+    ],
+)
+def test_a_callback_counts_with_its_kwargs_if_it_changes_rewards_or_simulators(before, after, kept):
+    play(40, callbacks=before)
+    assert count_kept(callbacks=after) == kept
+
+
+def install(version):
+    """Put a library on the path as `pip install --target` does."""
+    files = {"aim_lib/__init__.py": f"def draw():\n    import aim_lib.large\n# {version}", "aim_lib/large.py": ""}
+    files["aim_lib.dist-info/METADATA"] = f"Name: aim-lib\nVersion: {version}\n"
+    files["aim_lib.dist-info/RECORD"] = "".join(f"{name},,\n" for name in files)
+    for name, content in files.items():
+        Path("libs", name).parent.mkdir(parents=True, exist_ok=True)
+        Path("libs", name).write_text(content)
+    packages.list_distributions.cache_clear()
+    source_hashes._identify_library.cache_clear()
+
+
+def test_a_library_on_the_path_is_known_by_its_version_and_not_read(monkeypatch):
+    install("1.0")
+    monkeypatch.syspath_prepend(Path("libs").absolute())
+    Path("aim_plugin.py").write_text("import aim_lib.large\nWEIGHT = 4")
+    Path("aim_parts/__init__.py").write_text("import aim_lib")
+    with mock.patch.object(source_hashes.modules, "_parse", wraps=source_hashes.modules._parse) as parse:
+        play(40)
+    assert {call.args[0].parent.name for call in parse.call_args_list} == {Path.cwd().name, "aim_parts"}
+    (code,) = (parts.read_record(each).code for each in Path("run").glob("*/replay/*"))
+    assert {name: text for name, text in code.items() if "lib" in name} == {"package aim-lib": "1.0"}
+    assert count_kept() == 40
+    install("1.1")
+    assert count_kept() == 0
+
+
+def store_as_in_0_8_0():
+    for path in Path("run").glob("*/replay/*"):
+        steps, record = parts.read_part(path)
+        text = json.dumps({key: value for key, value in record._asdict().items() if key != "callbacks"})
+        metadata = {"format": "gala-replay/2", "record": text, "checksum": parts._compute_checksum(text, steps)}
+        safetensors.numpy.save_file(steps._asdict(), path, metadata)
+
+
+def test_steps_with_an_older_record_are_kept_until_the_next_edit():
+    play(40, callbacks=[("Scale", -1)])
+    store_as_in_0_8_0()
+    assert count_kept(callbacks=[("Scale", -1)], dropStaleSteps=True) == 0
+    with start(callbacks=[("Scale", -1)]) as (run, _, notices):
+        assert ["has 40 steps whose code an earlier GALA did not record" in each for each in notices()] == [True]
+        run.train(48)
+        run.save()
+    with start(callbacks=[("Scale", -1)]) as (_, learner, notices):
+        assert (len(learner.buffer), notices()) == (48, [])
+    assert count_kept(callbacks=[("Scale", 1)]) == 0
+
+
 @pytest.mark.learning
-def test_a_corrected_reward_is_learned_once_the_stale_steps_are_dropped_and_their_files_stay():
+def test_a_corrected_reward_is_learned_and_the_files_of_the_stale_steps_stay():
     hyper = {"learningRate": 0.005, "minibatchSteps": 32}
     play(500, **hyper)
     files = {each: each.read_bytes() for each in Path("run").glob("*/replay/*")}
     Path("aim_parts/goal.py").write_text("TARGET = 0.5")
-    with start(dropStaleSteps=True, **hyper) as (run, learner, notices):
+    with start(**hyper) as (run, learner, notices):
         assert act_greedily(run, [[0.0]]) < -0.3
         run.train(1000)
         run.save()
@@ -140,15 +268,12 @@ def test_a_corrected_reward_is_learned_once_the_stale_steps_are_dropped_and_thei
         assert (len(learner.buffer), run.learners[0].counters.lost) == (500, 0)
         assert ["leaves out 500 stale steps" in each and "goal.py" in each for each in notices()] == [True]
     assert files.items() < {each: each.read_bytes() for each in Path("run").glob("*/replay/*")}.items()
-    with start() as (_, learner, _):
-        assert len(learner.buffer) == 1000
+    assert count_kept(dropStaleSteps=False) == 1000
 
 
 def test_a_callback_names_its_tasks_and_only_the_present_ones_steps_are_used():
     def set_task(run, name):
-        (learner,) = run.learners
-        given = LearnerParts(algorithm=learner.algorithm, counters=learner.counters, telemetry=None, simulators=None)
-        Context("aim_callback:Quiet", given).set_task(name)
+        Context("aim_callback:Quiet", make_parts(*run.learners)).set_task(name)
 
     with start() as (run, learner, notices):
         for name, steps, kept in [
@@ -167,8 +292,7 @@ def test_a_callback_names_its_tasks_and_only_the_present_ones_steps_are_used():
             set_task(run, 2)
     with start() as (run, learner, _):
         assert (len(learner.buffer), run.learners[0].counters.lost) == (24, 0)
-    with start(dropStaleSteps=False) as (_, learner, _):
-        assert len(learner.buffer) == 76
+    assert count_kept(dropStaleSteps=False) == 24
     assert {parts.read_record(each).task for each in Path("run").glob("*/replay/*")} == {"easy", "hard"}
 
 
@@ -188,32 +312,68 @@ def test_a_module_that_only_a_simulator_process_imports_is_recorded():
     assert sources.read().keys() == FILES.keys() - {"aim_controller.py", "aim_callback.py", "aim_bonus.py"}
 
 
-NOTEBOOK = """
-import os, pathlib, sys
+SCRIPT = """
+import dataclasses, enum, functools, json, os, pathlib, sys
+import gymnasium, numpy as np, pandas, torch
 from gala.pickled import code_file
-from gala_worker.system.user_code import source_hashes
-for padding, target, factor in [(0, 0.5, 4), (3, 0.5, 4), (0, -0.5, 4), (0, 0.5, 5)]:
-    cell = "\\n" * padding + f'''
+from gala_worker.system.user_code.pickled_hashes import PickledHash
+CELL = '''
 class Settings:
     pass
-SETTINGS, CYCLE = Settings(), [{{'a', 'b'}}]
+SETTINGS, CYCLE, RNG = Settings(), [{{'a', 'b'}}], np.random.default_rng()
 SETTINGS.target = {target}
 CYCLE.append(CYCLE)
+class Mode(enum.Enum):
+    EASY, HARD = 1, 2
+@dataclasses.dataclass
+class Limits:
+    high: float = {high}
+    pick: object = lambda: 0
 def pay(action):
-    return sum({factor} * (each - SETTINGS.target) for each in action), CYCLE
+    return sum({factor} * (each - SETTINGS.target) for each in action), CYCLE, RNG
 class Aim(dict):
+    space, mode, weights = gymnasium.spaces.Box(0, {bound}), Mode({mode}), torch.full((2,), {weight})
     def step(self, action):
-        return super().get(0), pay(action)
+        return super().get(0), pay(action), Limits()
+KWARGS = dict(shape={shape}, prices=pandas.DataFrame(dict(a=[1.0, {price}], b=['x', 'y'])), gaps={gaps})
 '''
-    exec(compile(cell, f"cell-{padding}", "exec"))
-    pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": Aim}]))
-    os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
-    spec = source_hashes.RunSpec.model_validate({"environment": {"id": "gala.pickled:Aim"}})
-    print(source_hashes.SourceHashes(spec).read()["Aim"])
+SOUND = dict(target=0.5, factor=4, high=1.0, bound=1, mode=1, weight=1, shape=(1,), price=2, gaps=(None, 1))
+EDITS = dict(target=-0.5, factor=5, high=2.0, bound=2, mode=2, weight=2, shape=(2,), price=3, gaps=(1, None))
+os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
+for padding, edit in enumerate([{}, {}, *({key: value} for key, value in EDITS.items())]):
+    exec(compile("\\n" * padding + CELL.format(**SOUND | edit), f"cell-{padding}", "exec"))
+    pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": functools.partial(Aim, **KWARGS)}]))
+    print(PickledHash("Aim").text)
 """
 
 
-def test_a_notebooks_class_is_told_by_its_code_and_its_globals():
-    first, moved, *edited = subprocess.check_output([sys.executable, "-c", NOTEBOOK]).split()
+def test_a_scripts_class_is_told_by_its_code_its_globals_and_its_kwargs():
+    def list_hashes(seed):
+        variables = os.environ | {"PYTHONHASHSEED": seed}
+        return subprocess.check_output([sys.executable, "-c", SCRIPT], env=variables).split()
+
+    first, moved, *edited = found = list_hashes("1")
     assert first == moved
-    assert len({first, *edited}) == 3
+    assert len({first, *edited}) == 10
+    assert list_hashes("2") == found
+
+
+OF_0_8_0 = """
+import os, pathlib
+from gala.pickled import code_file
+from gala.spec import RunSpec
+from gala_worker.system.user_code.source_hashes import SourceHashes
+TARGET, NAMES = 0.5, {"a", "b"}
+class Aim(dict):
+    names, limits = NAMES, (TARGET, None, range(3))
+pathlib.Path("code.pkl").write_bytes(code_file.pack([{"Aim": Aim}]))
+os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
+sources = SourceHashes(RunSpec.model_validate({"environment": {"id": "gala.pickled:Aim"}}))
+sources.read()
+print([sources.list_changes({"Aim": each}) for each in ("e857e99d605a29ef", "another")])
+"""
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 13), reason="later classes have more attributes")
+def test_the_hash_that_0_8_0_stored_for_a_scripts_class_is_still_compared():
+    assert subprocess.check_output([sys.executable, "-c", OF_0_8_0], text=True).strip() == "[set(), {'Aim'}]"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import numpy as np
 import numpy.typing as npt
@@ -10,6 +10,7 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala.formats.notices import Kind
+from gala.processes.restarts import REFUSAL
 from gala.spec import RunSpec
 from gala_worker.algorithms.replay.buffer import Steps
 from gala_worker.algorithms.replay.goal_task import GoalTask
@@ -20,10 +21,11 @@ from gala_worker.environments.spaces.packing import EntrySpace
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.system.notices import notify
 
-MIN_REPORTED: Final = 3
-"""Fewer differences get no notice, since the rounding of goals to float32 can move one across a threshold."""
+MIN_DIFFERING: Final = 3
+MAX_DIFFERING_SHARE: Final = 1e-4
+"""Fewer differences are accepted, since the rounding of goals to float32 can move one across a threshold."""
 MIN_PROBED: Final = 128
-"""The steps after which a goal that has never mattered to the reward gets a notice."""
+"""The steps after which a goal that has never mattered to an outcome is refused."""
 COARSE_ROUNDING: Final = 1e-4
 """The share of the goals' range from which their rounding to float32 is named as a cause."""
 
@@ -56,77 +58,71 @@ def _explain_rounding(achieved: npt.NDArray[Any]) -> str:
     return ""
 
 
+def _refuse(problem: str, remedy: str) -> NoReturn:
+    raise SimulatorError(f"{FIELD}: {problem}; {remedy}; or set hindsight to false{REFUSAL}")
+
+
 class GoalCheck:
-    """Compares a process's new steps with the task's functions."""
+    """Compares a process's new steps with the task's functions, and refuses a task whose new goals would mislead."""
 
     def __init__(self, task: GoalTask) -> None:
         self._task = task
         self.compared = self._differing = 0
         self._ignored = list(GOAL_KEYS)
-        """The arguments that have not yet changed a reward."""
+        """The arguments that have not yet changed an outcome."""
 
-    def add(self, steps: Steps) -> None:
-        """Give a notice if several steps have differed so far.
-
-        Raises: SimulatorError if most of the first ones do, since hindsight would then do next to nothing.
-        """
+    def add(self, steps: Steps, *, is_settled: bool) -> None:
+        """Raise SimulatorError at a fault. If the task `is_settled`, the steps were made with its present settings."""
         task, is_first = self._task, not self.compared
         achieved, desired = (task.read(steps.next_observations, key) for key in GOAL_KEYS)
         # In one call, since a function that wrongly reads its simulator's state must meet the same one.
         other = np.roll(achieved, steps.size // 2 + 1, 0)
         pairs = (achieved, desired), (achieved, other), (desired, achieved), (other, achieved), (achieved, achieved)
         outcomes = task.evaluate(*map(np.concatenate, zip(*pairs, strict=True)))
-        own, rewards = outcomes.select(slice(steps.size)), outcomes.rewards.reshape(len(pairs), -1)
+        own, results = outcomes.select(slice(steps.size)), np.stack(outcomes, 1).reshape(len(pairs), -1, 2)
         _, differs, has_moved = task.compare(steps, own)
-        self.compared, self._differing = self.compared + steps.size, self._differing + int(differs.sum())
+        self.compared, self._differing = self.compared + steps.size, self._differing + is_settled * int(differs.sum())
         if has_moved.mean() > 0.5:
-            problem = (
-                f"{FIELD}: the {DESIRED} of {task.id} changes in {has_moved.sum()} of {steps.size} steps, but a goal "
-                "must last; remove hindsight, or give the goals in a frame in which they stay the same"
+            _refuse(
+                f"the {DESIRED} of {task.id} changes in {has_moved.sum()} of {steps.size} steps, but a goal must last",
+                "give the goals in a frame in which they stay the same",
             )
-            if is_first:
-                raise SimulatorError(problem)
-            notify(problem, Kind.GOAL_REWARDS_DIFFER, topic=f"{FIELD} moving")
-        if differs.any():
+        is_frequent = self._differing >= max(MIN_DIFFERING, MAX_DIFFERING_SHARE * self.compared)
+        if differs.any() and (is_frequent or (is_first and differs.mean() > 0.5)):
             at = differs.argmax()
             found = f"{REWARD} gives {own.rewards[at]:.6g} where step() gave {steps.environment_rewards[at]:.6g}"
             if own.ends[at] and not steps.terminated[at]:
                 found = f"{TERMINATED} is true where step() went on"
-            problem = f"{FIELD}: {self._differing:,} of {self.compared:,} steps of {task.id} differ: in one, {found}"
-            remedy = f"let step() return the function's value, and compute it from {ACHIEVED} and {DESIRED} alone"
-            remedy = _explain_rounding(achieved) + remedy + task.wrapper_advice
-            if is_first and differs.mean() > 0.5:
-                raise SimulatorError(f"{problem}; {remedy}")
-            if self._differing >= MIN_REPORTED:
-                effect = "Such steps keep their own goals, so the difference is not learned for new ones"
-                notify(f"{problem}. {effect}; {remedy}", Kind.GOAL_REWARDS_DIFFER, topic=f"{FIELD} differs")
+            count = max(self._differing, differs.sum())
+            _refuse(
+                f"{count:,} of {self.compared:,} steps of {task.id} differ: in one, {found}",
+                f"{_explain_rounding(achieved)}let step() return the function's value, and append to {ACHIEVED} and "
+                f"{DESIRED} what else it needs, such as a flag for a collision{task.wrapper_advice}",
+            )
         if np.isfinite(achieved).all():
-            self._check_reached(rewards[4], {DESIRED: rewards[:2], ACHIEVED: rewards[2:4]})
-        self._report_copied_goal(steps.next_observations, achieved, desired)
+            self._check_reached(results[4], {DESIRED: results[:2], ACHIEVED: results[2:4]})
+        self._check_copies(steps.next_observations, achieved, desired)
 
     def _check_reached(self, reached: goals.Values, others: dict[str, goals.Values]) -> None:
-        """Check the rewards R(a, a) of reached goals, which real steps cannot do while all of them fail.
+        """Check the outcomes [N, 2] of reached goals, R(a, a) and T(a, a). Real steps cannot while all of them fail.
 
-        `others` has, by an argument's name, the rewards [2, N] with the real goal in its place, and with what another
-        step achieved. The first alone may equal R(a, a), as in a task to lift something at least so high.
+        `others` has, by an argument's name, the outcomes [2, N, 2] with the real goal in its place, and with what
+        another step achieved. The first alone may equal `reached`, as in a task to lift something at least so high.
         """
-        if not np.isfinite(reached).any():
-            raise SimulatorError(
-                f"{FIELD}: {REWARD} of {self._task.id} gives {reached[0]} or no number where {ACHIEVED} equals "
-                f"{DESIRED}; return a finite reward"
-            )
+        if not np.isfinite(reached[:, 0]).any():
+            found = f"{reached[0, 0]} or no number where {ACHIEVED} equals {DESIRED}"
+            _refuse(f"{REWARD} of {self._task.id} gives {found}", "return a finite reward")
         self._ignored = [key for key in self._ignored if (others[key] == reached).all()]
         if self._ignored and self.compared >= MIN_PROBED:
-            notify(
-                f"{FIELD}: in {self.compared:,} steps of {self._task.id}, {REWARD} gave the same reward for another "
-                f"{' or '.join(self._ignored)}, so the rewards of new goals are wrong or teach nothing; compute it "
-                "from its arguments, and not from the simulator's own position or goal",
-                Kind.GOAL_REWARDS_DIFFER,
-                topic=f"{FIELD} ignored",
+            _refuse(
+                f"in {self.compared:,} steps of {self._task.id}, {REWARD} gave the same reward for another "
+                f"{' or '.join(self._ignored)}, so the rewards of new goals are wrong or teach nothing",
+                "compute it from its arguments, and not from the simulator's own position or goal; if a goal only "
+                f"ends the episode, add {TERMINATED}",
             )
 
-    def _report_copied_goal(self, rows: npt.NDArray[Any], achieved: Any, desired: Any) -> None:
-        """Give a notice if another entry has a number of the goal, or of the way to it."""
+    def _check_copies(self, rows: npt.NDArray[Any], achieved: Any, desired: Any) -> None:
+        """Refuse another entry that has a number of the goal, or of the way to it."""
         achieved, desired = (each.reshape(len(rows), -1).astype(np.float64) for each in (achieved, desired))
         # An entry may show the achieved goal, which in some coordinates is always the desired one.
         varies = np.tile((np.ptp(desired, axis=0) > 0) & (achieved != desired).any(0), 3)
@@ -137,8 +133,7 @@ class GoalCheck:
             values = self._task.read(rows, key).reshape(len(rows), -1)
             for copy in copies:
                 if (is_equal := (np.abs(values - copy[:, None]) < 1e-4 * np.ptp(copy)).all(0)).any():
-                    notify(
-                        f"{FIELD}: observation[{key!r}][{is_equal.argmax()}] follows from {DESIRED}, and contradicts "
-                        f"a new goal; remove it, so that only {DESIRED} tells the goal",
-                        Kind.GOAL_IN_OBSERVATION,
+                    _refuse(
+                        f"observation[{key!r}][{is_equal.argmax()}] follows from {DESIRED}, and contradicts a new goal",
+                        f"remove it, so that only {DESIRED} tells the goal",
                     )

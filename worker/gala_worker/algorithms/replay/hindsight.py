@@ -6,6 +6,9 @@ With the task's R = `compute_reward` and T = `compute_terminated`, a step that a
     reward      R(a, h)
     terminated  T(a, h), or true if it ended its episode although not T(a, g)
 
+Without the function, a goal may end the episode all the same. So T is also true from the least real reward on that has
+always ended it: if steps with the reward 0 went on and those with 1 never did, T(a, h) = (R(a, h) >= 1).
+
 It keeps g unless R(a, g) is its real reward: R then lacks something, such as a penalty for a collision.
 """
 
@@ -18,16 +21,19 @@ import numpy.typing as npt
 
 from gala_worker.algorithms.base import PolicySetup
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
-from gala_worker.algorithms.replay.goal_checks import MIN_REPORTED, GoalCheck
+from gala_worker.algorithms.replay.goal_checks import MIN_DIFFERING, GoalCheck
 from gala_worker.algorithms.replay.goal_task import GoalTask
 from gala_worker.environments import Simulators
 from gala_worker.environments.base import Flags
 from gala_worker.environments.goals import ACHIEVED, FIELD, GOAL_KEYS, REWARD
 from gala_worker.environments.spaces.tensors import upload
+from gala_worker.model.normalisation.divergence import DivergenceFilter
 from gala_worker.system.notices import notify
 
 SHARE: Final = 0.8
 """The share of a minibatch that gets new goals: the paper's four for each real one."""
+ROUNDING: Final = 1e-6
+"""The share by which a stored reward may differ from the function's."""
 FIRST_BATCH: Final = 32
 MAX_BATCH: Final = 256
 """New steps are checked in batches, whose size doubles from the first to this."""
@@ -57,6 +63,12 @@ class Futures:
         return rows, (steps.episodes[rows] == drawn.episodes) & (steps.positions[rows] >= drawn.positions)
 
 
+def find_ending_reward(steps: Steps) -> float:
+    """Return the least reward above those of all steps that went on; infinity if no step has ended with one."""
+    rewards = steps.environment_rewards
+    return float(rewards.min(initial=np.inf, where=rewards > rewards.max(initial=-np.inf, where=~steps.terminated)))
+
+
 class Hindsight:
     """Gives new goals to the steps that are drawn from a buffer, or from recorded steps."""
 
@@ -68,7 +80,11 @@ class Hindsight:
         self._check, self._new = GoalCheck(self._task), list[Steps]()
         self._futures: Futures | None = None
         self._recorded_futures: Futures | None = None
-        self._next_index = 0.0
+        self._next_index, self._divergence = 0.0, DivergenceFilter()
+        self._ending = self._recorded_ending = np.inf
+        """`find_ending_reward` of the buffer, and of the recorded steps."""
+        self._unsettled = 0
+        """The next batches, which may have steps from before a change of the simulators."""
 
     def add(self, steps: Steps) -> None:
         """Take the simulators' new steps, for the checks and the observation statistics. Raises: as `GoalCheck`."""
@@ -76,10 +92,15 @@ class Hindsight:
         if sum(each.size for each in self._new) < min(max(self._check.compared, FIRST_BATCH), MAX_BATCH):
             return
         steps, self._new = Steps.join(self._new), []
-        self._check.add(steps)
+        self._check.add(steps, is_settled=not self._unsettled)
+        self._unsettled = max(0, self._unsettled - 1)
         # Real goals may all be alike, and their statistics would then push every new one beyond the clipping.
         rows = self._task.replace_goals(steps.observations, slice(None), self._task.read(steps.observations, ACHIEVED))
-        self._policy.observe(upload(rows, self._policy.device))
+        self._divergence.observe(self._policy, upload(rows, self._policy.device), steps.episodes)
+
+    def note_change(self) -> None:
+        """Note that the simulators' settings may have changed, so that earlier steps need not agree with them."""
+        self._unsettled = 2
 
     def forget_index(self) -> None:
         """Note that the buffer may have been filled anew."""
@@ -90,13 +111,15 @@ class Hindsight:
         buffer = self._buffer
         if self._futures is None or buffer.added >= self._next_index:
             self._futures, self._next_index = Futures(buffer.steps), buffer.added + INDEX_GROWTH * len(buffer)
+            self._ending = find_ending_reward(buffer.steps)
         return self._relabel(drawn, buffer.steps, self._futures, rng)[0]
 
     def relabel_recorded(self, drawn: Steps, recorded: Steps, rng: np.random.Generator) -> Steps:
         """Do the same for steps of `recorded`, which never change."""
-        self._recorded_futures = self._recorded_futures or Futures(recorded)
+        if self._recorded_futures is None:
+            self._recorded_futures, self._recorded_ending = Futures(recorded), find_ending_reward(recorded)
         steps, differs = self._relabel(drawn, recorded, self._recorded_futures, rng)
-        if differs.sum() >= max(MIN_REPORTED, len(differs) / 10):
+        if differs.sum() >= max(MIN_DIFFERING, len(differs) / 10):
             notify(
                 f"spec.experience: about {differs.mean():.0%} of the recorded steps have other rewards than {REWARD} "
                 "gives, and keep their own goals; record them with this run's settings",
@@ -119,7 +142,10 @@ class Hindsight:
         fits = comparison.agrees & np.isfinite(new.rewards)
         chosen, rewards, terminated = chosen[fits], drawn.rewards.copy(), drawn.terminated.copy()
         rewards[chosen] = new.rewards[fits].clip(-1.0, 1.0) if self._clips else new.rewards[fits]
-        terminated[chosen] = (new.ends | (steps.terminated & ~own.ends))[fits]
+        ending = min(self._ending, self._recorded_ending)
+        ending *= 1 - np.sign(ending) * ROUNDING
+        own_ends, new_ends = (each.ends | (each.rewards >= ending) for each in (own, new))
+        terminated[chosen] = (new_ends | (steps.terminated & ~own_ends))[fits]
         relabelled = drawn._replace(
             observations=task.replace_goals(drawn.observations, chosen, later[fits]),
             next_observations=task.replace_goals(drawn.next_observations, chosen, later[fits]),

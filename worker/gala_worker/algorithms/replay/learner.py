@@ -103,7 +103,8 @@ class ReplayLearner:
 
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         assert isinstance(acting.policy, SoftActorCritic)
-        spec = acting.spec or setup.plan.spec
+        assert acting.sources is not None
+        spec, self.sources = acting.spec or setup.plan.spec, acting.sources
         self._setup, self._acting, self._policy, self._hyper = setup, acting, acting.policy, spec.hyperparameters
         self._num_rows, self.learners = acting.num_rows or spec.environment.simulators, spec.learners
         self._num_simulators = spec.environment.simulators
@@ -145,10 +146,7 @@ class ReplayLearner:
                 "environment's rewards; if the two differ much, remove one of the settings"
             )
         spaces = rows.describe_spaces(self._policy, self._acting.observation_space)
-        sources, callbacks = self._acting.sources, setup.plan.spec.callbacks or ()
-        assert sources is not None
-        sources.add(each.id for each in callbacks if collector.training_rewards is not None)
-        store = self._store = ReplayStore(setup, counters, self.buffer, spaces, sources.read, self._convert_rewards)
+        store = self._store = ReplayStore(setup, counters, self.buffer, spaces, self.sources, self._convert_rewards)
         store.task = self._task
         store.check()
         store.load(setup.on_work)
@@ -165,6 +163,8 @@ class ReplayLearner:
                 f"learner {setup.me.rank} can reach too few of the run's steps, and makes no gradient step until its "
                 f"replay buffer has {self._needed:,}"
             )
+        if self._pull is not None and (self.optimizer.state[STEPS] or setup.plan.spec.policy.pretrained):
+            self._pull.forget()
         if setup.plan.spec.policy.pretrained is not None:
             self._await_steps(setup.plan.spec.total_steps // 5)
         elif self.recorded is None:
@@ -206,6 +206,12 @@ class ReplayLearner:
             self._handover_ends = now + HANDOVER_SECONDS * (3 if self._setup.plan.spec.storage else 1)
         self.learners = self._store.learners = learners
         self._store.given_up = others
+
+    def note_change(self, callback: str) -> None:
+        """Note that a callback may have changed the simulators, so that the steps depend on its code and kwargs."""
+        self.sources.roles.setdefault(callback, set()).add("simulators")
+        if self.hindsight is not None:
+            self.hindsight.note_change()
 
     def set_task(self, task: str) -> None:
         """Name the simulators' task, also before `begin`. Steps of another one are stale."""
@@ -260,6 +266,7 @@ class ReplayLearner:
             together[:] = together.max(1, keepdims=True) + segment.lengths.reshape(together.shape)
             self.buffer.add(steps)
             ring.add_steps(count := segment.rollout.num_steps, size)
+            self._store.note_steps()
             arrived, made, kept = arrived + int(segment.lengths.sum()), made + count, kept + steps.size
             if steps.size < count:
                 self._store.rejected += count - steps.size
@@ -310,7 +317,7 @@ class ReplayLearner:
         until, is_last = began + MAX_TURN_WAITS * max(0.0, began - self._turn_ended_at), False
         while self._owed > 1 - 1e-6 and not is_last:
             time_shares.switch(time_shares.LEARNING)
-            self._sac.pull = None if self._pull is None else self._pull.weight
+            self._sac.pull = None if self._pull is None else self._find_pull(self._pull)
             self._losses = self._sac.step(self.sampler.draw(), self._learning_rate, self._rate_factor)
             self._owed, self.gradient_steps = self._owed - 1, self.gradient_steps + 1
             is_overdue = self.gradient_steps >= enough and ring.now() > until
@@ -326,9 +333,16 @@ class ReplayLearner:
         self._turn_ended_at = ring.now()
         time_shares.switch(time_shares.SIMULATORS)
 
+    def _find_pull(self, pull: Pull) -> float:
+        """Return the weight of the pull. Critics that have been trained elsewhere are measured first."""
+        while pull.awaited:
+            pull.follow(float(self._sac.differentiate(self.sampler.draw()).critic), self._count_in_use())
+        return pull.weight
+
     def _count_in_use(self) -> int:
-        """Return about as many steps as all learners' minibatches are drawn from."""
-        return self.learners * len(self.buffer) + (0 if self.recorded is None else self.recorded.size)
+        """Return about as many steps as all learners' critics have learned from."""
+        own = max(len(self.buffer), min(self._count_share(), self.buffer.capacity))
+        return self.learners * own + (0 if self.recorded is None else self.recorded.size)
 
     def _count_earned(self, steps: int) -> float:
         """Return the gradient steps that a learner owes for the run's first `steps`."""
@@ -344,6 +358,8 @@ class ReplayLearner:
             self._owed, self._counted = 0.0, self._counters.global_steps
             self.sampler.discard()
             self._await_steps()
+            if self._pull is not None:
+                self._pull.forget()
 
     def _describe(self) -> dict[str, Any]:
         fields = {"gradientSteps": int(self.optimizer.state[STEPS]), "bufferSteps": len(self.buffer)}

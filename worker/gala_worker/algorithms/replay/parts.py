@@ -28,7 +28,8 @@ from gala.support import atomic
 from gala_worker.algorithms.replay.buffer import Steps
 from gala_worker.algorithms.replay.rows import EpisodeCounter
 
-FORMAT: Final = "gala-replay/2"
+FORMAT: Final = "gala-replay/3"
+SECOND_FORMAT: Final = "gala-replay/2"
 FIRST_FORMAT: Final = "gala-replay/1"
 
 
@@ -47,11 +48,8 @@ class Record(NamedTuple):
     """By learner's folder: the last of its parts that newer steps have replaced, and the sum of `made` up to that."""
     lost: int = 0
     """`ReplayStore.count_lost`."""
-
-    def list_changes(self, code: Mapping[str, str], task: str) -> set[str]:
-        """Return the files in which `code` differs, and "the task" if that does. Any of them makes the steps stale."""
-        files = {name for name, found in (self.code or {}).items() if code.get(name, found) != found}
-        return files | ({"the task"} if task != self.task else set())
+    callbacks: Mapping[str, tuple[str, list[str]]] | None = None
+    """`SourceHashes.read_callbacks`; None in the first two formats."""
 
 
 class Part(NamedTuple):
@@ -96,7 +94,7 @@ def _open(path: Path) -> Iterator[tuple[Any, Record]]:
             metadata = file.metadata() or {}
             if (found := metadata.get("format")) == FIRST_FORMAT:
                 yield file, Record(json.loads(metadata["spaces"]), int(metadata["made"]))
-            elif found == FORMAT:
+            elif found in (SECOND_FORMAT, FORMAT):
                 yield file, Record(**json.loads(metadata["record"]))
             else:
                 raise ValueError(f"its format is {found}, and this version reads up to {FORMAT}")

@@ -19,6 +19,8 @@ NOISE_PULL: Final = 0.3
 """It keeps the first temperature from widening the noise while the critics are still flat."""
 ERROR_RATE: Final = 0.1
 """The share by which the root mean squared error approaches that of a minibatch."""
+MEASURED_MINIBATCHES: Final = 16
+"""Trained critics' errors are measured on this many, before the first step. `TRUST` would undo the correction."""
 
 
 class Pull:
@@ -27,9 +29,16 @@ class Pull:
     def __init__(self) -> None:
         self.weight = TRUST
         self._error: float | None = None
+        self.awaited = 0
+        """The calls of `follow` before `weight` may be used."""
+
+    def forget(self) -> None:
+        """Note that the critics are trained ones, whose errors this process has not seen."""
+        self._error, self.awaited = None, MEASURED_MINIBATCHES
 
     def follow(self, critic_loss: float, steps: int) -> None:
         """Take a minibatch's mean squared error into account, after the run has learned from that many `steps`."""
+        self.awaited = max(0, self.awaited - 1)
         if math.isfinite(error := math.sqrt(critic_loss)):
             self._error = error if self._error is None else self._error + ERROR_RATE * (error - self._error)
             self.weight = TRUST * self._error**2 / max(steps, 1)

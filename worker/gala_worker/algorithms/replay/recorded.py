@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import tempfile
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -20,17 +18,21 @@ from gala.formats.notices import Kind
 from gala.spec import Environment
 from gala.support import safe_json
 from gala_worker.algorithms.base import PolicySetup
-from gala_worker.algorithms.replay import parts, rows, store
+from gala_worker.algorithms.replay import parts, rows, stale_steps
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.minari_steps import MinariSteps
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.tensors import upload
+from gala_worker.model.normalisation.divergence import GROUPS, DivergenceFilter
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.system.notices import notify
 
 log = logging.getLogger(__name__)
 
 FIELD: Final = "spec.experience"
+_CHOICES: Final = f"record the steps anew, or remove it; {stale_steps.KEEP}"
+_HARMLESS: Final = ("render_mode", "max_episode_steps", "vectorization_mode")
+"""The kwargs on which no step depends."""
 OBSERVED_ROWS: Final = 1024
 """The rows that go into the observation statistics at a time."""
 
@@ -62,7 +64,8 @@ class RunSteps:
     def compare(self, environment: Environment) -> Mapping[str, tuple[object, object]]:
         """Return the earlier and this run's value of each setting of the environment, if that run has its plan."""
         there, here = safe_json.mapping(self._plan, "spec", "environment"), environment.model_dump(mode="json")
-        return {key: (there.get(key), here.get(key)) for key in ("id", "kwargs", "wrappers") if there}
+        keys = "id", "kwargs", "wrappers", *["controller"] * bool(environment.corrected)
+        return {key: (there.get(key), here.get(key)) for key in keys if there}
 
     def __iter__(self) -> Iterator[Steps]:
         """Yield each intact part's steps. Raises: OtherSpacesError, StorageError."""
@@ -70,8 +73,8 @@ class RunSteps:
         assert isinstance(policy, SoftActorCritic)
         assert sources is not None
         assert spec is not None
-        spaces, read_code = rows.describe_spaces(policy, self._acting.observation_space), functools.cache(sources.read)
-        drops, stale, changed = bool(spec.hyperparameters.drop_stale_steps), Counter[bool](), set[str]()
+        spaces = rows.describe_spaces(policy, self._acting.observation_space)
+        stale = stale_steps.StaleSteps(sources, spec.hyperparameters.drop_stale_steps, is_recorded=True)
         for path in self._parts:
             try:
                 part = self._read(path)
@@ -79,11 +82,11 @@ class RunSteps:
                 notify(f"{self._subject} has lost steps: {error}", Kind.EXPERIENCE_LOST, topic=self._subject)
                 continue
             rows.check_spaces(part.record.spaces, spaces)
-            if causes := part.record.list_changes(read_code(tuple(part.record.code or ())), part.record.task):
-                stale[drops], changed = stale[drops] + part.steps.size, changed | causes
-            if not (drops and causes):
+            if not stale.leaves_out(part.steps.size, part.record, task=part.record.task):
                 yield part.steps
-        store.report_stale(f"{self._subject}: the run", stale, changed)
+        if stale.steps == self.size:
+            raise UsageError(f"was recorded with another {', '.join(sorted(stale.causes)):.200}; {_CHOICES}")
+        stale.report(f"{self._subject}: the run")
 
     def _read(self, path: str) -> parts.Part:
         if self._stored is None:
@@ -133,6 +136,8 @@ def load_recorded(
             before, read = buffer.added, 0
             for steps in opened:
                 on_work()
+                if not read and spec.hyperparameters.drop_stale_steps is not False:  # after the check of the spaces
+                    _check_environment(opened.compare(spec.environment))
                 rewards = np.clip(steps.environment_rewards, -1.0, 1.0) if clips else steps.environment_rewards
                 buffer.add(rows.drop_non_finite(steps._replace(rewards=rewards), policy))
                 read += steps.size
@@ -142,13 +147,14 @@ def load_recorded(
                 notify(
                     f"{subject} has {read - kept:,} steps that are not finite; they are left out", Kind.STEPS_NOT_FINITE
                 )
-            _report_other_environment(subject, opened.compare(spec.environment))
             log.info("%s has %s steps", subject, f"{kept:,}")
     if not len(buffer):
         return None
     if policy.normalisation is not None and not policy.normalisation.count:
-        for start in range(0, len(buffer), OBSERVED_ROWS):
-            policy.observe(upload(buffer.steps.observations[start : start + OBSERVED_ROWS], policy.device))
+        divergence, batches = DivergenceFilter(), -(-len(buffer) // OBSERVED_ROWS)
+        for first in range(batches):  # each has rows of all episodes
+            steps = buffer.steps.select(slice(first, None, batches))
+            divergence.observe(policy, upload(steps.observations, policy.device), steps.episodes % GROUPS)
     return buffer.steps
 
 
@@ -167,9 +173,13 @@ def _explain_errors(subject: str, has_trained: bool) -> Iterator[None]:
         notify(f"a learner continues without recorded steps until its next start: {problem}", Kind.EXPERIENCE_LOST)
 
 
-def _report_other_environment(subject: str, settings: Mapping[str, tuple[object, object]]) -> None:
-    if found := [f"{key} {old!s:.120}, not {new!s:.120}" for key, (old, new) in settings.items() if old != new]:
-        notify(
-            f"{subject} was recorded with the environment's {found[0]}; if its steps or rewards differ from this "
-            "run's, the policy learns a mixture of both tasks"
-        )
+def _select_kwargs(kwargs: Mapping[str, object] | None) -> dict[str, object]:
+    return {key: value for key, value in (kwargs or {}).items() if key not in _HARMLESS}
+
+
+def _check_environment(settings: Mapping[str, tuple[Any, Any]]) -> None:
+    """Raise UsageError if a setting has changed: the policy would learn a mixture of two tasks."""
+    for key, both in settings.items():
+        old, new = map(_select_kwargs, both) if key == "kwargs" else both
+        if old != new:
+            raise UsageError(f"was recorded with the environment's {key} {old!s:.120}, not {new!s:.120}; {_CHOICES}")

@@ -5,16 +5,15 @@ A learner answers for its own steps, and for those of ranks that have left (`rep
     lost = the steps that it has made - those in intact parts that fit the buffer - those that newer ones have replaced
 
 With 1,500 steps made, 900 in parts and 500 replaced, 100 are lost. Stale steps that are left out are not lost. A kill
-can turn the count of steps back to a checkpoint's; the rank's last `train` record then tells how many were made.
+can turn the count of steps back to a checkpoint's; the rank's `tally` then tells how many were made.
 """
 
 from __future__ import annotations
 
-import functools
 import json
 import secrets
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -25,21 +24,20 @@ from gala import names
 from gala.errors import CheckpointError, UsageError
 from gala.formats import replay_files
 from gala.formats.notices import Kind
-from gala.formats.worker_status import REPEATED_STEPS, STEPS
-from gala.run_folder.rundir import read_last_train_record
-from gala.support.safe_json import count
 from gala_worker.algorithms.base import Setup
+from gala_worker.algorithms.replay import tally
 from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.parts import Part, Record, read_part, read_record, write_part
 from gala_worker.algorithms.replay.rows import OtherSpacesError, check_spaces
+from gala_worker.algorithms.replay.stale_steps import FIELD, MAX_SHOWN, StaleSteps
 from gala_worker.checkpointing.state import Counters
 from gala_worker.system.notices import notify
+from gala_worker.system.user_code.source_hashes import SourceHashes
 
 MAX_PART_BYTES: Final = 64 << 20
 """It bounds the memory that a write takes, and the steps that one damaged file costs."""
-MAX_SHOWN_FILES: Final = 5
-DROP_FIELD: Final = "spec.hyperparameters.dropStaleSteps"
 _MISSING: Final = "they were made after the last checkpoint, did not fit bufferSteps, or their files are gone"
+_INCOMPLETE: Final = "; the count is incomplete, since its last process ended without a record of its last steps"
 _LEFT_BEHIND: Final = "; a learner that leaves hands its steps over only through spec.storage or a shared folder"
 
 
@@ -57,17 +55,17 @@ class ReplayStore:
         counters: Counters,
         buffer: ReplayBuffer,
         spaces: Mapping[str, Any],
-        read_code: Callable[[Iterable[str]], Mapping[str, str]],
+        sources: SourceHashes,
         convert: Callable[[Steps], Steps],
     ) -> None:
-        """`read_code` is `SourceHashes.read`, and `convert` is applied to the steps that are loaded."""
+        """`convert` is applied to the steps that are loaded."""
         self._run_dir, self._rank, self._counters, self._buffer = (
             setup.learner_dir.parent,
             setup.me.rank,
             counters,
             buffer,
         )
-        self._spaces, self._read_code, self._convert = json.loads(json.dumps(spaces)), read_code, convert
+        self._spaces, self._sources, self._convert = json.loads(json.dumps(spaces)), sources, convert
         self._drops = setup.plan.spec.hyperparameters.drop_stale_steps
         self.learners, self.given_up = setup.plan.spec.learners, {*setup.plan.given_up} - {self._rank}
         """See `replay_files.find_heir`. A learner that is started again may still find itself in the plan's list."""
@@ -81,8 +79,10 @@ class ReplayStore:
         self._saved, self._next_first = 0, counters.global_steps
         """`ReplayBuffer.added` at the last write, and the FIRST of the next part."""
         self._problems: list[str] = []
-        self._first_steps, self._recorded = counters.steps - counters.adopted, dict[int, tuple[int, int]]()
-        """This process's steps at its start, and the `steps` and `repeatedSteps` in each rank's last record."""
+        self._first_steps, self._tally = counters.steps - counters.adopted, tally.Tally(setup.learner_dir)
+        """This process's steps at its start."""
+        self._earlier = {self._rank: (own := tally.count_made(setup.learner_dir))}
+        self._may_lack_more = bool(own.steps or counters.steps) and not (own.is_exact and own.steps >= counters.steps)
         self._reported = 0
         """The lost steps that a notice has told of."""
 
@@ -105,7 +105,7 @@ class ReplayStore:
                 check_spaces(record.spaces, self._spaces)
             except OtherSpacesError as error:
                 raise UsageError(
-                    f"the stored replay buffer {error}; undo that, or set {DROP_FIELD}=true to go on without it"
+                    f"the stored replay buffer {error}; undo that, or set {FIELD}=true to go on without it"
                 ) from error
 
     def _read_last_records(self, paths: list[str]) -> list[Record]:
@@ -136,13 +136,14 @@ class ReplayStore:
         Raises: as `save`, which it calls first.
         """
         fitting = replay_files.select_newest(self._list(), self._buffer.capacity)
-        new, stale = [path for path in reversed(fitting) if path not in self._made], Counter[bool]()
+        new = [path for path in reversed(fitting) if path not in self._made]
         if not new and len(self._buffer) >= least:
             return False
         self.save()
         others = self._list(mine=False)
         self._read_last_records(replay_files.sort_parts([*self._list(), *others]))
-        changed, before, read_code = set[str](), self._buffer.added, functools.cache(self._read_code)
+        stale, of_others = StaleSteps(self._sources, self._drops), StaleSteps(self._sources, self._drops)
+        successor, before = self._find_successor([*self._list(), *others]), self._buffer.added
         for path in (*new, *others):
             if (is_borrowed := not self._is_mine(path)) and (len(self._buffer) >= least or path in self._made):
                 continue
@@ -155,18 +156,21 @@ class ReplayStore:
                 self._problems += [f"{path} " * isinstance(error, OtherSpacesError) + str(error)] * (not is_borrowed)
                 continue
             self._made[path] = record.made
-            causes = record.list_changes(read_code(tuple(record.code or ())), self.task or "")
-            causes |= {"code that is not recorded"} if self._drops and record.code is None else set()
-            is_dropped = record.task != (self.task or "") if self._drops is None else self._drops and bool(causes)
-            if causes and not is_borrowed:
-                stale[is_dropped] += steps.size
-                changed |= causes
-            if not is_dropped:
+            judge = of_others if is_borrowed else stale
+            if not judge.leaves_out(steps.size, record, task=self.task or "", successor=successor):
                 self._add(steps)
             self._next_first = max(self._next_first, int(Path(path).name.partition("-")[0]) + steps.size)
-        self.stale += stale[True]
-        report_stale(f"learner {self._rank}", stale, changed)
+        self.stale += stale.steps
+        stale.report(f"learner {self._rank}")
         return self._buffer.added > before
+
+    def _find_successor(self, paths: list[str]) -> Record | None:
+        """Return the oldest record of the present format."""
+        for path in reversed(replay_files.sort_parts(paths)):
+            with suppress(CheckpointError):
+                if (record := read_record(self._run_dir / path)).callbacks is not None:
+                    return record
+        return None
 
     def _add(self, steps: Steps) -> None:
         buffer = self._buffer
@@ -217,21 +221,25 @@ class ReplayStore:
             f"{names.learner_directory(self._rank)}/{names.REPLAY_DIRECTORY}/{name}",
             steps.size + self.rejected,
         )
-        record = Record(self._spaces, made, self._read_code(()), self.task or "", self._replaced, self._reported)
+        code, callbacks = self._sources.read(), self._sources.read_callbacks()
+        record = Record(self._spaces, made, code, self.task or "", self._replaced, self._reported, callbacks)
         write_part(self._run_dir / path, Part(steps, record))
         self._made[path], self.rejected, self.task = made, 0, record.task
         self._saved, self._next_first = self._saved + steps.size, self._next_first + steps.size
 
     def _count_made(self, rank: int) -> int:
         """Return all steps that a rank has made, also those that the run has forgotten and makes again."""
-        if rank not in self._recorded:
-            record = read_last_train_record(self._run_dir / names.learner_directory(rank) / names.METRICS_FILE)
-            self._recorded[rank] = count(record, STEPS) or 0, count(record, REPEATED_STEPS) or 0
-        counters, (steps, repeated) = self._counters, self._recorded[rank]
+        if rank not in self._earlier:
+            self._earlier[rank] = tally.count_made(self._run_dir / names.learner_directory(rank))
+        counters, (steps, repeated, _) = self._counters, self._earlier[rank]
         if rank != self._rank:
-            return max(steps, counters.progress.get(rank, 0)) + repeated
-        counters.repeated = repeated + max(0, steps - self._first_steps - counters.adopted)
+            return max(steps, counters.progress.get(rank, 0) + repeated)
+        counters.repeated = max(repeated, steps - self._first_steps - counters.adopted)
         return counters.steps + counters.repeated
+
+    def note_steps(self) -> None:
+        """Record the number of steps so far, for the process that follows a kill."""
+        self._tally.write(self._count_made(self._rank))
 
     def _count_kept(self) -> Counter[str]:
         """Return the steps that are not lost, by learner's folder."""
@@ -253,27 +261,14 @@ class ReplayStore:
         """Put the lost steps into the counters, and give a notice if they have become more."""
         lost, problems, self._problems = self.count_lost(), self._problems, []
         self._counters.lost = total = sum(lost.values())
-        if problems or total > self._reported:
-            whose = ", ".join(f"{steps:,} of learner {rank}" for rank, steps in [*lost.items()][:MAX_SHOWN_FILES])
+        is_short, self._may_lack_more = self._may_lack_more, False
+        if problems or is_short or total > self._reported:
+            whose = ", ".join(f"{steps:,} of learner {rank}" for rank, steps in [*lost.items()][:MAX_SHOWN])
             cause = f"{len(problems)} of its files are unusable ({problems[0]})" if problems else _MISSING
             notify(
                 f"learner {self._rank} continues with {len(self._buffer):,} steps in its replay buffer, and {total:,} "
                 f"are lost so far{f' ({whose})' * (has_left := bool(lost.keys() - {self._rank}))}: {cause}"
-                f"{_LEFT_BEHIND * has_left}",
+                f"{_LEFT_BEHIND * has_left}{_INCOMPLETE * is_short}",
                 Kind.EXPERIENCE_LOST,
             )
         self._reported = total
-
-
-def report_stale(subject: str, stale: Mapping[bool, int], changed: Collection[str]) -> None:
-    """Give the notice on stale steps, if there are any. `stale` counts them by whether they are left out."""
-    if stale:
-        uses = " and ".join(f"{'leaves out' if is_out else 'learns from'} {steps:,}" for is_out, steps in stale.items())
-        shown = ", ".join(sorted(changed)[:MAX_SHOWN_FILES]) + ", ..." * (len(changed) > MAX_SHOWN_FILES)
-        remedy = f"if the rewards or the dynamics have changed, set {DROP_FIELD}=true, which deletes nothing"
-        notify(
-            f"{subject} {uses} stale steps, which were stored before a change of {shown}; "
-            f"{remedy if False in stale else 'their files stay'}",
-            Kind.STALE_STEPS,
-            topic=f"{subject} {shown} {[*stale]}",  # a curriculum may change its task often
-        )

@@ -40,8 +40,8 @@ def list_versions() -> dict[str, str]:
 @functools.cache
 def _find_versions(module: str) -> list[tuple[str, str]]:
     with suppress(Exception):  # the metadata of any installed package may be damaged
-        return [(name, metadata.version(name)) for name in _list_distributions().get(module, ())]
+        return [(name, metadata.version(name)) for name in list_distributions().get(module, ())]
     return []
 
 
-_list_distributions: Final = functools.cache(metadata.packages_distributions)
+list_distributions: Final = functools.cache(metadata.packages_distributions)

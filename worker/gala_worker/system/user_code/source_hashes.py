@@ -1,29 +1,31 @@
-"""Hashes of the user's code that makes a run's steps, by which a resume recognises an edit.
+"""Hashes of the code that makes a run's steps, by which a resume recognises an edit.
 
-The imports of the sources are followed, since a function may import a module late. The modules that the learner and
-its simulator processes have really imported are added, since an import may be computed.
+The imports of the user's sources are followed, since a function may import a module late. The modules that the learner
+and its simulator processes have really imported are added, since an import may be computed. A library that the spec
+or those sources name is known by its version, except GALA's own: Gymnasium's tasks have theirs in their ids.
 """
 
 from __future__ import annotations
 
 import ast
 import functools
-import hashlib
+import json
 import sys
 import sysconfig
+import tempfile
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from importlib import metadata
 from pathlib import Path
-from types import CodeType, FunctionType, SimpleNamespace
 from typing import Final
-
-import numpy as np
 
 from gala.code import modules
 from gala.code.activation import extend_import_path
 from gala.pickled import code_file
 from gala.spec import RunSpec
+from gala_worker.system.user_code.packages import list_distributions
+from gala_worker.system.user_code.pickled_hashes import PickledHash, hash_bytes
 
 _INSTALLED: Final = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))
 
@@ -35,11 +37,33 @@ def list_files() -> dict[str, str]:
     """Return the file of each module that this process has imported, unless it is installed."""
     found = {name: getattr(module, "__dict__", {}).get("__file__") for name, module in sys.modules.copy().items()}
     files = {name: file for name, file in found.items() if isinstance(file, str) and not name.startswith("__")}
-    return {name: file for name, file in files.items() if modules.is_users(name) and not _is_installed(file)}
+    return {name: file for name, file in files.items() if modules.is_users(name) and not _is_installed(name, file)}
 
 
-def _is_installed(path: str) -> bool:
-    return any(each in path for each in _INSTALLED)
+def _is_installed(module: str, file: str) -> bool:
+    if any(each in file for each in _INSTALLED):
+        return True
+    depth, folders = module.count(".") + file.endswith(modules.PACKAGE_FILE), Path(file).parents
+    return depth < len(folders) and module.partition(".")[0] in _list_installed(folders[depth])
+
+
+@functools.cache
+def _list_installed(folder: Path) -> set[str]:
+    """Return the top-level modules that an installer has put into a folder, as `pip install --target` does."""
+    records = (each.read_text("RECORD") or "" for each in metadata.distributions(path=[str(folder)]))
+    return {line.partition("/")[0].partition(".")[0] for record in records for line in record.splitlines()}
+
+
+@functools.cache
+def _identify_library(name: str) -> str:
+    """Return a distribution's version. That of a folder or a repository may outlast an edit, so its sources count."""
+    with suppress(Exception):  # the metadata of any installed package may be damaged
+        found = metadata.distribution(name)
+        if "archive_info" in (found.read_text("direct_url.json") or "archive_info"):
+            return found.version
+        sources = sorted(line for line in (found.read_text("RECORD") or "").splitlines() if ".py," in line)
+        return f"{found.version} {hash_bytes(json.dumps(sources).encode())}"
+    return ""
 
 
 class SourceHashes:
@@ -47,106 +71,100 @@ class SourceHashes:
 
     def __init__(self, spec: RunSpec) -> None:
         extend_import_path()
-        self._roots = [Path(each).absolute() for each in (*sys.path, "") if not _is_installed(each)]
-        self._earlier, self._hashes, self._ids = set(sys.modules), dict[str, str](), list[str]()
+        self._roots = [Path(it).absolute() for it in (*sys.path, "") if not any(each in it for each in _INSTALLED)]
+        self._earlier, self._callbacks = set(sys.modules), spec.callbacks or ()
         environment = spec.environment
         parts = environment, *(environment.wrappers or ()), environment.corrected, *(spec.policy.encoders or ())
-        self._seen = self._follow(modules.list_named_modules(spec))
-        """The files that `read` passes over. Those of the policy's networks and of callbacks make no steps."""
-        self.add(each.id for each in parts if each is not None)
+        self._ids = [each.id for each in parts if each is not None]
+        self.roles: dict[str, set[str]] = {}
+        """By a callback's id, what it has changed so far: `rewards`, `simulators` or both."""
+        self._files: dict[Path, str] = {}
+        """The hash of each file when it was first seen. Those of networks and callbacks are not in `_hashes`."""
+        self._follow(modules.list_named_modules(spec))
+        self._hashes = self._follow(map(_name_module, self._ids))
+        self._awaited: dict[str, str] = {}
+        """The hashes that only stored steps have. A step may be the first to import a file."""
+        self._pickled = functools.cache(self._follow_pickled)
 
-    def _follow(self, named: Iterable[str]) -> set[Path]:
-        with suppress(OSError):  # the import reports it
-            return modules.find_imported_files(self._roots, named)
-        return set()
-
-    def add(self, ids: Iterable[str]) -> None:
-        """Add the code behind ids such as `maze.tasks:Maze`."""
-        self._ids += ids
-        for file in self._follow(each.rpartition(":" if ":" in each else ".")[0] for each in self._ids):
+    def _follow(self, named: Iterable[str]) -> dict[str, str]:
+        """Return the hashes of the modules and of all that they import, by file or as `package NAME`."""
+        found, pending, seen = dict[str, str](), [*named], {""}
+        while pending:
+            if (module := pending.pop()) in seen or not modules.is_users(module) or module.startswith("cloudpickle"):
+                continue
+            seen.add(module)
+            pending.append(above := module.rpartition(".")[0])
+            file = modules.find_file(self._roots, module)
+            if file is None or _is_installed(module, str(file)):
+                names = () if above else list_distributions().get(module, ())
+                found |= {f"package {name}": _identify_library(name) for name in names}
+                continue
             root = max(filter(file.is_relative_to, self._roots), key=lambda each: len(each.parts))
-            self._add_file(file.relative_to(root).as_posix(), file)
+            found[file.relative_to(root).as_posix()] = self._hash_file(file)
+            with suppress(OSError):  # the import reports it
+                pending += modules.list_imports(file, module if file.name == modules.PACKAGE_FILE else above)
+        return found
 
-    def _add_file(self, name: str, file: Path) -> None:
-        self._seen.add(file)
-        with suppress(OSError):
-            self._hashes.setdefault(name, _hash_source(file.read_bytes()))
+    def _follow_pickled(self, id_: str) -> dict[str, str]:
+        """Return the hashes behind an id such as `gala.pickled:Maze`; none for another id."""
+        module, _, name = id_.partition(":")
+        if module != code_file.MODULE:
+            return {}
+        pickled = PickledHash(name)
+        return {f"the script's {name}": pickled.text} | self._follow(pickled.imports)
 
-    def read(self, recorded: Iterable[str] = ()) -> dict[str, str]:
-        """Return the hashes by file, such as `maze/tasks.py`. Each is that of the file when it was first seen.
+    def _hash_file(self, file: Path) -> str:
+        if file not in self._files:
+            self._files[file] = _hash_source(file)
+        return self._files[file]
 
-        The files in `recorded`, which made stored steps, are looked up too: a step may be the first to import them.
-        """
+    def read(self) -> dict[str, str]:
+        """Return the hashes by name, such as `maze/tasks.py`."""
+        for id_ in self._ids:
+            self._hashes |= self._pickled(id_)
+        self.read_callbacks()  # their files make no steps by themselves
         for module, path in (of_children | list_files()).items():
-            if module not in self._earlier and (file := Path(path)) not in self._seen:
+            is_new = module not in self._earlier and (file := Path(path)) not in self._files
+            if is_new and (any(map(file.is_relative_to, self._roots)) or not path.startswith(tempfile.gettempdir())):
                 folders = module.split(".")[: None if file.name == modules.PACKAGE_FILE else -1]
-                self._add_file("/".join([*folders, file.name]), file)
-        for module, _, name in (each.partition(":") for each in self._ids):
-            if module == code_file.MODULE and name not in self._hashes:
-                with (
-                    code_file.use_new_copies(),
-                    suppress(RecursionError, ValueError),
-                ):  # the simulators' may have changed
-                    self._hashes[name] = _hash("\n".join(_describe(code_file.find_object(name), {})).encode())
-        awaited: dict[str, str] = {}
-        for name in {*recorded} - self._hashes.keys():
-            files = (root.absolute() / name for root in (*map(Path, sys.path), *self._roots))
-            with suppress(OSError, StopIteration):
-                if (file := next(filter(Path.is_file, files))) not in self._seen:
-                    awaited[name] = _hash_source(file.read_bytes())
-        return awaited | self._hashes
+                self._hashes.setdefault("/".join([*folders, file.name]), self._hash_file(file))
+        return self._hashes
+
+    @functools.cached_property
+    def _of_callbacks(self) -> dict[str, str]:
+        found = {}
+        for id_ in {each.id for each in self._callbacks}:
+            kwargs = [each.kwargs for each in self._callbacks if each.id == id_]
+            code = self._follow([_name_module(id_)]) | self._pickled(id_)
+            found[id_] = hash_bytes(json.dumps([kwargs, code], sort_keys=True).encode())
+        return found
+
+    def read_callbacks(self) -> dict[str, tuple[str, list[str]]]:
+        """Return by each callback's id the hash of its code and kwargs, and its `roles`."""
+        return {id_: (text, sorted(self.roles.get(id_, ()))) for id_, text in self._of_callbacks.items()}
+
+    def list_changes(self, recorded: Mapping[str, str]) -> set[str]:
+        """Return the names in an earlier result of `read` that now have another hash, or none. Call `read` first."""
+        # A library that is missing here cannot be in use, such as one that only draws.
+        recorded = {name: text for name, text in recorded.items() if name in self._hashes or name[:8] != "package "}
+        for name in recorded.keys() - self._hashes.keys() - self._awaited.keys():
+            if name.isidentifier():  # a script's class, as `gala-replay/2` names it
+                self._awaited[name] = PickledHash(name, is_whole=False).text
+            else:
+                files = (root.absolute() / name for root in (*map(Path, sys.path), *self._roots))
+                self._awaited[name] = next(map(_hash_source, filter(Path.is_file, files)), "")
+        return {name for name, text in recorded.items() if text != self._hashes.get(name, self._awaited.get(name))}
 
 
-def _hash(content: bytes) -> str:
-    return hashlib.sha256(content).hexdigest()[:16]
+def _hash_source(file: Path) -> str:
+    """Return a hash that comments and formatting do not change; "" if the file is unreadable."""
+    with suppress(OSError):
+        content = file.read_bytes()
+        with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):
+            content = ast.unparse(ast.parse(content)).encode()
+        return hash_bytes(content)
+    return ""
 
 
-@functools.lru_cache(maxsize=256)
-def _hash_source(content: bytes) -> str:
-    """Return a hash that comments and formatting do not change."""
-    with suppress(SyntaxError, ValueError, RecursionError), warnings.catch_warnings(action="ignore"):
-        content = ast.unparse(ast.parse(content)).encode()
-    return _hash(content)
-
-
-def _describe(value: object, seen: dict[int, object]) -> Iterator[str]:
-    """Yield the code and constants of a notebook's class or function. Its pickle differs in every process."""
-    inner: list[object] = []
-    match value:
-        case str() | bytes() | int() | float():
-            yield repr(value)
-        case np.ndarray() | np.generic() if value.dtype != object:
-            yield _hash(value.tobytes())
-        case set() | frozenset():
-            yield from sorted(text for each in value for text in _describe(each, {}))
-        case _ if id(value) in seen and not isinstance(value, tuple):
-            pass
-        case type() | FunctionType() if _is_imported(value):
-            yield value.__name__
-        case type():
-            inner = [value.__bases__, {key: each for key, each in vars(value).items() if key != "__firstlineno__"}]
-        case CodeType():
-            inner = [value.co_code, value.co_names, value.co_consts]
-        case FunctionType():
-            used = {key: value.__globals__.get(key) for key in _list_names(value.__code__)}
-            cells = [cell.cell_contents for cell in value.__closure__ or ()]
-            inner = [value.__code__, value.__defaults__, value.__kwdefaults__, cells, used]
-        case staticmethod() | classmethod() | property():
-            inner = [value.fget if isinstance(value, property) else value.__func__]
-        case dict():
-            inner = [(key, value[key]) for key in sorted(value, key=str)]
-        case list() | tuple():
-            inner = [*value]
-        case _ if isinstance(value, SimpleNamespace) or not _is_imported(type(value)):
-            inner = [type(value), getattr(value, "__dict__", None)]
-    seen[id(value)] = value
-    for each in inner:
-        yield from _describe(each, seen)
-
-
-def _is_imported(value: type | FunctionType) -> bool:
-    return value.__module__ != "__main__" and value.__module__ in sys.modules
-
-
-def _list_names(code: CodeType) -> set[str]:
-    return set(code.co_names).union(*(_list_names(each) for each in code.co_consts if isinstance(each, CodeType)))
+def _name_module(id_: str) -> str:
+    return id_.rpartition(":" if ":" in id_ else ".")[0]
