@@ -94,7 +94,7 @@ class CheckpointManager:
         """Likewise. A model leaves out only these, so that a copy of one without encoders loads anywhere."""
         self._frozen_loads = -1
         self._is_evaluation_due = False
-        self._saved_at = time.monotonic()
+        self._saved_at, self._saved_steps = time.monotonic(), 0
         metrics.expect("checkpoint")
         self._make_evaluator = partial(
             BackgroundEvaluator,
@@ -201,11 +201,22 @@ class CheckpointManager:
             self._next_evaluation = _next_multiple(spec.evaluation.every_steps, steps)
         if self._is_evaluation_due:
             self._submit_evaluation(steps)
-        age = time.monotonic() - self._saved_at
-        if steps >= self._next_checkpoint or age >= (spec.checkpoint.every_seconds or math.inf):
-            self.save(counters, generator)
-            self._saved_at = time.monotonic()
-            self._next_checkpoint = _next_multiple(spec.checkpoint.every_steps, steps)
+        if steps >= self._next_checkpoint or self._is_old():
+            self._save_on_schedule(counters, generator)
+
+    def within_update(self, counters: Counters, generator: torch.Generator) -> None:
+        """Write a checkpoint if the last one is too old and lacks steps. An update may outlast `everySeconds`."""
+        if counters.steps != self._saved_steps and self._is_old():
+            self._note_frozen_weights()
+            self._save_on_schedule(counters, generator)
+
+    def _is_old(self) -> bool:
+        return time.monotonic() - self._saved_at >= (self._plan.spec.checkpoint.every_seconds or math.inf)
+
+    def _save_on_schedule(self, counters: Counters, generator: torch.Generator) -> None:
+        self.save(counters, generator)
+        self._saved_at, self._saved_steps = time.monotonic(), counters.steps
+        self._next_checkpoint = _next_multiple(self._plan.spec.checkpoint.every_steps, counters.global_steps)
 
     def save(self, counters: Counters, generator: torch.Generator) -> bool:
         """Write a checkpoint. Returns False if the write failed; the error is logged and shown in /status.
