@@ -112,9 +112,6 @@ class CountsEpisodes:
         learner.log("inRollout", self.in_rollout)
         learner.log("inUpdate", self.in_update)
 
-    def training_rewards(self):
-        """A method that has the hook's name by chance."""
-
 
 class LogsProgress:
     def on_rollout(self, learner):

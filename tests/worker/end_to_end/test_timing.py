@@ -78,7 +78,6 @@ def test_every_episode_reaches_on_rollout_and_no_record_repeats_the_return_from_
     assert before[-1]["measures"] == dict.fromkeys(("inRollout", "inUpdate"), before[-1]["episodes"])
     assert 600 / 5 - 4 <= before[-1]["episodes"] <= 600 / 5 + 4
     assert before[-1]["meanReturn"] == pytest.approx(1)
-    assert any("training_rewards is not called" in notice for notice in run.card()["notices"])
 
     resumed = live_run(make_run("Counter", total_steps=900, **options), "--output", str(run.directory.parent))
     assert resumed.process.wait(500) == 0, resumed.log.read_text()

@@ -33,7 +33,7 @@ def start(monkeypatch):
             {"algorithm": algorithm, "environment": {"id": "CartPole-v1"}, "callbacks": entries}
         )
         callbacks = Callbacks(spec)
-        callbacks.start(None)
+        callbacks.start(types.SimpleNamespace(algorithm=None))
         return callbacks
 
     return start
@@ -54,7 +54,15 @@ def test_rewards_of_another_shape_are_refused(start, function, found):
     assert all(part in str(refusal.value) for part in ("spec.callbacks[0]", "training_rewards", "[2]", found))
 
 
-def test_an_algorithm_that_does_not_call_the_method_says_so(start, caplog):
-    start(abs, algorithm="GALA-A2C")
-    [notice] = caplog.messages
-    assert all(part in notice for part in ("training_rewards", "GALA-A2C", "GALA-PPO"))
+@pytest.mark.parametrize("algorithm", ["GALA-A2C", "A2C", "A3C", "IMPALA"])
+def test_an_algorithm_that_does_not_call_the_method_is_refused(start, algorithm):
+    with pytest.raises(SimulatorError, match=f"{algorithm} does not call training_rewards; use GALA-PPO"):
+        start(abs, algorithm=algorithm)
+
+
+def test_a_method_with_other_parameters_is_refused(monkeypatch):
+    monkeypatch.setitem(sys.modules, "mine", module := types.ModuleType("mine"))
+    module.__file__, module.Mine = "mine.py", type("Mine", (), {"training_rewards": lambda self, rewards: rewards})
+    spec = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}, "callbacks": [{"id": "mine:Mine"}]}
+    with pytest.raises(SimulatorError, match="cannot take the arguments learner, transitions and rewards"):
+        Callbacks(RunSpec.model_validate(spec))

@@ -162,7 +162,6 @@ class _Callback:
         self.prefix = f"{CALLBACK_PREFIX}{name}-{before.count(name)}."
         """The beginning of its tensors' names in a checkpoint."""
         self._has_worked: set[str] = set()
-        self._ignored: set[str] = set()
         make = import_object(f"{field}.id", self.id)
         try:
             self._instance = make(**copy.deepcopy(kwargs))
@@ -173,7 +172,7 @@ class _Callback:
         self._check_methods(spec)
 
     def has(self, method: str) -> bool:
-        return callable(getattr(self._instance, method, None)) and method not in self._ignored
+        return callable(getattr(self._instance, method, None))
 
     def run(self, hook: str, context: Context, episodes: Sequence[Episode]) -> None:
         """Call a hook, if the callback has it. Raises as `call`."""
@@ -204,14 +203,16 @@ class _Callback:
         traits = ALGORITHMS[spec.algorithm]
         records = traits.replays or traits.update == "PPO"
         if self.has(REWARDS_METHOD) and not _takes_arguments(getattr(self._instance, REWARDS_METHOD), 3):
-            self._ignored.add(REWARDS_METHOD)  # a class may be older than the hook
-            notify(
-                f"{self.label}: {REWARDS_METHOD} is not called, because it cannot take the arguments learner, "
-                "transitions and rewards; add them, or rename the method"
+            raise SimulatorError(
+                f"{self.label}: {REWARDS_METHOD} cannot take the arguments learner, transitions and rewards; add them, "
+                "or rename the method"
             )
         if self.has(REWARDS_METHOD) and not records:
-            notify(f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO or PPO")
-        if not any(map(self.has, (*hooks, REWARDS_METHOD) if records else hooks)):
+            raise SimulatorError(
+                f"{self.label}: {spec.algorithm} does not call {REWARDS_METHOD}; use GALA-PPO, PPO or GALA-SAC, or "
+                "remove the method"
+            )
+        if not any(map(self.has, (*hooks, REWARDS_METHOD))):
             raise SimulatorError(f"{self.label} has none of a callback's methods; {known}")
         named = (name for name in dir(self._instance) if name.lstrip("_").startswith("on_") and name not in hooks)
         if unused := [name for name in named if self.has(name)]:
