@@ -25,7 +25,7 @@ from gala.formats.simulator_restarts import ACTIONS_AT_FAULT
 from gala.plan import RunPlan
 from gala.processes import closing
 from gala.processes.guarded import GuardedProcess
-from gala.processes.restarts import EXIT_USAGE_ERROR
+from gala.processes.restarts import EXIT_USAGE_ERROR, may_be_misconfigured
 from gala.processes.supervisor import EXIT_COMPLETE, ProcessSupervisor, SupervisedLearner, describe_crash
 
 Outcome = Literal["finished", "failed", "stopped"]
@@ -148,7 +148,7 @@ class Supervisor(ProcessSupervisor[SupervisedLearner]):
         else:
             self._on_failure(learner, code, describe_crash(process, code), now)
             self._check_min_learners(now)
-            if code == EXIT_USAGE_ERROR and (self.failure or not self.is_active):
+            if may_be_misconfigured(code, learner.last_line) and (self.failure or not self.is_active):
                 self.usage_error = _read_usage_error(rank, process)
 
     def _joined_too_late(self, learner: SupervisedLearner, first: SupervisedLearner) -> bool:
