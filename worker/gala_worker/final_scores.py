@@ -115,7 +115,7 @@ class FinalScores:
         if not self._can_continue:
             return None
         try:
-            return self._play(process, player, mode, tensors)
+            result = self._play(process, player, mode, tensors)
         except EvaluationFailed as error:
             if mode == "greedy" and not self._card["evaluation"]:
                 self._card[worker_status.EVALUATION_ERROR] = str(error)
@@ -123,6 +123,12 @@ class FinalScores:
                 self._notices.append(Notice(Kind.GENERAL, f"no score for the {self._name(player, mode)}: {error}"))
             self._can_continue = error.has_stepped and not isinstance(error, EvaluationHung)
             return None
+        if result.blindness and (player, mode) == (FINAL, "greedy"):
+            score = format_score(result.mean_return)
+            self._card[worker_status.EVALUATION_ERROR] = f"it returns {score}, and {result.blindness}"
+            self._can_continue = False
+            return None
+        return result
 
     def _name(self, player: str, mode: Mode) -> str:
         return f"{player}, {mode}" if player != CONTROLLER and len(evaluation_modes(self._spec)) > 1 else player

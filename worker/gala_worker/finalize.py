@@ -105,7 +105,7 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     if network := describe_network(schema):
         card[worker_status.NETWORK] = network
     files = [run_dir / names.learner_directory(rank) / names.METRICS_FILE for rank in plan.ranks]
-    of_training = [*related.list_notices(), *known, *_check_frozen_weights(models, tensors)]
+    of_training = [*related.list_notices(), *known]
     if lost := _count_lost_steps(plan, files):
         card[worker_status.LOST_STEPS] = lost
     of_training += describe_lost_steps(lost) + _add_hosts(card, dict(zip(plan.ranks, files, strict=True)))
@@ -133,8 +133,11 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
 
     line = {"event": "playing", "words": "final model: looking for the cause of the simulator's failures"}
     on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
+    error = _check_frozen_weights(models, tensors)
     if is_suspicious and do_actions_cause_failures(plan.spec, tensors, evaluation_seed(plan), on_progress):
-        card[worker_status.EVALUATION_ERROR] = f"{ACTIONS_AT_FAULT}; {REMEDY}, and raise spec.totalSteps"
+        error = f"{ACTIONS_AT_FAULT}; {REMEDY}, and raise spec.totalSteps"
+    if error:
+        card[worker_status.EVALUATION_ERROR] = error
         save((), {})
     else:
         notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(tensors, best, threads)
@@ -159,19 +162,18 @@ def _set_notices(card: dict[str, Any], notices: Sequence[Notice]) -> None:
     card |= {MESSAGES: written[MESSAGES], KINDS: written.get(KINDS, [Kind.GENERAL.value] * len(written[MESSAGES]))}
 
 
-def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Tensor]) -> list[Notice]:
-    """Return a notice if weights that a learner has kept frozen are not those of the average."""
+def _check_frozen_weights(models: Mapping[int, Model], average: Mapping[str, Tensor]) -> str:
+    """Return the error if weights that a learner has kept frozen are not those of the average; else ""."""
     if len({model.frozen and model.frozen.sha256 for model in models.values()}) == 1:
-        return []
+        return ""
     for model in models.values():
         for name in model.frozen.spans if model.frozen else ():
             if (model.tensors[name] - average[name]).norm() > ROUNDING * model.tensors[name].norm():
-                message = (
+                return (
                     f"the learners had different frozen weights, such as {name}, so their average is wrong; repeat the "
                     "run, and keep the constructor's weights and spec.policy.pretrained unchanged until it has ended"
                 )
-                return [Notice(Kind.FROZEN_TENSORS_DIFFER, message)]
-    return []
+    return ""
 
 
 def _add_hosts(card: dict[str, Any], files: Mapping[int, Path]) -> list[Notice]:

@@ -50,7 +50,6 @@ class Kind(enum.StrEnum):
     # The network
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
     FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
-    FROZEN_TENSORS_DIFFER = "FrozenTensorsDiffer"
     # The batch
     SHORT_HORIZON = "RolloutsCutEpisodes"
     SHORT_MEMORY = "RolloutsCutMemory"

@@ -13,7 +13,6 @@ from gymnasium import spaces
 import gala
 from gala import names, storage
 from gala.errors import CheckpointError, RunError
-from gala.formats.notices import Kind
 from gala.plan import Address, plan
 from gala.spec import Policy, parse
 from gala_worker.checkpointing import checkpoint
@@ -185,7 +184,7 @@ def test_a_rank_that_is_added_to_a_synchronous_run_takes_the_runs_weights(tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("factor", "is_reported"), [(1 + 1e-6, False), (0.0, True)])
-def test_an_average_of_different_ones_is_reported(tmp_path, factor, is_reported):
+def test_an_average_of_different_ones_gets_no_score(tmp_path, factor, is_reported):
     spec = {"environment": {"id": "network_cases:Bit"}, "learners": 2, "totalSteps": 1, "evaluation": {"episodes": 1}}
     spec["policy"] = {"network": BACKBONE, "critic": {}}
     made = plan(
@@ -199,4 +198,4 @@ def test_an_average_of_different_ones_is_reported(tmp_path, factor, is_reported)
         kept = FrozenWeights(flat, tmp_path).store(flat.gather())
         export_model(tmp_path / names.learner_directory(rank), flat, made, rank, Counters(), kept=kept)
         policy.trunk.body[2].weight.data *= factor
-    assert (Kind.FROZEN_TENSORS_DIFFER in finalize(tmp_path).get("noticeKinds", [])) == is_reported
+    assert ("different frozen weights" in finalize(tmp_path).get("evaluationError", "")) == is_reported

@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 
 import numpy as np
 import torch
+from torch import Tensor
 
 from gala import scores
 from gala.formats.notices import Kind
@@ -85,6 +86,8 @@ class EvaluationResult:
     """A sentence that says why the score covers only a part of a batched environment, if it does."""
     batch_problem: str = ""
     """`BatchCheck.problem`."""
+    blindness: str = ""
+    """The result of `BlindnessCheck.run`."""
     left_out: Mapping[int, str] = field(default_factory=dict, hash=False)
     """The tasks that have not played all their episodes, each with its last error."""
     seconds_in_turn: float = field(default=0.0, compare=False)
@@ -176,6 +179,8 @@ class EvaluationResult:
     def describe_problems(self) -> dict[str, str]:
         """Return a sentence, by topic, about each problem. A topic that is a `Kind` is that of the card's notice."""
         problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
+        if self.blindness:
+            problems["blind network"] = self.blindness
         if self.batch_problem:
             problems[Kind.DEPENDS_ON_BATCH] = self.batch_problem
         if tasks := list(map(str, self.left_out)):
@@ -270,6 +275,7 @@ def evaluate(
     with_info: bool = False,
     as_scene: bool = False,
     batch_check: BatchCheck | None = None,
+    observe: Callable[[Tensor], None] = lambda inputs: None,
 ) -> EvaluationResult:
     """Run `episodes` complete episodes and return their raw returns.
 
@@ -293,6 +299,7 @@ def evaluate(
             episodes, which add up to at least `episodes`. Each first plays one that does not count, because a scene
             may shorten those to spread its later resets over time.
         batch_check: receives the observations, and says whether the policy must act on them one by one.
+        observe: receives them too.
 
     Raises:
         EvaluationInterrupted: `stop` was set.
@@ -327,6 +334,7 @@ def evaluate(
         if step % CACHE_STEPS == 0:
             cache.begin()
         inputs = policy.encode(observations)
+        observe(inputs)
         if batch_check is not None:
             batch_check.observe(inputs)
         is_single = batch_check is not None and batch_check.acts_singly

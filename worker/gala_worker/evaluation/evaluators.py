@@ -27,6 +27,7 @@ from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Episode, Simulators
 from gala_worker.evaluation.batch_dependence import BatchCheck
+from gala_worker.evaluation.blindness import BlindnessCheck
 from gala_worker.evaluation.choice import Traits, choose_evaluation, takes_simulator_seed
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
@@ -157,6 +158,7 @@ class Player(Evaluator):
                 self._scheduler.penalty = spec.supervision.failure_penalty
             self.policy = make_evaluation_policy(spec, simulators)
             self._batch_check = BatchCheck(self.policy) if ":" in spec.policy.network else None
+            self._blindness = BlindnessCheck(self.policy)
             super().__init__(FlatState(self.policy, self.policy.gossiped_buffers()))
         except BaseException:
             self.close()
@@ -190,7 +192,7 @@ class Player(Evaluator):
         """
         play = partial(self._play, mode, seed, stop, on_progress, on_episode)
         if (check := self._batch_check) is None:
-            return play(earlier, on_outcome)
+            return replace(play(earlier, on_outcome), blindness=self._blindness.run())
         result, acted_singly = play(earlier, on_outcome), check.acts_singly
         check.run()
         if check.acts_singly and not acted_singly and self._has_batches:
@@ -287,6 +289,7 @@ class Player(Evaluator):
                 with_info=True,
                 as_scene=self._is_scene,
                 batch_check=self._batch_check,
+                observe=self._blindness.observe,
             )
 
         def on_failure(outcome: Outcome) -> None:
