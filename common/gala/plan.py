@@ -70,6 +70,8 @@ FEATURES: Final[Mapping[str, int]] = {
     "hyperparameters.targetEntropy": FEATURES_FORMAT,
     "hyperparameters.dropStaleSteps": FEATURES_FORMAT,
     "hyperparameters.hindsight": FEATURES_FORMAT,
+    "code.bundle.secretName": FEATURES_FORMAT,
+    "environment.totalSimulators": FEATURES_FORMAT,
     "environment.independent": FEATURES_FORMAT,
     "environment.processes": FEATURES_FORMAT,
     "gossip.maxBytesPerSecond": FEATURES_FORMAT,
@@ -362,6 +364,8 @@ def _describe_format(spec: RunSpec) -> dict[str, Any]:
     fields = spec.model_dump(mode="json", by_alias=True)
     if pods.pod_capacity(spec) == 1:
         fields["worker"].pop("learnersPerPod", None)
+    if spec.environment.total_simulators == spec.environment.simulators:
+        del fields["environment"]["totalSimulators"]
     used = [path for path in FEATURES if _is_set(fields, path.split("."))]
     version = max((FEATURES[path] for path in used), default=FORMAT)
     return {"format": version, "features": used} if version == FEATURES_FORMAT else {"format": version}

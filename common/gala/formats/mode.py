@@ -15,7 +15,7 @@ _UPDATES: Final = {
 
 
 class Batch(NamedTuple):
-    """The sizes that follow from `hyperparameters.stepsPerUpdate`."""
+    """A learner's part of the batch that PPO's learners share; see `gala.spec.batch`."""
 
     rollout_length: int
     minibatches: int
@@ -25,7 +25,7 @@ class Batch(NamedTuple):
     rate_weight: float = 1.0
     """The factor on the learning rate that makes up for the rounding of `minibatches`."""
     horizon: int = 0
-    """The rollout that one learner would have. With a high `gaeLambda`, a rolling window looks as far."""
+    """The rollout that one learner would have. A rolling window replays a memory as far."""
     is_split: bool = False
     """Whether a learner has only a part of each minibatch."""
 
@@ -47,6 +47,8 @@ class Mode:
     """The rule in effect; None without a ring."""
     relay: bool
     """Whether a late learner forwards the ring's messages."""
+    boosts_late_steps: bool = False
+    """Whether a late learner lengthens its steps, because its data may differ from the others'."""
     batch: Batch | None = None
     """None if each learner has the spec's `rolloutLength` and `minibatches`."""
     acting_share: float = 1.0

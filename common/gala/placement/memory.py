@@ -83,8 +83,8 @@ def estimate_tensors(spec: RunSpec, rank: int, sizes: Sizes) -> list[Need]:
     network = Need(4 * copies * sizes.parameters, field, subject, "choose a smaller network")
     length, size = spec.hyperparameters.rollout_length, STEP_BYTES + sizes.observation_bytes
     field, remedy = "spec.hyperparameters.rolloutLength", "lower it or spec.environment.simulators"
-    if derived := batch.derive_batch(spec, max(1, sizes.rows)):
-        field, length = batch.FIELD, derived.rollout_length
+    if derived := batch.derive_batch(spec, max(1, sizes.rows), batch.Seen()):
+        field, length = batch.FIELD if spec.hyperparameters.steps_per_update else field, derived.rollout_length
     subject = f"rollouts of {length:,} x {sizes.rows:,} steps of {size:,} bytes"
     rollout = Need(length * sizes.rows * size, field, subject, remedy)
     return [network] if is_server else [network, rollout]

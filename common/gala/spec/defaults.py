@@ -101,6 +101,23 @@ def derive_rollout_length(steps: int, simulators: int) -> int:
     return min(max(divide_rounded(steps, simulators), MIN_DERIVED_ROLLOUT), names.MAX_ROLLOUT_LENGTH)
 
 
+def divide_simulators(spec: Mapping[str, Any]) -> dict[str, int]:
+    """Return `totalSimulators` and a learner's part of them, or {}. Only the spec's algorithm must be valid."""
+    traits, total = ALGORITHMS[spec["algorithm"]], count(spec, "environment", "totalSimulators")
+    total = total or (DEFAULT_SIMULATORS if _shares_batch(spec) else 0)
+    if not total or at(spec, "environment", "simulators") is not None:
+        return {}
+    acting = max(1, traits.count_acting_ranks(count(spec, "learners") or 1))
+    return {"totalSimulators": total, "simulators": -(-total // acting)}
+
+
+def _shares_batch(spec: Mapping[str, Any]) -> bool:
+    """Atari has the published batch for each learner. Its runs are long, and few emulators would leave a GPU idle."""
+    asks = at(spec, "hyperparameters", "stepsPerUpdate") or at(spec, "environment", "totalSimulators")
+    is_atari = names_atari_game(text(spec, "environment", "id"))
+    return ALGORITHMS[spec["algorithm"]].update == "PPO" and bool(asks or not is_atari)
+
+
 def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
     """Return the defaults that differ from GALA-A2C's, by Python name. Only the spec's algorithm must be valid."""
     traits = ALGORITHMS[spec["algorithm"]]
@@ -109,10 +126,9 @@ def choose_defaults(spec: Mapping[str, Any]) -> dict[str, Any]:
         return defaults
     length, steps = (count(spec, "hyperparameters", key) for key in ("rolloutLength", "stepsPerUpdate"))
     if length or not steps:
-        steps = (length or defaults["rollout_length"]) * (
-            count(spec, "environment", "simulators") or DEFAULT_SIMULATORS
-        )
-    else:
+        total, each = (count(spec, "environment", key) for key in ("totalSimulators", "simulators"))
+        steps = (length or defaults["rollout_length"]) * (total or each or DEFAULT_SIMULATORS)
+    if not length and _shares_batch(spec):
         del defaults["rollout_length"]
     if trains_on_images(spec):
         return defaults

@@ -19,6 +19,8 @@ from gala.spec.base import (
     Section,
     Switch,
 )
+from gala.spec.defaults import DEFAULT_SIMULATORS
+from gala.spec.parsing.schema import BY_ALGORITHM
 
 MAX_WRAPPERS: Final = 16
 MAX_INFO_KEYS: Final = 16
@@ -75,7 +77,16 @@ class Environment(Section):
         " PettingZoo's ParallelEnv."
     )
     simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] = Field(
-        default=16, description="Copies of the environment that each learner has."
+        default=DEFAULT_SIMULATORS,
+        description="Copies of the environment that each learner has. Unset = its part of totalSimulators, if the run"
+        " has that.",
+        json_schema_extra={BY_ALGORITHM: True},
+    )
+    total_simulators: Annotated[Integer, Field(ge=1, le=names.MAX_SIMULATORS)] | None = Field(
+        default=None,
+        description="Copies of the environment that the learners divide among them when the run starts, rounded up."
+        f" PPO's batch is made for this number. Unset = {DEFAULT_SIMULATORS} with GALA-PPO and PPO, unless simulators"
+        " is set, or the task is an Atari game without stepsPerUpdate.",
     )
     independent: Switch | None = Field(
         default=None,
@@ -137,6 +148,11 @@ class Environment(Section):
     def key_order(self) -> KeyOrder:
         """The order of Dict keys that a trained model expects, which a worker sets likewise."""
         return self._key_order
+
+    @property
+    def batch_simulators(self) -> int:
+        """The simulators that the run would have with one learner."""
+        return self.total_simulators or self.simulators
 
     @property
     def corrected(self) -> Controller | None:

@@ -90,8 +90,8 @@ class Gossip(Section):
     relay: Switch | None = Field(
         default=None,
         description="Whether a slow or waiting learner forwards the ring's messages, and so does not hold the others"
-        " back. Its data then has little weight. Unset = true, unless the learners' data may differ: with a custom"
-        " trainer, or an environment that takes simulator_index or dense_simulator_index.",
+        " back. true also says that all learners' data are alike, so that its own may have little weight. Unset = on,"
+        " except with a custom trainer or GALA-SAC.",
     )
     max_bytes_per_second: Annotated[Integer, Field(ge=1, le=10**12)] | None = Field(
         default=None,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import Annotated, Any, ClassVar, Final, Literal
 
-from pydantic import Field
+from pydantic import Field, PrivateAttr
 
 from gala import names
 from gala.algorithms import VECTOR_PPO_DEFAULTS, default_overrides
@@ -73,9 +73,10 @@ class Hyperparameters(Section):
     )
     steps_per_update: Annotated[Integer, Field(ge=1, le=2**31 - 1)] | None = Field(
         default=None,
-        description="PPO: environment steps of an update, summed over all learners; minibatches then also counts for"
-        f" the whole run. Each learner's rollout, of at least {MIN_DERIVED_ROLLOUT} steps, and its minibatches follow,"
-        " also when the run is scaled. No effect if rolloutLength is set. Unset = the batch grows with the learners.",
+        description="PPO: environment steps of an update, summed over all learners; minibatches also counts for the"
+        f" whole run. Each learner's rollout, of at least {MIN_DERIVED_ROLLOUT} steps, and its minibatches follow. The"
+        " batch grows where shorter rollouts than one learner's would lose rare rewards. No effect if rolloutLength is"
+        " set. Unset = 128 for each of environment.totalSimulators; on Atari, the batch grows with the learners.",
     )
     rollout_length: Annotated[Integer, Field(ge=1, le=names.MAX_ROLLOUT_LENGTH)] = algorithm_dependent_field(
         "rollout_length", 5, "Steps of each simulator per update; with A2C, the n of the n-step return."
@@ -232,8 +233,20 @@ class Hyperparameters(Section):
         """`reward_range`, or infinite bounds."""
         return (-math.inf, math.inf) if self.reward_range is None else (self.reward_range.min, self.reward_range.max)
 
+    @property
+    def trace(self) -> float:
+        """The factor by which a reward's weight in an advantage falls with each step: `discount` x `gaeLambda`."""
+        return self.discount * (1.0 if self.gae_lambda is None else self.gae_lambda)
+
+    _derives_rollout: bool = PrivateAttr(default=False)
+
+    def derive_rollout(self, length: int) -> None:
+        """Give `rollout_length` a value that follows from the run's batch, and stays out of the document."""
+        object.__setattr__(self, "rollout_length", length)
+        self._derives_rollout = True
+
     def is_derived(self, name: str) -> bool:
-        return name == "rollout_length" and self.steps_per_update is not None and name not in self.model_fields_set
+        return name == "rollout_length" and self._derives_rollout and name not in self.model_fields_set
 
 
 class Diagnostics(Section):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from gala.algorithms import ALGORITHMS
 from gala.formats.mode import Mixing, Mode
-from gala.spec.batch import derive_batch, describe_unmet_batch
+from gala.spec.batch import Seen, derive_batch, describe_unmet_batch
 from gala.spec.defaults import names_atari_game, trains_on_images
 from gala.spec.run import RunSpec
 
@@ -33,6 +33,7 @@ class Traits:
     """Whether this learner is debugged alone in place of a ring, whose update it then makes."""
     takes_index: bool = False
     """Whether the environment is told its simulator's index, from which it may choose its task."""
+    seen: Seen = field(default_factory=Seen)
     rows: int | None = None
     """The steps in one move of a learner's simulators, if known. In a game, each agent makes one."""
 
@@ -79,28 +80,33 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
     rolls, steps_alone = marks.window and applies, marks.independent and applies and not no_processes
 
     exact = _find_relay_obstacle(spec)
-    differing = "a custom trainer" if spec.trainer else "a simulator index" if traits.takes_index else ""
-    wants_relay = not differing if gossip.relay is None else gossip.relay
+    wants_relay = spec.trainer is None if gossip.relay is None else gossip.relay
     relay = wants_relay and not exact
     mixing: Mixing = gossip.mixing
     if rolls and mixing == "average":  # correcting a message that is many exchanges late would diverge
         mixing = "by-steps"
 
     rows = traits.rows or environment.simulators
-    batch = derive_batch(spec, rows, has_window=rolls)
+    batch = derive_batch(spec, rows, traits.seen, has_window=rolls, replays_memory=rolls and not traits.sees_images)
     if batch and rolls and spec.policy.chosen_memory and not traits.sees_images:
-        batch = batch._replace(rate_weight=batch.rate_weight * min(spec.learners**0.5, MAX_MEMORY_GAIN))
-    unmet_batch = describe_unmet_batch(spec, rows, batch)
+        sharing = max(1.0, spec.hyperparameters.minibatches / (batch.minibatches * batch.rate_weight))
+        batch = batch._replace(rate_weight=batch.rate_weight * min(min(sharing, spec.learners) ** 0.5, MAX_MEMORY_GAIN))
+    unmet_batch = describe_unmet_batch(spec, rows)
 
     is_ppo_ring, can_roll = is_ring and algorithm.update == "PPO", not obstacles and not rolls
     reasons = {
         no_window: is_ppo_ring and obstacles,
         "the run began with whole rollouts": is_ppo_ring and can_roll and began,
         "the policy sees images": is_ppo_ring and can_roll and not began,
+        "shorter rollouts might cut off rare rewards or a memory": (
+            batch and (shortest := derive_batch(spec, rows)) and shortest.steps < batch.steps
+        ),
         "the run began in lockstep": rolls and is_default and not independent,
         no_processes: marks.independent and applies and no_processes,
         f"{exact} accounts for every message": is_ring and wants_relay and exact,
-        f"gossip.relay is unset, and data may differ with {differing}": is_ring and differing and gossip.relay is None,
+        "gossip.relay is unset, and data may differ with a custom trainer": (
+            is_ring and spec.trainer and gossip.relay is None
+        ),
     }
     is_only_obstacle = applies and obstacles == [_DIAGNOSTICS]
     lost = _select(
@@ -133,6 +139,7 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         stepping=None if spec.trainer else "independent" if steps_alone else "lockstep",
         mixing=mixing if is_ring else None,
         relay=relay,
+        boosts_late_steps=traits.takes_index and gossip.relay is None,
         batch=batch,
         could_be_independent=not (obstacles or no_processes or steps_alone) and environment.independent is None,
         could_relay=not (relay or exact) and gossip.relay is None,
@@ -158,7 +165,7 @@ def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:
         could_be_independent=not (wants or no_processes) and environment.independent is None,
         reasons=_select({no_processes: wants and no_processes}),
     )
-    unmet_batch = describe_unmet_batch(spec, environment.simulators, None)
+    unmet_batch = describe_unmet_batch(spec, environment.simulators)
     warnings = {
         unmet_batch: unmet_batch,
         f"spec.hyperparameters.rollingWindow: has no effect with algorithm {spec.algorithm}; remove it": (

@@ -37,11 +37,13 @@ from gala.spec.base import (
 )
 from gala.spec.code import Code
 from gala.spec.defaults import (
+    DEFAULT_SIMULATORS,
     build_algorithm_test,
     choose_algorithm,
     choose_defaults,
     choose_learners,
     derive_rollout_length,
+    divide_simulators,
     shows_atari_screen,
 )
 from gala.spec.environment import Environment
@@ -294,14 +296,15 @@ class RunSpec(Section):
     def model_post_init(self, context: Any, /) -> None:
         """Give a derived `rollout_length` its value for one learner. `gala.spec.batch` has each learner's part."""
         hyper = self.hyperparameters
-        if hyper.steps_per_update is not None and self.derives_rollout:
-            length = derive_rollout_length(hyper.steps_per_update, self.environment.simulators)
-            object.__setattr__(hyper, "rollout_length", length)
+        if self.algorithm in _WITH_PPO and "rollout_length" not in hyper.model_fields_set:
+            length, steps = ALGORITHMS[self.algorithm].defaults["rollout_length"], hyper.steps_per_update
+            hyper.derive_rollout(derive_rollout_length(steps, self.environment.batch_simulators) if steps else length)
 
     @property
     def derives_rollout(self) -> bool:
-        """Whether `hyperparameters.stepsPerUpdate` decides the learners' rollouts."""
-        return self.algorithm in _WITH_PPO and self.hyperparameters.is_derived("rollout_length")
+        """Whether PPO's learners share one batch, from which their rollouts follow."""
+        is_divided = self.algorithm in _WITH_PPO and self.environment.total_simulators is not None
+        return is_divided or self.hyperparameters.is_derived("rollout_length")
 
     @property
     def unit(self) -> str:
@@ -425,11 +428,14 @@ class RunSpec(Section):
             path="hyperparameters.minibatches",
             holds=lambda spec: (
                 spec.algorithm not in _WITH_PPO
-                or spec.hyperparameters.minibatches <= spec.hyperparameters.rollout_length * spec.environment.simulators
+                or spec.hyperparameters.minibatches
+                <= spec.hyperparameters.rollout_length * spec.environment.batch_simulators
             ),
             cel=f"!{build_algorithm_test(_WITH_PPO)} || !has(self.environment)"
             " || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)"
-            " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators",
+            " || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength"
+            " * (has(self.environment.totalSimulators) ? self.environment.totalSimulators"
+            f" : has(self.environment.simulators) ? self.environment.simulators : {DEFAULT_SIMULATORS})",
             message="must be at most rolloutLength x simulators, or stepsPerUpdate",
             remedy="lower it: a minibatch needs at least one step",
         ),
@@ -543,6 +549,8 @@ class RunSpec(Section):
         name, given = data["algorithm"], data.get("hyperparameters")
         if not (isinstance(name, str) and name in ALGORITHMS and (given is None or isinstance(given, Mapping))):
             return data
+        if isinstance(environment := data.get("environment"), Mapping):
+            data["environment"] = {**environment, **divide_simulators(data)}
         defaults = {to_camel(key): value for key, value in choose_defaults(data).items()}
         explicit = {key: value for key, value in (given or {}).items() if key not in defaults or value is not None}
         return {**data, "hyperparameters": {**defaults, **explicit}}
@@ -627,7 +635,8 @@ def parse(data: Mapping[str, Any], *, unknown: Literal["forbid", "ignore"] = "fo
         raise SpecError(found)
     # `fill_defaults` makes these look set, but `checks.former_defaults` must know whether the document sets them.
     spec = run.spec
-    for section, path in ((spec, ()), (spec.policy, ("policy",)), (spec.hyperparameters, ("hyperparameters",))):
+    for path in ((), ("policy",), ("hyperparameters",), ("environment",)):
+        section = getattr(spec, path[0]) if path else spec
         for name, value in section:
             if safe_json.at(data, "spec", *path, to_camel(name)) is None and not isinstance(value, Section | None):
                 section.model_fields_set.discard(name)

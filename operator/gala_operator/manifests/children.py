@@ -31,6 +31,8 @@ from gala_operator.manifests.protection import protections_annotation
 from gala_operator.observed import ANNOTATION_CLAIMS_BY_DEFAULT, RunObject
 from gala_operator.settings import OperatorSettings
 
+ANNOTATION_SIMULATORS: Final = f"{names.GROUP}/simulators"
+"""On the plan's ConfigMap: a learner's simulators. The learners of a run without it each keep a batch of their own."""
 MAX_PLAN_BYTES: Final = 1_000_000
 """The API server accepts objects of up to 1 MiB, and the ConfigMap also has metadata."""
 LINKERD_PORT: Final = 4143
@@ -106,6 +108,8 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
         **conventions_annotation(plan),
         **protections_annotation(owner),
     }
+    if plan.spec.derives_rollout or plan.spec.environment.total_simulators:
+        annotations[ANNOTATION_SIMULATORS] = str(plan.spec.environment.simulators)
     if owner.recorded.claims_by_default:
         annotations[ANNOTATION_CLAIMS_BY_DEFAULT] = "true"
     data = {names.PLAN_FILE: text}

@@ -19,7 +19,7 @@ from gala.formats import conventions
 from gala.placement.labels import build_recommended_labels
 from gala.plan import RunPlan
 from gala.spec import GalaRun, RunSpec, code
-from gala.spec.checks.changes import read_placement
+from gala.spec.checks.changes import read_placement, undivide
 from gala_operator.actions import Manifest
 from gala_operator.observed import RunObject
 
@@ -122,7 +122,7 @@ def hash_plan(plan: RunPlan) -> str:
 
 def hash_immutable_fields(run: GalaRun) -> str:
     """Hash the fields that may not change while the run exists."""
-    return hash_json(_dump_non_defaults(run.spec, include=_IMMUTABLE) | read_placement(run.spec))
+    return hash_json(_dump_non_defaults(undivide(run).spec, include=_IMMUTABLE) | read_placement(run.spec))
 
 
 def hash_common_fields(run: GalaRun) -> str:

@@ -82,7 +82,8 @@ def _decide_by_state(run: RunObject, observed: Observed, now: datetime, settings
         record = restore.record_final_status(run, observed, actions.status)
         return replace(actions, annotate=(*actions.annotate, *closings), final_status=record)
     try:
-        document = storage.resolve_storage(run, run.parse(), observed, settings)
+        document = children.keep_started_batch(run, run.parse(), observed)
+        document = storage.resolve_storage(run, document, observed, settings)
         run = volumes.record_default(run, observed)
         # These checks may be stricter than those that admitted a run which is already training.
         has_started = run.recorded.epoch is not None or bool(context.select_run_pods(run, observed))

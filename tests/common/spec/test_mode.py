@@ -41,8 +41,9 @@ TABLE = [
     ({"environment": ALONE, "learners": 1}, {}, NEW, "window independent", None, []),
     ({"environment": ALONE}, {"is_debugged": True}, NEW, RING, "debugger", []),
     # Images and Atari
-    ({}, {"sees_images": True}, NEW, WHOLE, "images", []),
-    (hyper(rollingWindow=True), {"sees_images": True}, NEW, RING, None, []),
+    ({}, {"sees_images": True}, NEW, RING, None, []),
+    ({"environment": PONG}, {"sees_images": True}, NEW, WHOLE, "images", []),
+    ({"environment": PONG} | hyper(rollingWindow=True), {"sees_images": True}, NEW, RING, None, []),
     ({"environment": PONG | {"independent": True}}, None, NEW, RING, "threads", ["environment.independent"]),
     ({"environment": PONG | {"processes": 2}}, None, NEW, WHOLE, "images", ["environment.processes"]),
     # Settings that need whole rollouts
@@ -61,8 +62,7 @@ TABLE = [
     # Mixing and the relay
     (gossip(mixing="push-sum"), {}, NEW, "window lockstep push-sum", "push-sum", []),
     (gossip(mixing="plain-average", relay=True), {}, NEW, "window lockstep plain-average", "plain", ["gossip.relay"]),
-    ({}, {"takes_index": True}, NEW, "window lockstep by-steps", "may differ", []),
-    (gossip(relay=True), {"takes_index": True}, NEW, RING, None, []),
+    ({}, {"takes_index": True}, NEW, RING, None, []),
     (gossip(relay=False), {}, NEW, "window lockstep by-steps", None, []),
     ({"algorithm": "GALA", "trainer": {"id": "a:B"}, "environment": None}, {}, NEW, "custom average", "may differ", []),
     # Resumed runs

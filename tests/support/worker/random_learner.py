@@ -35,6 +35,7 @@ NO_RING = SimpleNamespace(
     num_contributors=1,
     retention=1.0,
     slowness=1.0,
+    find_progress=lambda update_steps: 0.0,
     is_complete=False,
     add_steps=lambda steps, update_steps, rate_factor: None,
     end_update=lambda: None,

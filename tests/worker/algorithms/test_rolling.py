@@ -39,6 +39,9 @@ class Roller(Learner):
     def add_steps(self, steps, update_steps, rate_factor):
         self.steps += steps
 
+    def find_progress(self, update_steps):
+        return 0.0
+
     def end_update(self):
         pass
 

@@ -37,15 +37,33 @@ class Clock(gymnasium.Env):
         return np.float32([len(self.actions)]), 0.0, False, False, {}
 
 
+class Swap(gymnasium.Env):
+    """Pays for the action that is its observation in reverse. The index only says that the data may differ."""
+
+    observation_space = action_space = gymnasium.spaces.Box(-1, 1, (2,))
+
+    def __init__(self, simulator_index):
+        pass
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.shown = self.np_random.uniform(-1, 1, 2).astype(np.float32)
+        return self.shown, {}
+
+    def step(self, action):
+        return self.shown, 1 - float(np.abs(action - self.shown[::-1]).mean()), True, False, {}
+
+
 @pytest.fixture
 def make_run(monkeypatch):
+    monkeypatch.syspath_prepend(Path(__file__).parent)
     monkeypatch.syspath_prepend(Path(__file__).parents[3] / "benchmarks/shared")
     from virtual_run import VirtualRun
 
-    def make(environments, hyper, *, latency=0.001, independent=False, policy=(), **spec):
+    def make(environments, hyper, *, latency=0.001, independent=False, policy=(), task="CartPole-v1", **spec):
         spec |= {
             "algorithm": "GALA-PPO",
-            "environment": {"id": "CartPole-v1", "simulators": len(environments[0]), "independent": independent},
+            "environment": {"id": task, "simulators": len(environments[0]), "independent": independent},
             "learners": len(environments),
             "policy": {"hiddenSizes": [8], "normalizeObservations": False, **dict(policy)},
             "hyperparameters": {"learningRate": RATE, "learningRateSchedule": "constant", **hyper},
@@ -108,7 +126,7 @@ def test_so_does_a_ring_with_another_mixing_rule(make_run, mixing):
 
 
 def test_four_learners_that_share_one_minibatch_each_make_a_quarter_of_its_step(make_run):
-    hyper = {"stepsPerUpdate": 4 * LENGTH, "rolloutLength": None, "minibatches": 1}
+    hyper = {"stepsPerUpdate": 4 * LENGTH, "rolloutLength": None, "minibatches": 1, "discount": 0.5}
     assert measure_drift(make_run, 4, hyper=hyper)[0] == pytest.approx(1 / 4, rel=0.1)
 
 
@@ -126,6 +144,12 @@ def test_without_the_relay_a_slow_learner_keeps_its_share_and_the_others_their_p
     assert share > 2 / 13, "twice its share of the steps"
 
 
+def test_with_the_relay_it_keeps_more_than_its_share_of_the_steps_if_the_data_may_differ(make_run):
+    pace, share = measure_drift(make_run, 3, slowness=3, task="test_virtual_ring:Swap")
+    assert pace == pytest.approx(1, rel=0.1)
+    assert share > 1.5 / 7
+
+
 def test_it_keeps_most_of_its_share_when_its_kl_alone_is_above_the_limit(make_run, monkeypatch):
     settings = {"learners": 3, "slowness": 3, "gossip": {"relay": False}, "kls": {2: 1.0}}
     _, share = measure_drift(make_run, **settings)
@@ -136,7 +160,7 @@ def test_it_keeps_most_of_its_share_when_its_kl_alone_is_above_the_limit(make_ru
 @pytest.mark.parametrize("policy", [{}, {"activation": "elu"}], ids=["numpy", "torch"])
 @pytest.mark.parametrize("independent", [False, True], ids=["lockstep", "independent"])
 def test_a_learners_part_of_the_batch_follows_the_number_of_learners(make_run, independent, policy):
-    clocks, hyper = [Clock(1), Clock(1)], {"stepsPerUpdate": 128, "epochs": 8, "minibatches": 8}
+    clocks, hyper = [Clock(1), Clock(1)], {"stepsPerUpdate": 128, "epochs": 8, "minibatches": 8, "discount": 0.5}
     with make_run([clocks], hyper, independent=independent, policy=policy) as run:
         _, algorithm, counters = run.learners[0]
         gradient, seen = algorithm._learner.gradient, set()

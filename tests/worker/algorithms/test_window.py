@@ -10,7 +10,7 @@ from gymnasium import spaces
 
 from gala.errors import SimulatorError
 from gala.spec import Environment, Hyperparameters, Policy
-from gala_worker.algorithms.updates.credit import Credit, CreditGuard
+from gala_worker.algorithms.updates.credit import CreditGuard
 from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.algorithms.updates.rolling import RollingUpdate
 from gala_worker.algorithms.updates.window import Window
@@ -206,7 +206,7 @@ def test_a_rollout_counts_real_steps_and_keeps_episodes_whole_if_its_length_allo
     ],
 )
 def test_steps_wait_for_rewards_that_whole_rollouts_would_credit_to_them(trace, episodes, ready):
-    guard, ends, found = CreditGuard(8, 1, Credit(8, 1.0, trace, trace)), np.cumsum(episodes), {}
+    guard, ends, found = CreditGuard(8, 1, trace), np.cumsum(episodes), {}
     for step in range(max(ready)):
         guard.add(np.array([step]), np.array([[step + 1 in ends]]))
         found[step + 1] = int(guard.count_ready(np.array([step + 1]))[0])

@@ -25,6 +25,7 @@ from gala.formats.mode import Mode
 from gala.plan import LearnerPlan, RunPlan
 from gala.spec import RunSpec
 from gala.spec.mode import Marks, Traits, choose_mode
+from gala_worker.algorithms.batch_watch import BatchWatch
 from gala_worker.checkpointing.state import Counters
 from gala_worker.environments import Episode
 from gala_worker.model import ActorCritic
@@ -121,14 +122,22 @@ class Algorithm(ABC):
         """Build everything that needs neither the network nor simulators."""
         self.setup = setup
         self.plan = setup.plan
+        self.batch_watch: BatchWatch | None = None
         self.decide_mode(None)
 
     def decide_mode(self, began: Marks | None) -> None:
         """Decide the mode for the present plan, in a run that is new or `began` with these marks."""
-        self._began, self.decision = began, choose_mode(self.plan.spec, self.setup.traits, began)
+        traits = replace(self.setup.traits, seen=self.batch_watch.seen) if self.batch_watch else self.setup.traits
+        self._began, self.decision = began, choose_mode(self.plan.spec, traits, began)
 
-    keeps_horizon = False
-    """Whether its rolling window credits a step with as many later rewards as one learner would."""
+    def watch_batch(self, collector: Collector) -> None:
+        """Let the mode follow the collector's rewards and episodes, if the learners share a batch."""
+        if (batch := self.mode.batch) is not None:
+            self.batch_watch = BatchWatch(len(collector.observations), batch.horizon, self._decide_again)
+            collector.on_steps = self.batch_watch.add_steps
+
+    def _decide_again(self) -> None:
+        self.decide_mode(self._began)
 
     def set_acting_share(self, share: float) -> None:
         """Show this `Mode.acting_share` until the mode is next decided."""
@@ -212,7 +221,7 @@ class Algorithm(ABC):
     def set_plan(self, plan: RunPlan) -> None:
         """Switch to a plan of a newer epoch that still includes this rank."""
         self.plan = plan
-        self.decide_mode(self._began)
+        self._decide_again()
 
     def refresh_progress(self) -> None:  # noqa: B027 only gossip learners hear of progress between their updates
         """Bring the counters up to date with the other ranks' steps, also during a rollout."""

@@ -53,9 +53,7 @@ class Gala(GossipAlgorithm):
         if isinstance(learner, PPO) and self.mode.update == "window":  # likewise
             self._rolling = self._rolling or RollingUpdate(learner, learner.hyperparameters, self._collector)
             independent = self.mode.stepping == "independent"
-            update = self._rolling.update(ring, progress, independent=independent, measure_update=measure)
-            self.keeps_horizon = self._rolling.keeps_horizon
-            return update
+            return self._rolling.update(ring, progress, independent=independent, measure_update=measure)
         self._rolling = None
         if learner.momentum is not None:
             learner.momentum.prepare(self.plan.spec, counters.updates)
@@ -84,6 +82,7 @@ class Gala(GossipAlgorithm):
     def begin(self, collector: Collector | None, counters: Counters) -> None:
         assert collector is not None
         self._collector = collector
+        self.watch_batch(collector)
         if self.replay:
             self.replay.begin(collector, counters)
             self.replay.sampler.compresses_penalties, self._has_begun = self._has_value_curve, True

@@ -75,6 +75,11 @@ class Ring:
         """Whether the run has reached its total steps."""
         return self.progress.counters.global_steps >= self._peer.plan.total_steps
 
+    def find_progress(self, update_steps: int) -> float:
+        """Return the fraction of `totalSteps` that was done before all learners' last update of this size."""
+        spec = self._peer.plan.spec
+        return min(1.0, max(0, self.progress.counters.global_steps - spec.learners * update_steps) / spec.total_steps)
+
     def now(self) -> float:
         """Return the time of the gossip's clock, in seconds."""
         return self._peer.now()

@@ -514,7 +514,9 @@ class GossipPeer:
         assert isinstance(self._rule, AverageRule)
         self._measure_distance(vector, [held.snapshot.buffer])
         self.history.delay_seconds = self._state.delay.estimate(self._transport.now())
-        share, replaces = self._rule.rejoin_(vector, held.snapshot, held.peer, self.history)
+        share, replaces = self._rule.rejoin_(
+            vector, held.snapshot, held.peer, self.history, was_late=self.relay.was_late
+        )
         self._forget_offers()
         return self._record([held.peer], [held.message], [share], replaces=replaces)
 

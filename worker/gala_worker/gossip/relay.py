@@ -42,6 +42,8 @@ class Relay:
         self._lock, self._closed = threading.Lock(), threading.Event()
         self._started_at = self._exchanged_at = self._state.now()
         self._held: Held | None = None
+        self.was_late = False
+        """Whether the learner was late for its last exchange."""
         self.steps = 0
         """The steps in the newest parameters that the learner or the relay has. Only messages with more are forwarded,
         so that none circulates when all learners wait."""
@@ -65,7 +67,7 @@ class Relay:
                 yield held
             finally:
                 self._release(held)
-                self._exchanged_at = self._state.now()
+                self._exchanged_at, self.was_late = self._state.now(), held is not None
 
     def _run(self) -> None:
         seconds = MIN_LATE_SECONDS

@@ -41,6 +41,9 @@ neighbour has corrected it too. Two learners would oscillate forever at a factor
 MAX_WAITED_EXCHANGES = 16
 """Without the relay, a frequent exchange weighs a message by the square root of the exchanges since the last one, up to
 this many. The square root gives a slow learner of three the share of the model that whole rollouts give it."""
+LATE_BOOSTS = (2, 4)
+"""The factors on a late learner's change if its data may differ: at first, and while it stays late. Only one message
+carries that change, and the ring keeps about half of it."""
 MAX_LAG_PERIODS = 8
 """The most periods that a learner rewinds to match a lagging in-peer. An in-peer that is further behind has just joined
 and will catch up by itself."""
@@ -353,7 +356,7 @@ class AverageRule(MixingRule):
         return [factor * weight / (1 + factor * sum(weights)) for weight in weights]
 
     def rejoin_(
-        self, vector: Tensor, held: ParameterSnapshot, sender: int, history: History
+        self, vector: Tensor, held: ParameterSnapshot, sender: int, history: History, *, was_late: bool
     ) -> tuple[MessageWeight, bool]:
         """Continue from the relay's last message, with the change that the learner has made since its last offer.
 
@@ -373,9 +376,11 @@ class AverageRule(MixingRule):
             average_(vector, [held.buffer], [share := weight / (1 + weight)])
             history.mix_retention(before, [(share, held)])
         else:
-            mix_(vector[trained], [held.buffer[trained]], [offered.buffer[trained]], [share])
+            boost = LATE_BOOSTS[was_late] if self._state.mode.boosts_late_steps else 1
+            messages, earlier = [held.buffer[trained], offered.buffer[trained]], [offered.buffer[trained], None]
+            mix_(vector[trained], messages, earlier, [share, 1 - boost])
             vector[rest].detach().copy_(held.buffer[rest])
-            history.mix_retention(before, [(share, held), (-share, offered)])
+            history.mix_retention(before, [(share, held), (-boost, offered)])
         return MessageWeight(share), False
 
     def _offer_at_send_time(self, message: ReceivedMessage) -> ParameterSnapshot | None:

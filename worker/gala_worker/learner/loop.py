@@ -33,7 +33,6 @@ from gala.spec.checks.unused import describe_unused_fields
 from gala_worker.algorithms.base import Setup
 from gala_worker.callbacks import LearnerParts
 from gala_worker.checkpointing import checkpoint
-from gala_worker.checkpointing.model_file import CHECKPOINT_RECORD
 from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture, restore, restore_training_state
 from gala_worker.evaluation.background import describe_occupied
 from gala_worker.learner.long_calls import LongCalls
@@ -231,8 +230,6 @@ class Learner:
             algorithm.resume(found.tensors)
             self._callbacks.resume(found.tensors)
             self._counters.epoch = self._plan.epoch
-            is_old = found is not of_peer and CHECKPOINT_RECORD not in found.counters
-            self._counters.has_short_credit = is_old and checkpoint.ROLLING_WINDOW in found.tensors
             self.monitor.wall_before = self._counters.wall_seconds
             event = "joined" if found is of_peer else "resumed"
         elif checkpoints is None:

@@ -20,7 +20,7 @@ from gala.formats import conventions, frozen_files
 from gala.plan import RunPlan
 from gala.run_folder.rundir import RunRecord
 from gala.spec import GalaRun, parse
-from gala.spec.checks.former_defaults import find_former_defaults, set_former_defaults
+from gala.spec.checks.former_defaults import find_former_defaults, keep_batch_of, set_former_defaults
 from gala.spec.parsing import loader
 from gala.storage import Lease, RunFiles, Store
 from gala.support.safe_json import count, json_file, json_object, number
@@ -79,18 +79,19 @@ def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
 
 
 def keep_stored_defaults(store: Store, plan: RunPlan, unset: Collection[str]) -> RunPlan:
-    """Return the plan with the stored run's former defaults for the hyperparameters in `unset`.
+    """Return the plan with the stored run's batch, and its former defaults for the hyperparameters in `unset`.
 
     Raises: StorageError.
     """
-    if not unset or not (stored := read_json(store, names.PLAN_FILE)):
+    if not (unset or plan.spec.derives_rollout) or not (stored := read_json(store, names.PLAN_FILE)):
         return plan
     try:
         started = RunPlan.from_json(json.dumps(stored)).spec
     except SpecError:  # it is about to be replaced
         return plan
     kept = set(find_former_defaults(started)).intersection(unset)
-    return replace(plan, spec=set_former_defaults(plan.spec, kept)) if kept else plan
+    spec = keep_batch_of(set_former_defaults(plan.spec, kept), started)
+    return plan if spec.model_dump() == plan.spec.model_dump() else replace(plan, spec=spec)
 
 
 def store_code(store: Store, run_dir: Path) -> None:

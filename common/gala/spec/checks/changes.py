@@ -36,7 +36,14 @@ def changed_immutable_fields(old: GalaRun, new: GalaRun) -> list[str]:
     """
     before, after = read_placement(old.spec), read_placement(new.spec)
     moved = [f"spec.{path}" for path in PLACEMENT_FIELDS if before.get(path) != after.get(path)]
-    return _changed_fields(old, new, immutable_fields()) + moved
+    return _changed_fields(undivide(old), undivide(new), immutable_fields()) + moved
+
+
+def undivide(run: GalaRun) -> GalaRun:
+    """Return the run with the simulators of one learner alone, which are the same for any number of learners."""
+    environment = run.spec.environment
+    environment = environment.model_copy(update={"simulators": environment.batch_simulators, "total_simulators": None})
+    return run.model_copy(update={"spec": run.spec.model_copy(update={"environment": environment})})
 
 
 def suggest_pretrained(model: object = "") -> str:

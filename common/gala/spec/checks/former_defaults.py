@@ -65,7 +65,28 @@ def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
     """
     spec = _keep_former_fields(run, started)
     kept = set(list_unset_fields(spec)).intersection(find_former_defaults(started))
-    return run.model_copy(update={"spec": set_former_defaults(spec, kept)})
+    return run.model_copy(update={"spec": keep_batch_of(set_former_defaults(spec, kept), started)})
+
+
+def keep_batch_of(spec: RunSpec, started: RunSpec) -> RunSpec:
+    """Return `keep_batch` for the run that has `started`. A spec with other simulators stays as it is."""
+    began = started.environment
+    if began.batch_simulators != spec.environment.batch_simulators:
+        return spec
+    return keep_batch(spec, began.simulators, began.total_simulators, is_shared=started.derives_rollout)
+
+
+def keep_batch(spec: RunSpec, simulators: int, total: int | None, *, is_shared: bool) -> RunSpec:
+    """Return the spec with the simulators and the kind of batch that its run began with, unless it sets others.
+
+    The simulators are divided only once, since running learners cannot give any away.
+    """
+    environment, hyper = spec.environment, spec.hyperparameters
+    if environment.total_simulators or "simulators" not in environment.model_fields_set:
+        environment = environment.model_copy(update={"simulators": simulators, "total_simulators": total})
+    if not is_shared and hyper.steps_per_update is None and hyper.is_derived("rollout_length"):
+        hyper = hyper.model_copy(update={"rollout_length": hyper.rollout_length})  # it now counts as set
+    return spec.model_copy(update={"environment": environment, "hyperparameters": hyper})
 
 
 def _keep_former_fields(run: GalaRun, started: RunSpec) -> RunSpec:

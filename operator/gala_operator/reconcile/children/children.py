@@ -11,11 +11,12 @@ from gala.early_end import EarlyEnd
 from gala.formats import conventions, pod_status
 from gala.plan import RunPlan, plan
 from gala.spec import GalaRun
-from gala.spec.checks.former_defaults import with_former_defaults
+from gala.spec.checks.former_defaults import keep_batch, with_former_defaults
 from gala.support.safe_json import items, text
 from gala_operator import manifests
 from gala_operator.actions import Manifest
 from gala_operator.kinds import CLAIM
+from gala_operator.manifests.children import ANNOTATION_SIMULATORS
 from gala_operator.observed import Observed, ObservedChild, RunObject
 from gala_operator.reconcile.base import context
 
@@ -29,6 +30,15 @@ class ChildrenDiff:
     """Message about a name conflict that blocks the creation of all pods."""
     claims: Mapping[str, str]
     """Conflict messages by claim name. Each blocks only the pod of the same name."""
+
+
+def keep_started_batch(run: RunObject, document: GalaRun, observed: Observed) -> GalaRun:
+    """Return the document with the simulators and the kind of batch that the plan's ConfigMap records, if it exists."""
+    if (child := find_plan_child(run, observed)) is None:
+        return document
+    environment, recorded = document.spec.environment, _parse_count(child.annotations.get(ANNOTATION_SIMULATORS))
+    began = (recorded, environment.total_simulators) if recorded else (environment.batch_simulators, None)
+    return document.model_copy(update={"spec": keep_batch(document.spec, *began, is_shared=bool(recorded))})
 
 
 def compute_plan(run: RunObject, document: GalaRun, observed: Observed) -> RunPlan:

@@ -27,8 +27,8 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.updates.a2c import Update
-from gala_worker.algorithms.updates.credit import LONG_CREDIT, Credit, are_rewards_rare
+from gala_worker.algorithms.updates.a2c import Update, scheduled_learning_rate
+from gala_worker.algorithms.updates.credit import LONG_CREDIT, are_rewards_rare
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
 from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.sequences import draw_minibatches, mark_sequences
@@ -53,7 +53,7 @@ ADAPTATIONS_PER_UPDATE: Final = 2
 """An adaptive rate changes by at most `ADAPTATION_FACTOR` to this power in one update. The window's KL follows a new
 rate only within about an update, so faster changes would swing between the rate's bounds."""
 MIN_RARE_LENGTH: Final = 32
-"""A window that cannot grow judges rewards as for a rollout of at least this length. In less, dense ones seem rare."""
+"""A window judges rewards as for a rollout of at least this length. In less, dense ones seem rare."""
 
 
 class Ring(Protocol):
@@ -67,6 +67,7 @@ class Ring(Protocol):
     def retention(self) -> float: ...
     @property
     def is_complete(self) -> bool: ...
+    def find_progress(self, update_steps: int) -> float: ...
     def add_steps(self, steps: int, update_steps: int | None, rate_factor: float) -> None: ...
     def end_update(self) -> None: ...
     def exchange(self, *, is_due: bool) -> Mixing | None: ...
@@ -133,15 +134,12 @@ class RollingUpdate:
         """The rows of an update, and the samples of a full window."""
         length = hyperparameters.rollout_length
         replays = ppo.policy.memory is not None and not ppo.policy.trunk.sees_images and ppo.horizon > length
-        self._make_window = partial(Window, hyperparameters, num_rows, context=ppo.horizon if replays else 1)
-        self._window = self._make_window()
-        credit = Credit.plan(hyperparameters, ppo.horizon)
-        self._may_grow = credit.span > length
-        self._rewards = list[np.ndarray]() if self._may_grow or credit.trace**length >= LONG_CREDIT else None
+        self._window = Window(hyperparameters, num_rows, context=ppo.horizon if replays else 1)
+        self._rewards = list[np.ndarray]() if hyperparameters.trace**length >= LONG_CREDIT else None
         """The latest raw rewards, while rare ones would change the window and have not yet done so."""
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
         steps = hyperparameters.epochs * hyperparameters.minibatches
-        self._scales = RunningScales(steps, self._size, self._window.credit.trace, parts)
+        self._scales = RunningScales(steps, self._size, hyperparameters.trace, parts)
         self._variance = math.nan
         """That of the loaded advantages; NaN with many simulators in lockstep, which have no use for it."""
         self._loaded: Contents | None = None
@@ -177,7 +175,7 @@ class RollingUpdate:
             if not ring.is_complete:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
             self._scales.add_segment(segment.lengths, segment.ended)
-            self._choose_horizon()
+            self._judge_rewards()
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, measure_update=measure_update)
@@ -192,21 +190,14 @@ class RollingUpdate:
         ring.end_update()
         return update
 
-    @property
-    def keeps_horizon(self) -> bool:
-        """Whether the window spans one learner's rollout, and not only this learner's."""
-        return self._window.credit.span > self._hyper.rollout_length
-
-    def _choose_horizon(self) -> None:
-        """Change to a window with one learner's horizon for good if rewards are rare. With dense ones it is slower."""
+    def _judge_rewards(self) -> None:
+        """Tell the window for good if rewards are rare."""
         if (parts := self._rewards) is None:
             return
         parts.append(self._collector.read_rewards())
         if self._loaded is None or sum(map(len, parts)) >= self._ppo.horizon * self._num_rows:
             rewards, self._rewards = np.concatenate(parts), []
-            length = max(self._hyper.rollout_length, 0 if self._may_grow else MIN_RARE_LENGTH)
-            if len(rewards) and are_rewards_rare(rewards, length):
-                self._window = self._make_window(self._ppo.horizon) if self._may_grow else self._window
+            if len(rewards) and are_rewards_rare(rewards, max(self._hyper.rollout_length, MIN_RARE_LENGTH)):
                 self._window.has_rare_rewards, self._rewards = True, None
 
     def _learn(self, state: UpdateState, ring: Ring, rows: int, steps: int) -> bool:
@@ -216,6 +207,9 @@ class RollingUpdate:
         """
         tally, size = self._tally, self._size
         ring.add_steps(steps, size, self._nominal)
+        if self._hyper.learning_rate_schedule == "linear":  # a slow learner's update may last for much of the run
+            latest = scheduled_learning_rate(self._hyper, ring.find_progress(size)) * self._factor
+            self._ppo.learning_rate = min(self._ppo.learning_rate, latest)
         tally.rows += rows
         earned = self._unearned_steps * min(1.0, rows / self._rows_left)
         self._rows_left -= rows
@@ -272,25 +266,22 @@ class RollingUpdate:
             gradient = self._ppo.gradient
             gradient.load(contents.rollout, recompute_values=bool(hyper.recompute_advantages))
             if independent or self._num_rows < self._scales.least_episodes:
-                typical = self._resample(contents, self._size, 0.5) if self.keeps_horizon else None
-                mean, self._variance = gradient.measure_advantages(typical)
+                mean, self._variance = gradient.measure_advantages()
                 self._scales.add_window(mean)
             self._unearned_steps = float(contents.uses.sum()) * hyper.minibatches / self._size
 
     def _draw(self, contents: Contents) -> Iterator[Tensor]:
         """Yield minibatches, epoch after epoch. Unequal uses are met by systematic resampling."""
         samples, uses, ppo = contents.samples, contents.uses, self._ppo
-        count, num = max(1, round(self._hyper.minibatches * len(samples) / self._size)), len(samples)
-        if self.keeps_horizon:  # a step has few uses in each view, so an epoch has only the due uses
-            count = max(1, round(float(uses.sum()) * self._hyper.minibatches / self._size))
-            num = count * self._size // self._hyper.minibatches
+        count = max(1, round(self._hyper.minibatches * len(samples) / self._size))
         while True:
-            if np.ptp(uses) or num != len(uses):
-                samples = self._resample(contents, num, float(torch.rand((), generator=ppo.generator)))
+            if np.ptp(uses):
+                samples = self._resample(contents, float(torch.rand((), generator=ppo.generator)))
             yield from ppo.shuffle(samples, count)
 
     @staticmethod
-    def _resample(contents: Contents, num: int, offset: float) -> Tensor:
-        """Return `num` samples in proportion to their uses, at even distances from an `offset` in [0, 1)."""
+    def _resample(contents: Contents, offset: float) -> Tensor:
+        """Return the samples in proportion to their uses, at even distances from an `offset` in [0, 1)."""
+        num = len(contents.samples)
         bounds = np.cumsum(contents.uses)[:-1] * (num / contents.uses.sum())
         return contents.samples[upload(np.searchsorted(bounds, np.arange(num) + offset), contents.samples.device)]

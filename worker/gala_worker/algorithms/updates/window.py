@@ -4,14 +4,13 @@ Each simulator's window moves on by its own steps, at the points where it would 
 *view*: the steps to learn from, and the later ones whose rewards they are credited with. So the simulators' timing
 decides when a view is learned from, but neither what it holds nor how often it is used.
 
-T is the length of a rollout, and L that of the window, `Credit.span`. They differ if learners share a batch.
+T is the length of a rollout, and of the window.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -20,7 +19,7 @@ import torch
 from torch import Tensor
 
 from gala.spec import Hyperparameters
-from gala_worker.algorithms.updates.credit import Counts, Credit, CreditGuard
+from gala_worker.algorithms.updates.credit import Counts, CreditGuard
 from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.transitions import Outcomes
@@ -70,22 +69,21 @@ class _Views(NamedTuple):
 class Window:
     """A ring buffer of recorded steps with a column for each simulator."""
 
-    def __init__(self, hyperparameters: Hyperparameters, num_simulators: int, horizon: int = 0, context: int = 1):
-        """`horizon` is the rollout that one learner would have, if that is longer. `append` allocates the memory.
+    def __init__(self, hyperparameters: Hyperparameters, num_simulators: int, context: int = 1) -> None:
+        """`append` allocates the memory.
 
         For a memory to replay, a view also holds the steps since the last multiple of `context` before its start.
         """
         hyper, segments = hyperparameters, split_rollout(hyperparameters)
         self._length, self._epochs, self._context = hyper.rollout_length, hyper.epochs, context
-        credit = self.credit = Credit.plan(hyper, horizon)
-        # A view reaches 2 L steps and a segment back, and is kept until the segment in which the next one ends.
-        self._capacity = 2 * credit.span + self._length + 2 * max(segments) + context
+        # A view reaches 2 T steps and a segment back, and is kept until the segment in which the next one ends.
+        self._capacity = 3 * self._length + 2 * max(segments) + context
         self._to_move = np.concatenate([np.arange(length, 0, -1) for length in segments])
         """[T], the steps until a window next moves on, by its simulator's steps modulo T."""
         limits = UNALIGNED_SEGMENTS // len(segments), min(segments) // MIN_SEGMENT_STEPS, hyper.minibatches // 2
         self._max_splits = max(1, min(limits))
         self._longest_segment = max(segments)
-        self._guard, self._shares = CreditGuard(self._length, num_simulators, credit), Shares(num_simulators)
+        self._guard, self._shares = CreditGuard(self._length, num_simulators, hyper.trace), Shares(num_simulators)
         self.has_rare_rewards = False
         """If so, and episodes outlast T, steps leave by their age. Those that waited together cannot push any out."""
         self._buffers: list[Tensor] = []
@@ -172,10 +170,10 @@ class Window:
         ready = np.where(end > self._moved, ready, self._ready)
         t, columns = np.nonzero(np.arange((ready - self._ready).max())[:, None] < ready - self._ready)
         self._ready_at[self._locate(self._ready[columns] + t, columns)] = end[columns]
-        self._ready, self._moved, span = ready, end, self.credit.span
-        if span == self._length and not (self.has_rare_rewards and self._guard.longest > span):
+        self._ready, self._moved, span = ready, end, self._length
+        if not (self.has_rare_rewards and self._guard.longest > span):
             self._start = np.maximum(self._first, ready - span)
-        else:  # a step leaves at the age L, however many become ready at once
+        else:  # a step leaves at the age T, however many become ready at once
             steps = self._start + np.arange((ready - self._start).max())[:, None]
             is_old = self._ready_at[self._locate(steps, self._columns)] <= end - span
             self._start = self._start + (is_old & (steps < ready)).sum(0)
@@ -185,7 +183,7 @@ class Window:
 
     def _gather(self, views: _Views, parts: Counts, like: Rollout) -> Contents | None:
         """Copy the views, of which this many `parts` [V] are due. Return None if those hold no step."""
-        credit, first = self.credit, np.maximum(self._first[views.simulator], views.start - views.start % self._context)
+        first = np.maximum(self._first[views.simulator], views.start - views.start % self._context)
         height, width = int((views.end - first).max()), len(views.end)
         steps = views.end - height + np.arange(height + 1)[:, None]
         at = self._locate(np.maximum(steps, first), views.simulator)
@@ -199,13 +197,6 @@ class Window:
         # Old steps have waited a rollout longer than in lockstep. No learning rate could keep their KL low.
         is_recent = self._end.mean() - self._acted_at[at] <= views.end - steps + self._length
         is_recent &= (steps >= views.ready - self._length) | ~is_held
-        ages = np.where(is_held & (steps < views.ready), views.end - self._ready_at[at], 0)
-        estimate = None
-        if credit.decay < 1:
-            rows = np.arange(1, height + 1)[:, None]
-            stops = np.minimum.accumulate(np.where(self._ended[at], rows, height)[::-1])[::-1]
-            bounds = stops, rows - 1 + self._to_move[steps % self._length], height - ages
-            estimate = partial(credit.estimate_advantages, self._upload(np.stack(bounds)))
         replayed = None if self._context == 1 else valid & self._upload(steps >= first)
         rollout = replace(
             like,
@@ -220,15 +211,11 @@ class Window:
             ),
             recent=None if is_recent.all() else self._upload(is_recent),
             replayed=replayed,
-            estimate_advantages=estimate,
         )
         fractions = self._divide_uses(views, parts, steps)
-        # In lockstep a view lasts until the next, and a step is in the views of L steps.
+        # In lockstep a view lasts until the next, and a step is in the views of T steps.
         duration = self._to_move[views.end % self._length]
-        shares = credit.spread(
-            ages, np.minimum(duration, credit.span - ages) if credit.span > self._length else duration
-        )
-        uses = self._weights[at] * (fractions * shares * self._epochs / credit.span)
+        uses = self._weights[at] * (fractions * duration * self._epochs / self._length)
         samples = np.flatnonzero(is_held & (steps < views.ready) & (fractions > 0))
         return Contents(rollout, self._upload(samples), uses.ravel()[samples]) if len(samples) else None
 
