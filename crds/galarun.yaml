@@ -339,10 +339,10 @@ spec:
                 || oldSelf.runPolicy.suspend || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)'
               message: 'all workers of A2C, PPO, IMPALA must have the same hyperparameters and precision: set runPolicy.suspend,
                 wait until the run is Suspended, change them, and resume it'
-            - rule: '(has(self.algorithm) ? self.algorithm in [''GALA-A2C''] : has(self.trainer) ? false : (has(self.experience)
-                && size(self.experience) > 0) || (has(self.hyperparameters.hindsight) && self.hyperparameters.hindsight) ||
-                has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
-                && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
+            - rule: 'has(self.algorithm) && has(oldSelf.algorithm) || (has(self.algorithm) ? self.algorithm in [''GALA-A2C'']
+                : has(self.trainer) ? false : (has(self.experience) && size(self.experience) > 0) || (has(self.hyperparameters.hindsight)
+                && self.hyperparameters.hindsight) || has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep)
+                ? false : has(self.environment) && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? true : false) == (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-A2C''] : has(oldSelf.trainer) ?
                 false : (has(oldSelf.experience) && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight)
                 && oldSelf.hyperparameters.hindsight) || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep)
@@ -361,7 +361,8 @@ spec:
                 (has(oldSelf.algorithm) ? oldSelf.algorithm in [''GALA-SAC''] : has(oldSelf.trainer) ? false : (has(oldSelf.experience)
                 && size(oldSelf.experience) > 0) || (has(oldSelf.hyperparameters.hindsight) && oldSelf.hyperparameters.hindsight)
                 || has(oldSelf.hyperparameters.bufferSteps) || has(oldSelf.hyperparameters.gradientStepsPerStep) ? true :
-                false)'
+                false) && (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true : false) == (has(oldSelf.algorithm)
+                ? oldSelf.algorithm in [''GALA''] : has(oldSelf.trainer) ? true : false)'
               message: 'is immutable, also where other fields choose it: make a new run with another name to change it'
               fieldPath: .algorithm
             - rule: has(self.environment) == has(oldSelf.environment)

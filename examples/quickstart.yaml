@@ -10,8 +10,6 @@ spec:
   learners: 2
   totalSteps: 1300000         # at most; environment steps, summed over all learners; one step is 4 frames
   seed: 1
-  policy:
-    normalizeImages: true     # subtracts the static background: benchmarks/results/studies.md
   hyperparameters:
     learningRate: 1.0e-3
     learningRateSchedule: linear

@@ -8,6 +8,7 @@ spec:
   description: Four candidate settings each for A3C and IMPALA, 1 million steps at a constant learning rate, one seed.
   figures: [curves]
   base:
+    policy: {normalizeImages: false}
     learners: 3                                # rank 0 and two acting ranks
     totalSteps: 1000000
     environment: {simulators: 16}

@@ -8,6 +8,7 @@ spec:
   description: Four candidate settings for GALA-A2C, 1 million steps at a constant learning rate, one seed.
   figures: [curves]
   base:
+    policy: {normalizeImages: false}
     learners: 2
     totalSteps: 1000000
     environment: {simulators: 16}

@@ -11,6 +11,7 @@ spec:
     with a quarter each.
   figures: [convergence]
   base:
+    policy: {normalizeImages: false}
     totalSteps: 40000000
     environment: {preset: paper}
     hyperparameters: {learningRateSchedule: constant, rolloutLength: 5}

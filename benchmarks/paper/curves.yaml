@@ -12,6 +12,7 @@ spec:
     one kind of machine only.
   figures: [curves, scores]
   base:
+    policy: {normalizeImages: false}
     totalSimulators: 64
     totalSteps: 40000000
     environment: {preset: paper}

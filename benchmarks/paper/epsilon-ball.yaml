@@ -11,6 +11,7 @@ spec:
     arrived, and the bound includes the measured delays.
   figures: [epsilon-ball]
   base:
+    policy: {normalizeImages: false}
     algorithm: GALA-A2C
     environment: {id: ALE/Pong-v5, simulators: 16, preset: paper}
     totalSteps: 10000000

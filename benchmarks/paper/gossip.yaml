@@ -11,6 +11,7 @@ spec:
     parameters where averages let it drift.
   figures: [curves, scores]
   base:
+    policy: {normalizeImages: false}
     algorithm: GALA-A2C
     hyperparameters: {momentumWeight: 0}   # as plain-average has by default
     learners: 4

@@ -10,6 +10,7 @@ spec:
     shards of one synchronous batch, with identical parameters.
   figures: [gradient-correlation]
   base:
+    policy: {normalizeImages: false}
     environment: {id: ALE/Pong-v5, simulators: 16, preset: paper}
     learners: 4
     totalSteps: 10000000

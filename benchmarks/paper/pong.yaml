@@ -8,6 +8,7 @@ spec:
   description: Pong, 40 million steps, 64 simulators in total, 10 seeds.
   figures: [curves, scores]
   base:
+    policy: {normalizeImages: false}
     totalSimulators: 64
     totalSteps: 40000000
     environment: {id: ALE/Pong-v5, preset: paper}

@@ -9,6 +9,7 @@ spec:
   description: Steps that synchronous A2C needs to reach a return, by its simulators and its learning rate.
   figures: [scaling]
   base:
+    policy: {normalizeImages: false}
     algorithm: A2C
     learners: 1
     worker: {gpus: 0}

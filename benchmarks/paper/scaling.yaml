@@ -10,6 +10,7 @@ spec:
     Synchronous A2C has the best rate of scaling-rates.yaml for each size.
   figures: [scaling]
   base:
+    policy: {normalizeImages: false}
     environment: {simulators: 8}
     worker: {gpus: 0}
     evaluation: {everySteps: 0, episodes: 5}

@@ -11,6 +11,7 @@ spec:
     IMPALA have one more rank, which holds the parameters.
   figures: [throughput]
   base:
+    policy: {normalizeImages: false}
     environment: {id: ALE/Pong-v5, simulators: 16, preset: paper}
     totalSteps: 2000000
     evaluation: {everySteps: 0, episodes: 1}

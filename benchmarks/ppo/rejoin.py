@@ -32,6 +32,8 @@ SPEC: Final = parse(
         "kind": "GalaRun",
         "metadata": {"name": "rejoin"},
         "spec": {
+            "algorithm": "GALA-A2C",
+            "learners": 4,
             "environment": {"id": "Pendulum-v1", "simulators": 8},
             "hyperparameters": {
                 "learningRate": 2.8e-3,

@@ -50,6 +50,7 @@ spec:
   learners: {learners}
   totalSteps: 1000000000
   precision: {precision}
+  policy: {{normalizeImages: false}}
   worker: {{gpus: 0}}
   evaluation: {{everySteps: null}}
 """

@@ -35,7 +35,7 @@ RUN: Final = """
 apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata: {name: start}
-spec: {environment: {id: CartPole-v1}, totalSteps: 2000, worker: {gpus: 0}}
+spec: {algorithm: GALA-A2C, environment: {id: CartPole-v1}, learners: 4, totalSteps: 2000, worker: {gpus: 0}}
 """
 
 

@@ -62,6 +62,7 @@ spec:
   learners: {learners}
   totalSteps: 1000000000
   precision: {precision}
+  policy: {{normalizeImages: false}}
   gossip: {{everyUpdates: {every}}}
   hyperparameters: {{rolloutLength: 5}}
   worker: {{gpus: 0}}

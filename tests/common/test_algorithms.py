@@ -108,6 +108,7 @@ def test_a_minibatch_without_a_step_is_refused() -> None:
 
 NAMES_SAC = {
     "common/gala/algorithms.py": {"GALA_SAC", "GALA-SAC", "SAC"},  # the table
+    "common/gala/spec/defaults.py": {"GALA_SAC"},  # the choice for a task that needs a replay buffer
     "common/gala/spec/run.py": {"GALA-SAC"},  # the values of spec.algorithm
     "common/gala/spec/checks/unused.py": {"SAC"},  # the hyperparameters of the update rule
     "common/gala/spec/parsing/stable_baselines3.py": {"SAC"},  # that library's class

@@ -20,7 +20,7 @@ POLE = {"id": "CartPole-v1"}
 def spec_with(environment: dict[str, Any] | None = None, algorithm: str = "GALA-A2C", **worker: Any) -> spec.RunSpec:
     """Return the spec of four learners, by default with 16 simulators of Pong and a GPU."""
     return spec.parse(
-        with_spec(environment=environment or {"id": "ALE/Pong-v5"}, algorithm=algorithm, worker=worker)
+        with_spec(environment=environment or {"id": "ALE/Pong-v5"}, algorithm=algorithm, learners=4, worker=worker)
     ).spec
 
 

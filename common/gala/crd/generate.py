@@ -12,7 +12,7 @@ from typing import Any, Final
 import yaml
 
 from gala import names
-from gala.algorithms import GALA_A2C, GALA_PPO, GALA_SAC, select_algorithms
+from gala.algorithms import select_algorithms
 from gala.crd import admission_rules, status_schema
 from gala.crd.status_schema import STATES
 from gala.spec import GalaRun
@@ -24,6 +24,7 @@ from gala.spec.run import MAX_GENERATE_NAME
 
 _ORDER: Final = ("description", "type", "nullable", "default", "enum", "required", "minimum", "maximum")
 _SHARING: Final = select_algorithms(lambda traits: traits.shares_hyperparameters)
+_GOSSIPING: Final = select_algorithms(lambda traits: traits.gossips)
 _COMMON_FIELDS_RULE: Final = {
     "rule": f"!{build_algorithm_test(_SHARING)} || self.runPolicy.suspend || oldSelf.runPolicy.suspend"
     " || (self.hyperparameters == oldSelf.hyperparameters && self.precision == oldSelf.precision)",
@@ -32,13 +33,14 @@ _COMMON_FIELDS_RULE: Final = {
 }
 """A restarted worker reads the current spec, so a change in a running run would make the workers differ."""
 _CHOSEN_ALGORITHM_RULE: Final = {
-    "rule": " && ".join(
-        f"{build_algorithm_test(each)} == {build_algorithm_test(each, 'oldSelf')}"
-        for each in ([GALA_A2C], [GALA_PPO], [GALA_SAC])
+    "rule": "has(self.algorithm) && has(oldSelf.algorithm) || "
+    + " && ".join(
+        f"{build_algorithm_test([name])} == {build_algorithm_test([name], 'oldSelf')}" for name in _GOSSIPING
     ),
     "message": "is immutable, also where other fields choose it: make a new run with another name to change it",
     "fieldPath": ".algorithm",
 }
+"""The field's own transition rule runs only if both versions name it. A chosen algorithm is one that gossips."""
 _ENVIRONMENT_PRESENCE_RULE: Final = {
     "rule": "has(self.environment) == has(oldSelf.environment)",
     "message": "environment is immutable: make a new run with another name to change it",

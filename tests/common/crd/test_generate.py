@@ -12,6 +12,7 @@ import yaml
 
 from gala import crd
 from gala.crd import reference
+from gala.spec.defaults import build_algorithm_test
 
 ROOT = Path(__file__).parents[3]
 DEFINITION = crd.definition()
@@ -136,14 +137,14 @@ def test_immutable_fields_have_a_transition_rule() -> None:
 
 def test_immutable_fields_are_always_present_so_that_their_rule_always_runs() -> None:
     for path in (
-        *(".spec.algorithm", ".spec.policy", ".spec.topology.type", ".spec.topology", ".spec.seed"),
+        *(".spec.policy", ".spec.topology.type", ".spec.topology", ".spec.seed"),
         *(".spec.gossip.precision", ".spec.gossip.mixing", ".spec.gossip.tls", ".spec.gossip"),
     ):
         assert "default" in ALL[path]
-    # The trainer is tied to the immutable algorithm; the environment has a separate rule.
+    # The trainer is tied to the algorithm, which has a separate rule, as the environment does.
     rules = {rule["rule"] for rule in ALL[".spec"]["x-kubernetes-validations"]}
     assert {
-        "has(self.trainer) == (self.algorithm == 'GALA')",
+        f"has(self.trainer) == {build_algorithm_test(['GALA'])}",
         "has(self.environment) == has(oldSelf.environment)",
     } <= rules
 

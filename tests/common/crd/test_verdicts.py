@@ -19,7 +19,7 @@ from conda_forge import OLDEST_KUBERNETES
 from gala import crd, spec
 from gala.crd import admission_rules
 from gala.errors import SpecError
-from run_documents import MINIMAL
+from run_documents import CHOSEN_ALGORITHMS, MINIMAL
 
 SCHEMA: dict[str, Any] = crd.definition()["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
 WORDS = ["a", "A", "", "pong", "a.b/c", "ALE/Pong-v5", "GALA_X", "gala-x", "gala.dev/x", "nvidia.com/gpu", "500m",
@@ -534,6 +534,22 @@ def test_the_placement_of_a_run_cannot_be_added_removed_or_changed(
         assert ["is immutable" in problem for problem in update(namespace, old, new)] == [True]
         assert spec.changed_immutable_fields(spec.parse(old), spec.parse(new)) == [f"spec.{path}"]
     assert path not in spec.immutable_fields(), "a run folder resumes with another value"
+
+
+@pytest.mark.parametrize(("fields", "chosen"), CHOSEN_ALGORITHMS)
+def test_an_api_server_knows_which_algorithm_a_task_gets(namespace, fields, chosen):
+    unnamed = with_spec(fields)
+    assert "algorithm" not in namespace.create(unnamed, dry_run=True).checked()["spec"]
+    for name in ("GALA-A2C", "GALA-PPO", "GALA-SAC", "GALA", "PPO"):
+        assert (update(namespace, unnamed, with_spec(fields | {"algorithm": name})) == []) == (name == chosen)
+    only_ppo = {"hyperparameters": fields.get("hyperparameters", {}) | {"targetKl": 0.01}}
+    assert [not problems for problems in both(namespace, with_spec(fields | only_ppo))] == [chosen == "GALA-PPO"] * 2
+
+
+def test_a_field_that_would_choose_another_algorithm_cannot_be_added(namespace):
+    pole = {"environment": {"id": "Pendulum-v1"}}
+    (problem,) = update(namespace, with_spec(pole), with_spec(pole | {"hyperparameters": {"hindsight": True}}))
+    assert "is immutable" in problem
 
 
 def test_a_stored_run_can_be_scaled_and_given_other_credentials(namespace: ApiNamespace) -> None:

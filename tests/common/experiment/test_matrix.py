@@ -123,7 +123,7 @@ class TestExpansion:
 
     def test_null_fields_use_their_defaults_when_simulators_are_split(self) -> None:
         base = {"environment": {"id": "CartPole-v1"}, "learners": None, "algorithm": None, "totalSimulators": 8}
-        assert [run.entry.simulators for run in expand(document(base=base, matrix={"seed": [1]})).runs] == [2]
+        assert [run.entry.simulators for run in expand(document(base=base, matrix={"seed": [1]})).runs] == [8]
 
     def test_a_smaller_scale_replaces_factors_and_adds_the_rest(self) -> None:
         data = document(

@@ -157,7 +157,7 @@ def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):
 @pytest.mark.parametrize(
     ("fields", "paths"),
     [
-        ({"environment": {"id": "Pendulum-v1"}}, ["spec.algorithm"]),
+        ({"environment": {"id": "Pendulum-v1"}}, []),
         ({"environment": {"id": "ALE/Pong-v5"}}, []),
         ({"algorithm": "GALA-A2C"}, []),
         ({"algorithm": "GALA-A2C", "totalSteps": 20_000}, ["spec.totalSteps"]),
@@ -166,14 +166,13 @@ def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):
         ({"algorithm": "GALA-PPO", "totalSteps": 20_000, "learners": 1}, []),
     ],
 )
-def test_a_missing_algorithm_and_too_few_updates_get_a_warning(fields, paths):
-    run = parse(**{"environment": {"id": "CartPole-v1"}, **fields})
+def test_too_few_updates_get_a_warning(fields, paths):
+    run = parse(**{"environment": {"id": "CartPole-v1"}, "learners": 4, **fields})
     assert [warning.partition(":")[0] for warning in spec.list_warnings(run)] == paths
-    assert not any(each.startswith("spec.algorithm") for each in list_training_advice(spec.parse(run.document()).spec))
 
 
 def test_the_steps_that_the_warning_names_remove_it():
-    fields = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}}
+    fields = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}, "learners": 4}
     [warning] = list_training_advice(parse(totalSteps=20_000, **fields).spec)
     assert all(part in warning for part in ("3 updates", "81,920", "spec.learners", "simulators", "rolloutLength"))
     assert not list_training_advice(parse(totalSteps=81_920, **fields).spec)

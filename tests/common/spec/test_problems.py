@@ -18,7 +18,7 @@ from run_documents import MINIMAL, problems, with_spec
     [
         pytest.param(
             with_spec(learners=-3),
-            "spec.learners: must be at least 1, got -3; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be at least 1, got -3; give an integer from 1 to 1024 (default 1)",
             id="bound",
         ),
         pytest.param(
@@ -33,7 +33,7 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(learners=2000),
-            "spec.learners: must be at most 1024, got 2000; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be at most 1024, got 2000; give an integer from 1 to 1024 (default 1)",
             id="upper bound",
         ),
         pytest.param(
@@ -69,7 +69,7 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(learners="four"),
-            "spec.learners: must be an integer, got 'four'; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be an integer, got 'four'; give an integer from 1 to 1024 (default 1)",
             id="word for a number",
         ),
         pytest.param(
@@ -79,12 +79,12 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(learners=2.5),
-            "spec.learners: must be an integer, got 2.5; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be an integer, got 2.5; give an integer from 1 to 1024 (default 1)",
             id="half a learner",
         ),
         pytest.param(
             with_spec(learners=True),
-            "spec.learners: must be an integer, got True; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be an integer, got True; give an integer from 1 to 1024 (default 1)",
             id="boolean for a number",
         ),
         pytest.param(
@@ -252,7 +252,7 @@ from run_documents import MINIMAL, problems, with_spec
         ),
         pytest.param(
             with_spec(learners=0, algorithm="GALA-PPO", hyperparameters={"minibatches": 128}),
-            "spec.learners: must be at least 1, got 0; give an integer from 1 to 1024 (default 4)",
+            "spec.learners: must be at least 1, got 0; give an integer from 1 to 1024 (default 1)",
             id="a rule that holds with the defaults of the algorithm",
         ),
     ],

@@ -25,7 +25,7 @@ def test_the_promised_defaults() -> None:
         "spec": {
             "algorithm": "GALA-A2C",
             "environment": {"id": "ALE/Pong-v5", "simulators": 16, "preset": "paper", "kwargs": {}},
-            "learners": 4,
+            "learners": 1,
             "totalSteps": 40_000_000,
             "seed": 1,
             "topology": {"type": "Ring"},
@@ -62,7 +62,7 @@ def test_the_promised_defaults() -> None:
                 "kwargs": {},
                 "hiddenSizes": [64, 64],
                 "activation": "tanh",
-                "normalizeImages": False,
+                "normalizeImages": True,
                 "recurrent": False,
                 "initialLogStd": 0.0,
             },
@@ -111,7 +111,7 @@ def test_parse_leaves_the_document_as_it_was() -> None:
 
 def test_null_is_the_default_except_where_it_means_something() -> None:
     run = spec.parse(with_spec(learners=None, topology=None, evaluation={"everySteps": None, "episodes": None}))
-    assert run.spec.learners == 4
+    assert run.spec.learners == 1
     assert run.spec.topology == Topology()
     assert run.spec.evaluation.every_steps is None
     assert run.spec.evaluation.episodes == 10

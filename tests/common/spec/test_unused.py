@@ -90,7 +90,12 @@ REFUSED_BY_SAC += ("gossip.everyUpdates", "gossip.maxStale", "diagnostics.")
 
 
 def parse(*settings):
-    return spec.parse(loader.override(with_spec(environment={"id": "A-v0"}), [f"spec.{each}" for each in settings]))
+    return spec.parse(
+        loader.override(
+            with_spec(environment={"id": "A-v0"}, algorithm="GALA-A2C", learners=4),
+            [f"spec.{each}" for each in settings],
+        )
+    )
 
 
 def get_path(setting):

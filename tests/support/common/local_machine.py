@@ -27,6 +27,7 @@ apiVersion: gala.dev/v1alpha1
 kind: GalaRun
 metadata: {name: pole}
 spec:
+  algorithm: GALA-A2C
   environment: {id: CartPole-v1, simulators: 4}
   learners: 2
   totalSteps: 1000000

@@ -59,3 +59,18 @@ FULL = with_spec(
     },
     checkpoint={"volume": {"size": "10Gi"}},
 )
+
+
+_PENDULUM = {"environment": {"id": "Pendulum-v1"}}
+CHOSEN_ALGORITHMS = [
+    (_PENDULUM, "GALA-PPO"),
+    ({"environment": {"id": "Blackjack"}}, "GALA-PPO"),
+    ({"environment": {"id": "mine:PongLike-v0"}}, "GALA-PPO"),
+    (_PENDULUM | {"hyperparameters": {"hindsight": False}, "experience": []}, "GALA-PPO"),
+    ({"environment": {"id": "ALE/Pong-v5"}}, "GALA-A2C"),
+    ({"environment": {"id": "ale_py:PongNoFrameskip-v4"}}, "GALA-A2C"),
+    (_PENDULUM | {"hyperparameters": {"hindsight": True}}, "GALA-SAC"),
+    (_PENDULUM | {"hyperparameters": {"bufferSteps": 10_000}}, "GALA-SAC"),
+    (_PENDULUM | {"trainer": {"id": "mine:Own"}}, "GALA"),
+]
+"""Specs without an algorithm, and the one that each gets."""

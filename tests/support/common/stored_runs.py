@@ -11,7 +11,7 @@ QUICK = storage.MirrorIntervals(scan=0.02, growing=0.0, backoff=0.1)
 
 
 def make_spec(**fields):
-    fields = {"environment": {"id": "CartPole-v1"}, "totalSteps": 1000} | fields
+    fields = {"algorithm": "GALA-A2C", "learners": 4, "environment": {"id": "CartPole-v1"}, "totalSteps": 1000} | fields
     document = {"apiVersion": names.API_VERSION, "kind": names.KIND, "metadata": {"name": "pole"}, "spec": fields}
     return spec.parse(document).spec
 

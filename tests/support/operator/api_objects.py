@@ -55,7 +55,7 @@ def run_object(**spec: Any) -> RunObject:
             "apiVersion": names.API_VERSION,
             "kind": names.KIND,
             "metadata": {"name": "pong", "namespace": "default"},
-            "spec": {"environment": {"id": "CartPole-v1"}, **spec},
+            "spec": {"algorithm": "GALA-A2C", "learners": 4, "environment": {"id": "CartPole-v1"}, **spec},
         },
         status={},
     )

@@ -266,7 +266,7 @@ def _suggest_quoting(value: object, kind: str) -> str:
 
 
 def _describe_accepted(schema: Schema) -> str:
-    """Describe the accepted values: `give an integer from 1 to 1024 (default 4)`."""
+    """Describe the accepted values: `give an integer from 1 to 1024 (default 1)`."""
     kind = schema.get("type")
     if kind in ("integer", "number"):
         low, high = schema.get("minimum"), schema.get("maximum")

@@ -1,0 +1,61 @@
+"""A document without an algorithm gets one that suits its task, and a run keeps the defaults that it began with."""
+
+import pytest
+
+from gala import spec
+from gala.errors import SpecError
+from gala.spec.checks.former_defaults import keep_former_defaults
+from run_documents import CHOSEN_ALGORITHMS, with_spec
+
+POLE, PONG = {"id": "CartPole-v1"}, {"id": "ALE/Pong-v5"}
+
+
+def parse(**fields):
+    return spec.parse(with_spec(**fields))
+
+
+@pytest.mark.parametrize(("fields", "algorithm"), CHOSEN_ALGORITHMS)
+def test_a_run_is_the_same_as_if_it_named_the_algorithm_and_records_it(fields, algorithm):
+    run = parse(**fields)
+    assert run == parse(**fields, algorithm=algorithm)
+    assert run.document()["spec"]["algorithm"] == algorithm
+
+
+def test_a_run_has_one_learner_unless_its_algorithm_needs_a_server():
+    assert [parse(algorithm=name).spec.learners for name in (None, "PPO", "A3C", "IMPALA")] == [1, 1, 4, 4]
+
+
+@pytest.mark.parametrize(
+    ("environment", "policy", "expected"),
+    [
+        (PONG, {}, True),
+        ({"id": "BreakoutNoFrameskip-v4"}, {"network": "nature-32", "normalizeImages": None}, True),
+        (PONG, {"normalizeImages": False}, False),
+        (PONG, {"network": "mine:Eyes"}, False),
+        (PONG, {"network": "mlp"}, False),
+        (PONG | {"kwargs": {"obs_type": "ram"}}, {}, False),
+        ({"id": "CarRacing-v3"}, {}, False),
+    ],
+)
+def test_the_screen_of_an_atari_game_is_normalised_for_the_built_in_network(environment, policy, expected):
+    assert parse(environment=environment, policy=policy).spec.policy.normalize_images is expected
+
+
+@pytest.mark.parametrize("environment", [POLE, PONG])
+def test_a_run_that_began_with_the_former_defaults_keeps_them_and_their_hyperparameters(environment):
+    former = {"algorithm": "GALA-A2C", "learners": 4, "policy": {"normalizeImages": False}}
+    given = {"environment": environment, "hyperparameters": {"discount": 0.9}}
+    started = parse(**given, **former).spec
+    assert keep_former_defaults(parse(**given, totalSteps=7), started) == parse(**given, **former, totalSteps=7)
+    assert keep_former_defaults(parse(**given, learners=1), started).spec.learners == 1
+
+
+def test_a_field_that_the_document_sets_is_not_replaced():
+    started, run = parse(environment=POLE, algorithm="GALA-A2C").spec, parse(environment=POLE, algorithm="GALA-PPO")
+    assert keep_former_defaults(run, started) == run
+
+
+def test_a_field_that_the_kept_algorithm_refuses_is_an_error():
+    started = parse(environment=POLE, algorithm="GALA-A2C").spec
+    with pytest.raises(SpecError, match="targetKl"):
+        keep_former_defaults(parse(environment=POLE, hyperparameters={"targetKl": 0.01}), started)
