@@ -18,6 +18,7 @@ from gala_worker.learner import loop
 from gala_worker.learner.worker import Worker
 from gala_worker.storage import learner as stored_learner
 from gala_worker.system.config import WorkerConfig
+from gala_worker.training import checkpoint_manager
 from gala_worker.training.checks import memory_check
 from replay_parts import DIAL, count_steps, read_parts
 from waiting import eventually
@@ -77,6 +78,19 @@ def test_a_stop_and_an_error_within_an_update_lose_no_step(lone):
     assert after[: len(before)] == before
     assert len(set(after)) == count_steps(read_parts(lone.learner()))
     assert not lone.losses()
+
+
+def test_steps_that_outlast_every_seconds_are_stored_within_their_update(lone, monkeypatch):
+    clock, stored = SimpleNamespace(now=0.0, monotonic=lambda: clock.now), []
+    monkeypatch.setattr(checkpoint_manager, "time", clock)
+
+    def take_long(made):
+        clock.now += 4.0
+        stored.append(count_steps(list_parts(lone.learner() / "replay")))
+
+    lone.spec |= {"checkpoint": {"everySeconds": 2}}
+    lone.train(12, take_long)
+    assert stored[:12] == [made - made % 2 for made in range(12)]  # two simulators
 
 
 @pytest.mark.parametrize("fault", ["changed", "cut", "missing"])

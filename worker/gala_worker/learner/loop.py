@@ -363,9 +363,12 @@ class Learner:
         self._while_waiting()
 
     def _while_waiting(self) -> None:
-        """Check the stop flag, and report the progress of an update that takes long."""
+        """Check the stop flag, and save and report the progress of an update that takes long."""
         if self._stop.is_set():
             raise RolloutInterrupted
+        if self._checkpoints and self._next_report < math.inf:
+            self._counters.wall_seconds = self.monitor.wall_seconds()
+            self._checkpoints.within_update(self._counters, self._generator)
         if (now := time.monotonic()) >= self._next_report:
             self._algorithm.refresh_progress()
             self._take_episodes()
