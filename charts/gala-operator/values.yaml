@@ -64,10 +64,10 @@ storage:
   secretName: ""
 
 security:
-  # -- Give each new run a certificate, and gossip over mutual TLS; false = leave encryption to a service mesh. spec.gossip.tls overrides it
+  # -- Give each new run a certificate, for gossip and HTTP; false = leave encryption to a service mesh. spec.gossip.tls overrides it
   mutualTls: true
-  # -- In new runs, the HTTP routes that serve files or end a learner require the run's token, or a port-forward
-  requireToken: false
+  # -- The HTTP routes that serve files or end a learner always require the run's token; false is refused
+  requireToken: true
 
 gangScheduling:
   # -- schedulerName of Volcano, such as volcano: the essential pods of runs that use it get a PodGroup. Empty = none

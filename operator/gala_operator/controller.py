@@ -42,6 +42,7 @@ from gala_operator.logs import run_context
 from gala_operator.manifests import defaults
 from gala_operator.manifests.autopilot import move_off_gpu_nodes
 from gala_operator.manifests.kueue import put_in_queue
+from gala_operator.manifests.protection import uses_https
 from gala_operator.metrics import Metrics
 from gala_operator.observed import Observed, ObservedPod, RunObject
 from gala_operator.poller import Poller
@@ -376,7 +377,8 @@ class Controller:
         ]
         tokens = {pod.ip: self._tokens.for_pod(pod.uid) for pod in guarded}
         await _gather_all(*(self._announce_token(run, pod, tokens[pod.ip]) for pod in guarded))
-        return any(await asyncio.gather(*(self._workers.send(each, tokens.get(each.ip, "")) for each in requests)))
+        sent = (self._workers.send(each, tokens.get(each.ip, ""), uses_https=uses_https(run)) for each in requests)
+        return any(await asyncio.gather(*sent))
 
     async def _announce_token(self, run: RunObject, pod: ObservedPod, token: str) -> None:
         """Make a pod accept this process's token. Done on demand, so that the operator's restart writes nothing."""

@@ -31,6 +31,7 @@ from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics
 from gala_operator.observed import LearnerProgress, ObservedPod, ResultsProgress, RunObject, SupervisorReport
+from gala_operator.pod_requests import ask_pod
 
 log = logging.getLogger(__name__)
 
@@ -130,12 +131,16 @@ class Poller:
         """POST /release without a token: allow the worker at that address to exit. Best effort."""
         await self.send(WorkerRequest(ip=ip, port=names.PORT_HTTP, path="/release"))
 
-    async def send(self, request: WorkerRequest, token: str = "") -> bool:
+    async def send(self, request: WorkerRequest, token: str = "", *, uses_https: bool = False) -> bool:
         """POST a request to a worker or a supervisor. Best effort. Return whether it rejected the token."""
-        url, headers = self._url(request.ip, request.port, request.path), access.to_headers(token)
-        try:
-            async with http_client.request(self._open_session(), "POST", url, headers) as response:
+
+        async def post(url: str) -> bool:
+            headers = access.to_headers(token)
+            async with http_client.request(self._open_session(), "POST", url, headers, ssl=False) as response:
                 return response.status == access.UNAUTHORIZED
+
+        try:
+            return await ask_pod(post, self._url(request.ip, request.port, request.path), uses_https=uses_https)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             log.debug("POST %s to %s failed: %s", request.path, request.ip, error)
             return False

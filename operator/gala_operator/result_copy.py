@@ -24,11 +24,14 @@ from gala.formats import access, result_archive
 from gala.formats.result_archive import MAX_PARTS, MAX_TAR_BYTES, MAX_TOTAL_PARTS, PART_BYTES
 from gala.names import LABEL_RESULTS
 from gala.placement.labels import build_recommended_labels
+from gala.processes.ports import format_address
 from gala.support import http_client, tar
 from gala_operator.actions import CopyResult, Manifest
 from gala_operator.kube.client import ApiError, KubeClient
 from gala_operator.manifests.metadata import build_metadata
+from gala_operator.manifests.protection import uses_https
 from gala_operator.observed import RunObject
+from gala_operator.pod_requests import ask_pod
 from gala_operator.reconcile.base.conditions import REFUSED
 from gala_operator.reconcile.ended.quota import NO_ROOM, TOO_LARGE, UNREADABLE
 
@@ -53,7 +56,8 @@ async def copy_result(
     if room <= 0:
         return fail(NO_ROOM, no_room)
     try:
-        data = await _download(source, token)
+        url = f"http://{format_address(source.ip, source.port)}/archive"
+        data = await ask_pod(lambda url: _download(url, token), url, uses_https=uses_https(run))
         found = await asyncio.to_thread(_hash_model, data)
     except http_client.TooLargeError:
         limits = f"{MAX_PARTS * PART_BYTES / 1e6:g} MB compressed or {MAX_TAR_BYTES / 1e6:g} MB uncompressed"
@@ -76,7 +80,7 @@ async def copy_result(
     return ResultArchive(format=result_archive.FORMAT, secrets=parts, sha256=digest)
 
 
-async def _download(source: CopyResult, token: str) -> bytes:
+async def _download(url: str, token: str) -> bytes:
     """Return the compressed response to GET /archive."""
     compressor, data = zlib.compressobj(wbits=zlib.MAX_WBITS | 16), bytearray()  # gzip without a timestamp
 
@@ -85,9 +89,10 @@ async def _download(source: CopyResult, token: str) -> bytes:
         if len(data) > MAX_PARTS * PART_BYTES:
             raise http_client.TooLargeError(MAX_PARTS * PART_BYTES)
 
-    url = f"http://{f'[{source.ip}]' if ':' in source.ip else source.ip}:{source.port}/archive"
     async with aiohttp.ClientSession(headers=access.to_headers(token), timeout=TIMEOUT) as session:
-        await http_client.get(session, url, lambda chunk: append(compressor.compress(chunk)), max_bytes=MAX_TAR_BYTES)
+        await http_client.get(
+            session, url, lambda chunk: append(compressor.compress(chunk)), max_bytes=MAX_TAR_BYTES, ssl=False
+        )
     append(compressor.flush())
     return bytes(data)
 

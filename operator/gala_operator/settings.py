@@ -64,8 +64,6 @@ class OperatorSettings:
     """Name of the Secret, in each run's namespace, with that storage's credentials; empty for none."""
     mutual_tls: Annotated[bool, _parse_flag] = True
     """Whether a new run that does not set `spec.gossip.tls` gets a certificate."""
-    require_token: Annotated[bool, _parse_flag] = False
-    """Whether a new run's HTTP routes that serve files or end a worker require its token."""
     volcano_scheduler: Annotated[str, _parse_scheduler_name] = ""
     """The `schedulerName` whose runs get a PodGroup of Volcano; empty for none."""
     coscheduling_scheduler: Annotated[str, _parse_scheduler_name] = ""

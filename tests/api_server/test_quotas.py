@@ -11,10 +11,12 @@ from aiohttp import web
 
 from bare_api_server import wait_until
 from gala import cli, names, spec
+from gala.hosts import credentials
 from gala.plan import plan
 from gala_worker.results.archive import Archive
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.system.network.access import Access
+from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
 
 
@@ -40,13 +42,18 @@ class Run:
         self.model, self.model_file = random.Random(name).randbytes(size), self.folder / "final/model.safetensors"
         self.model_file.parent.mkdir(parents=True)
         self.model_file.write_bytes(self.model)
+        credentials.provide(self.folder / ".tls")
         self.results = ResultsStatus(plan(spec.parse(document), uid=self.uid))
         card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2}
         self.results.mark_ready(card, hashlib.sha256(self.model).hexdigest(), Archive(self.folder))
 
     def start_pod(self, suffix):
         ip = ".".join(["127", *(str(1 + secrets.randbelow(250)) for _ in range(3))])
-        access = Access(token_file=self.folder / "token", operator_file=self.folder / f"digest-{suffix}")
+        access = Access(
+            token_file=self.folder / "token",
+            operator_file=self.folder / f"digest-{suffix}",
+            certificate=RunCertificate(self.folder / ".tls", "any"),
+        )
         server = (ResultsServer if suffix == "results" else FinishedLearner)(
             f"{ip}:{names.PORT_HTTP}", self.results, access=access
         )
@@ -98,7 +105,7 @@ def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypa
         def submit(name, size):
             return Run(namespace, tmp_path / "pods", stack, loop, name, size)
 
-        with namespace.run_operator(log, REQUIRE_TOKEN="true"):
+        with namespace.run_operator(log):
             a = submit("a", 1_500_000)
             host = a.finish()
             namespace.finish_pod(f"a-{1 - host}")
@@ -118,7 +125,7 @@ def test_runs_take_turns_and_keep_their_models(api_namespace, tmp_path, monkeypa
 
         set_quota(namespace, secrets="20")
         a.retry_copy()
-        with namespace.run_operator(log, REQUIRE_TOKEN="true"):
+        with namespace.run_operator(log):
             parts = a.wait(lambda status: status["finalModel"].get("archive"))["secrets"]
             stored = [each["metadata"] for each in namespace.items("secrets", "gala.dev/results-of=a")]
             assert [(each["name"], each["ownerReferences"][0]["uid"]) for each in stored] == [

@@ -311,9 +311,15 @@ def test_the_defaults_of_runs_reach_the_operator(render: Render) -> None:
     assert (found.node_selector, found.pod_template.metadata.labels) == ({"pool": "a"}, {"app": "b"})
 
 
-def test_gossip_is_encrypted_and_the_released_routes_are_open_unless_the_values_say_otherwise(render: Render) -> None:
-    default, other = settings(render()), settings(render({"security": {"mutualTls": False, "requireToken": True}}))
-    assert [(each.mutual_tls, each.require_token) for each in (default, other)] == [(True, False), (False, True)]
+def test_runs_use_tls_unless_the_values_say_otherwise(render: Render) -> None:
+    default, other = settings(render()), settings(render({"security": {"mutualTls": False}}))
+    assert (default.mutual_tls, other.mutual_tls) == (True, False)
+    assert settings(render({}, "--set", "security.requireToken=true")) == default
+
+
+def test_the_token_cannot_be_switched_off_and_the_error_names_the_way_from_0_8_0(template: Template) -> None:
+    done = template({"security": {"requireToken": False}})
+    assert (done.returncode, "--set security.requireToken=true" in done.stderr) == (1, True)
 
 
 @pytest.mark.parametrize(("value", "api"), [("volcano", VOLCANO), ("coscheduling", COSCHEDULING)])

@@ -16,7 +16,7 @@ from live_cluster import PROJECT, wait_for
 
 def read_curve(url: str, rank: int) -> list[list[float]]:
     """Return the points of one of a learner's curves, as TensorBoard's page requests them."""
-    query = f"{url}data/plugin/scalars/scalars?run=learner-{rank}/tensorboard&tag=speed/steps_per_second"
+    query = url.replace("?", f"data/plugin/scalars/scalars?run=learner-{rank}/tensorboard&tag=speed/steps_per_second&")
     try:
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(query, timeout=60) as response:
             return list(json.load(response))
@@ -55,7 +55,7 @@ def gala(namespace, tmp_path):
 
 @pytest.mark.timeout(1000, func_only=True)
 def test_a_run_is_submitted_followed_and_fetched(namespace, make_operator, slow_pole, gala, tmp_path):
-    make_operator(REQUIRE_TOKEN="true").start()  # the commands have no token
+    make_operator().start()  # the commands have no token
     document = slow_pole(
         "cartpole",
         totalSteps=100,

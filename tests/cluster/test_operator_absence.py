@@ -89,7 +89,7 @@ def reconciles(operator) -> float:
 def start_under_two_operators(namespace, stand_in, make_operator, until):
     """One works and the other takes over. Leaves a run of two learners, and no operator."""
     # Uses the default lease duration: an operator exits if a busy machine keeps it from renewing a shorter one.
-    first, second = [make_operator(LEADER_ELECTION="true", REQUIRE_TOKEN="true") for _ in range(2)]
+    first, second = [make_operator(LEADER_ELECTION="true") for _ in range(2)]
     first.start()
     until("the first leads", lambda: leads(first))
     second.start()

@@ -11,7 +11,7 @@ from gala import names
 from live_cluster import MERGE_PATCH, PROJECT, wait_for
 
 CLIENT = """
-import http.client, json, pathlib, sys
+import http.client, json, pathlib, ssl, sys
 import grpc
 from gala.wire import gossip_pb2
 
@@ -19,8 +19,12 @@ host, authority, name = sys.argv[1:]
 token = pathlib.Path("/etc/gala-token/token").read_text()
 key, certificate = (pathlib.Path("/etc/gala-tls", file).read_bytes() for file in ("tls.key", "tls.crt"))
 
-def ask(port, method, path):
+def ask(port, method, path, encrypts=True):
     connection = http.client.HTTPConnection(host, port, timeout=60)
+    if encrypts:
+        connection.connect()
+        context = ssl.create_default_context(cadata=authority)
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
     connection.request(method, path, headers={"Authorization": f"Bearer {token}"})
     return connection.getresponse().status
 
@@ -35,7 +39,8 @@ credentials = grpc.ssl_channel_credentials(authority.encode(), key, certificate)
 print(json.dumps({
     "plain": is_served(grpc.insecure_channel(f"{host}:7070")),
     "tls": is_served(grpc.secure_channel(f"{host}:7070", credentials, [("grpc.ssl_target_name_override", name)])),
-    "open": [ask(7071, "GET", path) for path in ("/healthz", "/readyz", "/status", "/metrics")],
+    "open": [ask(7071, "GET", path, False) for path in ("/healthz", "/readyz", "/status", "/metrics")],
+    "unencrypted": ask(7071, "GET", "/live", False),
     "files": [ask(7071, "GET", path) for path in ("/live", "/files", "/archive")],
     "end": [ask(7071, "POST", path) for path in ("/release", "/finalize")],
     "stop": ask(7069, "POST", "/learners/0/stop"),
@@ -52,9 +57,14 @@ def wait_receiving(namespace, pod, rank):
 def test_a_pod_of_another_run_is_refused_and_the_run_outlives_its_secret_and_the_operator(
     namespace, deployed, slow_pole, tmp_path
 ):
-    deployed("security.requireToken=true")
+    deployed()
     namespace.apply(slow_pole("ours", learners=3, worker={"learnersPerPod": 2}), slow_pole("other", learners=1))
-    assert namespace.wait_state("ours", "Running")["protections"] == ["MutualTLS", "OperatorOnly", "TokenRequired"]
+    assert namespace.wait_state("ours", "Running")["protections"] == [
+        "MutualTLS",
+        "OperatorOnly",
+        "TokenRequired",
+        "HTTPS",
+    ]
     namespace.wait_state("other", "Running")
     wait_receiving(namespace, "ours-0", 2)
     before = namespace.incarnations("ours")
@@ -65,7 +75,7 @@ def test_a_pod_of_another_run_is_refused_and_the_run_outlives_its_secret_and_the
         return json.loads(namespace.kubectl("exec", pod, "--", *arguments))
 
     authority = namespace.kubectl("exec", "ours-0", "--", "cat", f"{names.TLS_MOUNT}/ca.crt")
-    anyone = {"plain": "UNAVAILABLE", "open": [200] * 4, "stop": 401}
+    anyone = {"plain": "UNAVAILABLE", "open": [200] * 4, "stop": 401, "unencrypted": 401}
     assert call_from("other-0") == anyone | {"tls": "UNAVAILABLE", "files": [401] * 3, "end": [401] * 2}
     assert call_from("ours-2") == anyone | {"tls": True, "files": [200, 409, 409], "end": [409] * 2}
     namespace.delete("galarun", "other")
@@ -113,6 +123,8 @@ def restore_released_run(namespace):
         }
         child.get("spec", {}).pop("nodeName", None)
         child.pop("status", None)
+        for container in child.get("spec", {}).get("containers", ()):  # this image does not start without the variable
+            container["env"].append({"name": names.ENV_TOKEN_FILE, "value": "/dev/null"})
     namespace.apply(*children)
     namespace.cluster.send("PATCH", f"{namespace.path('galaruns')}/pole/status", {"status": run["status"]}, MERGE_PATCH)
 
@@ -138,4 +150,3 @@ def test_an_upgrade_from_a2f1c27c_restarts_no_learner_and_a_replaced_one_rejoins
     namespace.wait_replaced("pole-1", before["pole-1"][0])
     assert namespace.start_event("pole-1")["event"] == "joined"
     assert namespace.worker_status("pole-0")["incarnation"] == seen["incarnation"]
-    assert not namespace.items("secrets", "gala.dev/run")

@@ -32,7 +32,7 @@ def wait_handed_over(namespace, learners):
 
 
 def test_two_learners_fill_a_quota_of_cpu_and_memory(namespace, make_operator, stand_in):
-    operator = make_operator(REQUIRE_TOKEN="true")  # for the request to the host, and the copy from it
+    operator = make_operator()
     operator.start()
     set_quota(namespace, {"requests.cpu": "200m", "requests.memory": "400Mi", "limits.memory": "2Gi"})
     namespace.apply(stand_in("pole", checkpoint={"volume": {"ephemeral": True}}))

@@ -13,7 +13,7 @@ from gala_operator.settings import OperatorSettings
 from pod_manifests import environment_of, mounts_of
 
 OBJECTS = Path(__file__).with_name("objects-a2f1c27c.yaml")
-STRICTEST = OperatorSettings(namespace="lab", mutual_tls=True, require_token=True)
+STRICTEST = OperatorSettings(namespace="lab", mutual_tls=True)
 
 
 @pytest.fixture
@@ -50,14 +50,14 @@ def test_the_upgrade_touches_neither_the_pods_nor_the_plan(world):
     assert (status["state"], status["epoch"], status.get("protections")) == ("Running", 0, None)
 
 
-def test_replaced_added_and_resumed_learners_have_no_credentials_like_the_others(world):
+def test_replaced_added_and_resumed_learners_have_a_token_and_no_tls_like_the_others(world):
     old = read(world, "Pod", "pole-0")
     lose(world, "pole-1")
     edit(world, learners=3)
     new = [read(world, "Pod", "pole-1"), read(world, "Pod", "pole-2")]
     edit(world, runPolicy={"suspend": True})
     for pod in (old, *new):
-        world.cache.remove("Pod", pod)
+        lose(world, pod["metadata"]["name"])
     world.reconcile()
     assert read(world, "GalaRun", "pole")["status"]["state"] == "Suspended"
     edit(world, runPolicy={"suspend": False})
@@ -65,8 +65,11 @@ def test_replaced_added_and_resumed_learners_have_no_credentials_like_the_others
     for pod in new:
         assert pod["metadata"]["uid"] != old["metadata"]["uid"]
         assert (environment_of(pod).keys(), mounts_of(pod).keys()) == (
-            environment_of(old).keys(),
-            mounts_of(old).keys(),
+            environment_of(old).keys() | {names.ENV_TOKEN_FILE, names.ENV_OPERATOR_FILE},
+            mounts_of(old).keys() | {names.TOKEN_MOUNT, names.OPERATOR_MOUNT},
         )
         assert names.ANNOTATION_PROTECTIONS not in pod["metadata"]["annotations"]
-    assert "Secret" not in {kind for _, kind, _ in world.cluster.calls}
+    waiting = {"name": "learner", "state": {"waiting": {"reason": "ContainerCreating"}}}
+    world.see({**new[-1], "status": {"containerStatuses": [waiting]}})
+    world.reconcile()
+    assert "token" in read(world, "Secret", mounts_of(new[-1])[names.TOKEN_MOUNT]["secret"]["secretName"])["data"]

@@ -26,7 +26,7 @@ QUOTA = ApiError(403, "Forbidden", f'secrets "{NAME}" is forbidden: exceeded quo
 
 @pytest.fixture
 def world():
-    made = ControllerHarness(lambda run, observed: decide(run, observed, NOW, OperatorSettings(require_token=True)))
+    made = ControllerHarness(lambda run, observed: decide(run, observed, NOW, OperatorSettings()))
     made.see(run_raw())
     return made
 

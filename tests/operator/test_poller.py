@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
@@ -14,11 +15,13 @@ from hypothesis import strategies as st
 from api_objects import RUN_UID, pod_raw, run_raw
 from gala import names
 from gala.formats.worker_status import Score
+from gala.hosts import credentials
 from gala_operator.actions import WorkerRequest
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics
 from gala_operator.poller import MAX_BODY_BYTES, SAMPLE, Poller, parse_learner_progress, parse_results_progress
+from gala_worker.system.network.certificate import RunCertificate
 
 KEY = ("lab", "pong")
 FORMED = {"conditions": [{"type": "RingFormed", "status": "True"}]}
@@ -60,12 +63,12 @@ class Learners:
         self.port = 0
 
     @asynccontextmanager
-    async def serving(self) -> Any:
+    async def serving(self, tls: ssl.SSLContext | None = None) -> Any:
         app = web.Application()
         app.add_routes([web.get("/status", self._status), web.post("/release", self._release)])
         runner = web.AppRunner(app, shutdown_timeout=0.1)
         await runner.setup()
-        site = web.TCPSite(runner, "0.0.0.0", 0)
+        site = web.TCPSite(runner, "0.0.0.0", 0, ssl_context=tls)
         await site.start()
         self.port = runner.addresses[0][1]
         try:
@@ -297,6 +300,20 @@ def test_a_request_is_a_post_that_reports_a_rejected_token() -> None:
             assert learners.released == ["127.0.1.3"]
             request = WorkerRequest(ip="127.0.1.3", port=names.PORT_HTTP, path="/release")
             assert [await poller.send(request, token) for token in ("outdated", "current")] == [True, False]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("speaks_tls", [True, False], ids=["this image", "an image of 0.8.0"])
+def test_a_token_is_sent_under_tls_if_the_image_speaks_it(tmp_path: Any, speaks_tls: bool) -> None:
+    credentials.provide(tmp_path)
+    tls = RunCertificate(tmp_path, "any").build_context(is_server=True) if speaks_tls else None
+
+    async def scenario() -> None:
+        async with Learners().serving(tls) as learners, poller_of(Cache(), learners.port) as poller:
+            request = WorkerRequest(ip="127.0.1.3", port=names.PORT_HTTP, path="/release")
+            assert await poller.send(request, "outdated", uses_https=True)
+            assert learners.released == ["127.0.1.3"]
 
     run(scenario)
 

@@ -27,7 +27,7 @@ def make_plan(epoch: int = 0, uid: str = "uid-1", **spec: Any) -> RunPlan:
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": "tiny"},
-        "spec": {"environment": {"id": "CartPole-v1"}, "learners": 2, **spec},
+        "spec": {"algorithm": "GALA-A2C", "environment": {"id": "CartPole-v1"}, "learners": 2, **spec},
     }
     return plan(parse(document), epoch=epoch, uid=uid)
 
@@ -148,7 +148,12 @@ def environment(**changes: str) -> dict[str, str]:
 
 def test_a_worker_does_not_hold_by_default() -> None:
     assert WorkerConfig.from_environment(environment()).hold_seconds == 0
-    assert WorkerConfig.from_environment(environment(GALA_HOLD_SECONDS="86400")).hold_seconds == 86400
+    assert WorkerConfig.from_environment(environment(GALA_HOLD_SECONDS="9", GALA_TOKEN_FILE="t")).hold_seconds == 9
+
+
+def test_a_pod_without_a_token_does_not_train_a_model_that_nobody_could_collect() -> None:
+    with pytest.raises(UsageError, match="GALA_TOKEN_FILE is not set: upgrade the operator"):
+        WorkerConfig.from_environment(environment(GALA_HOLD_SECONDS="9"))
 
 
 def test_tls_needs_a_certificate_folder_and_a_name() -> None:

@@ -11,6 +11,7 @@ import json
 import os
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import tarfile
@@ -21,6 +22,8 @@ import pytest
 import stand_in_learner
 from gala import names
 from gala.formats import access
+from gala.hosts import credentials
+from gala.hosts.protocol import CERTIFICATE_NAME
 from gala.plan import plan
 from gala.processes.ports import PortReservation
 from gala.spec import parse
@@ -52,6 +55,7 @@ class Pods(contextlib.ExitStack):
         super().__init__()
         self._folder, self._python_path, self._ports, self._epoch = folder, python_path, PortReservation(), -1
         self.callback(self._ports.close)
+        credentials.provide(folder / "tls")
         (folder / "token").write_text(TOKEN)
 
     def apply(self, environment="slow_pole:SlowPole-v0", *, file="plan.json", **spec):
@@ -75,6 +79,9 @@ class Pods(contextlib.ExitStack):
             names.ENV_HOLD: "600",
             names.ENV_THREADS: "1",
             names.ENV_TOKEN_FILE: str(self._folder / "token"),
+            names.ENV_TLS_DIR: str(self._folder / "tls"),
+            names.ENV_TLS_NAME: CERTIFICATE_NAME,
+            names.ENV_HTTPS: "1",
         }
         command = [sys.executable, "-P", "-m", *(program or ["gala_worker"])]
         with (self._folder / f"log-{pod}").open("wb") as log:
@@ -90,12 +97,16 @@ class Pods(contextlib.ExitStack):
         """Return the end of the termination message."""
         return (self._folder / f"log-{pod}").read_text().splitlines()[-1]
 
-    def ask(self, pod, route, token=TOKEN):
+    def ask(self, pod, route, token=TOKEN, *, encrypts=True):
         """Return the status and the body; status 0 without an answer."""
         method = "POST" if route in ("/finalize", "/release") else "GET"
-        headers = access.to_headers(token) | {"Via": "1.1 test"}  # a port-forward would need no token
+        headers = access.to_headers(token)
         with contextlib.closing(http.client.HTTPConnection(self.address(pod), timeout=60)) as connection:
             try:
+                if encrypts and route not in access.OPEN_PATHS:
+                    connection.connect()
+                    context = ssl.create_default_context(cafile=self._folder / "tls/ca.crt")
+                    connection.sock = context.wrap_socket(connection.sock, server_hostname=CERTIFICATE_NAME)
                 connection.request(method, route.replace("{path:.+}", MODEL), headers=headers)
                 response = connection.getresponse()
                 return response.status, response.read()
@@ -153,6 +164,7 @@ def test_learners_follow_the_plan_and_hand_their_models_over(pods):
     assert (alone.global_steps, alone.in_peers, alone.best, alone.results) == (alone.steps, (), None, None)
     assert [pods.ask(0, route, token="")[0] for route in ("/healthz", "/readyz")] == [200, 200]
     assert {(pods.ask(0, route)[0], pods.ask(0, route, token="wrong")[0]) for route in GUARDED} == {(409, 401)}
+    assert {pods.ask(0, route, encrypts=False)[0] for route in GUARDED} == {401}
 
     pods.apply(learners=3)  # the learners of a later epoch wait long for a peer's state
     pods.wait(0, lambda status: status.epoch == 1)

@@ -20,6 +20,9 @@ stops the running operator first, so they must be refused here. */}}
 {{- if lt $seconds.restartSecondsMax $seconds.restartSeconds }}
 {{- fail "controller.restartSecondsMax must be at least controller.restartSeconds" }}
 {{- end }}
+{{- if eq (toString (get (.Values.security | default dict) "requireToken")) "false" }}
+{{- fail "security.requireToken cannot be false: a run's files always need its token. Remove the value, or pass --set security.requireToken=true, which --reuse-values from 0.8.0 needs once" }}
+{{- end }}
 {{- $gang := .Values.gangScheduling | default dict }}
 {{- if and $gang.volcano (eq (toString $gang.volcano) (toString $gang.coscheduling)) }}
 {{- fail (printf "gangScheduling.volcano must differ from gangScheduling.coscheduling, got %s for both" $gang.volcano) }}

@@ -114,8 +114,6 @@ spec:
               value: {{ get $storage "secretName" | quote }}
             - name: GALA_OPERATOR_MUTUAL_TLS
               value: {{ get $security "mutualTls" | quote }}
-            - name: GALA_OPERATOR_REQUIRE_TOKEN
-              value: {{ get $security "requireToken" | quote }}
             - name: GALA_OPERATOR_VOLCANO_SCHEDULER
               value: {{ get $gang "volcano" | quote }}
             - name: GALA_OPERATOR_COSCHEDULING_SCHEDULER

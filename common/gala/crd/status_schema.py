@@ -80,6 +80,8 @@ OPERATOR_ONLY: Final = "OperatorOnly"
 """A protection: the supervisors of shared pods obey only the operator."""
 TOKEN_REQUIRED: Final = "TokenRequired"
 """A protection: the HTTP routes that serve files or end a worker require the run's token."""
+HTTPS: Final = "HTTPS"
+"""A protection: tokens and files travel under TLS, and the rendezvous of A2C and PPO needs the certificate."""
 
 SuspensionLoss = Literal["CheckpointsDeleted", "CheckpointsNotStored", "CheckpointsFailed"]
 
@@ -412,8 +414,8 @@ class RunStatus(Record):
     )
     protections: list[OnErrorOmit[_Protection]] | None = field(
         f"{MUTUAL_TLS}: gossip is encrypted. {OPERATOR_ONLY}: supervisors obey only the operator. {TOKEN_REQUIRED}:"
-        " files are served only with the run's token. A run keeps those that it started with; absent = it started"
-        " under an earlier operator.",
+        f" files are served only with the run's token. {HTTPS}: tokens and files travel under TLS. A run keeps those"
+        " that it started with; absent = it started under an earlier operator.",
         maxItems=16,
     )
     mode: str | None = field(

@@ -7,7 +7,8 @@ A client sends a bearer token, of which there are two kinds:
   the pod, which the kubelet mounts as a file. Only a client that may patch the pod can therefore command it, and one
   that may read the pod learns nothing.
 
-A pod answers 401 to a request that needs a token and has no valid one.
+A pod answers 401 to a request that needs a token and has no valid one. With the protection `HTTPS` its ports speak both
+HTTP and HTTPS, and a token counts only under TLS. The learners of `gala run` take the run's token, on loopback.
 """
 
 from __future__ import annotations

@@ -18,10 +18,3 @@ MAX_TAR_BYTES: Final = 128_000_000
 """Limit before compression."""
 MAX_TOTAL_PARTS: Final = 256
 """The parts of all runs of one operator."""
-OMIT: Final = "omit"
-"""The query parameter of GET /archive that takes a key of `OMISSIONS`."""
-OMISSIONS: Final = {
-    "learnerModels": "The learners' own models",
-    "allButFinal": "The learners' own models, the best intermediate model and TensorBoard's events",
-}
-"""The omissions that make the archive smaller, in the order in which they are tried, with their descriptions."""

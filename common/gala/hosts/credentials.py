@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import re
 import secrets
@@ -24,17 +25,27 @@ def provide(folder: Path) -> str:
     from gala.support.certificates import make_certificate
 
     folder.mkdir(mode=0o700, exist_ok=True)
-    folder.chmod(0o700)  # a copy of the run may have lost its modes
+    with contextlib.suppress(PermissionError):  # some file systems have no modes
+        folder.chmod(0o700)  # a copy of the run may have lost them
     if not all((folder / name).exists() for name in (*TLS_FILES, TOKEN_FILE)):
         files = make_certificate(CERTIFICATE_NAME)
         fingerprint = hashlib.sha256(ssl.PEM_cert_to_DER_cert(files["tls.crt"].decode())).hexdigest()
         for name, content in {**files, TOKEN_FILE: f"{secrets.token_hex(32)}.{fingerprint}\n".encode()}.items():
-            atomic.replace(folder / name, content)
-            (folder / name).chmod(0o600)  # scp keeps it
+            atomic.replace(folder / name, content, private=True)  # scp keeps the mode
     token = (folder / TOKEN_FILE).read_text(encoding="ascii", errors="replace").strip()
     if not _TOKEN.fullmatch(token):
         raise UsageError(f"{folder / TOKEN_FILE} is damaged; remove it to get a new token")
     return token
+
+
+def build_environment(run_dir: Path) -> dict[str, str]:
+    """Return the variables that give a learner the run's credentials. Only the leader's host has the token."""
+    folder = run_dir / names.HOSTS_DIRECTORY
+    return {
+        names.ENV_TLS_DIR: str(folder),
+        names.ENV_TLS_NAME: CERTIFICATE_NAME,
+        names.ENV_TOKEN_FILE: str(folder / TOKEN_FILE),
+    }
 
 
 def read_fingerprint(token: str) -> bytes:

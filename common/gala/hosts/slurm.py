@@ -50,7 +50,7 @@ class Group:
 
     def invite(self, addresses: list[str], token: str) -> None:
         """Tell the other tasks where the leader is."""
-        atomic.replace(self.file, "\n".join([token, *addresses]).encode())
+        atomic.replace(self.file, "\n".join([token, *addresses]).encode(), private=True)
 
     def close(self) -> None:
         """Withdraw the token, and release the tasks that still wait for it."""

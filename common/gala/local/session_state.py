@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import queue
+import shutil
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -18,6 +19,7 @@ from gala.display.table import RunSnapshot
 from gala.errors import RunError
 from gala.formats import notices
 from gala.formats.run_events import record_crash, record_event
+from gala.hosts import credentials
 from gala.local import status
 from gala.local.admission import Admission
 from gala.local.debug import InProcessWorker, find_rank
@@ -151,6 +153,8 @@ class Session:
         self._first_incarnation = self._next_incarnation()
         self._is_released = False
         """Whether the directory is gone or holds the replaced run again. Nothing more may be written to it."""
+        self._has_own_credentials = False
+        """Whether they are for this session only, so that a folder that is passed on holds no key."""
         self._trackers: trackers.Trackers | None = None
         self._tracker_lines: queue.SimpleQueue[str] = queue.SimpleQueue()
 
@@ -162,12 +166,16 @@ class Session:
             server.close()
         self.monitor.close()
         self.ports.close()
+        if self._has_own_credentials and not (self._is_released or self.directory.is_lock_lost()):
+            shutil.rmtree(self.directory.path / names.HOSTS_DIRECTORY, ignore_errors=True)
 
     def invite_hosts(self) -> None:
-        """Let other hosts join, if the run takes any. Raises: OSError, UsageError."""
+        """Provide the run's credentials, and let other hosts join if it takes any. Raises: OSError, UsageError."""
         if self.options.listener is None:
             with contextlib.suppress(OSError):
                 self.directory.leader_file.unlink()
+            self._has_own_credentials = not (folder := self.directory.path / names.HOSTS_DIRECTORY).exists()
+            credentials.provide(folder)
             return
         from gala.local.hosts.leader import Leader  # it imports aiohttp, which the base install lacks
 
@@ -273,6 +281,7 @@ class Session:
         return {
             **self.options.environment,
             **build_worker_environment(rank, threads, self._incarnation),
+            **credentials.build_environment(self.directory.path),
             notices.VARIABLE: "\n".join(self.notices[: notices.MAX_NOTICES]),
             names.ENV_PLAN_FILE: str(self.directory.plan_file),
             names.ENV_OUTPUT_DIR: str(self.directory.path),

@@ -9,7 +9,7 @@ from __future__ import annotations
 import http.client
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:  # the command line runs without aiohttp
     import aiohttp
@@ -38,15 +38,17 @@ class TooLargeError(ResponseError):
 
 
 def request(
-    session: aiohttp.ClientSession, method: str, url: str, headers: Mapping[str, str] | None = None
+    session: aiohttp.ClientSession, method: str, url: str, headers: Mapping[str, str] | None = None, **tls: Any
 ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-    """Send a request without a body. Every request with aiohttp is made here."""
-    return session.request(method, url, headers=headers, allow_redirects=False)
+    """Send a request without a body. Every request with aiohttp is made here. `tls` are its options for TLS."""
+    return session.request(method, url, headers=headers, allow_redirects=False, **tls)
 
 
-async def get(session: aiohttp.ClientSession, url: str, write: Callable[[bytes], object], *, max_bytes: int) -> None:
+async def get(
+    session: aiohttp.ClientSession, url: str, write: Callable[[bytes], object], *, max_bytes: int, **options: Any
+) -> None:
     """Pass the body of GET `url` to `write` in chunks. Raises: StatusError, TooLargeError."""
-    async with request(session, "GET", url) as response:
+    async with request(session, "GET", url, **options) as response:
         if response.status != 200:
             raise StatusError(response.status, await response.content.read(MAX_ERROR_BYTES))
         size = 0

@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import socket
+import ssl
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
@@ -30,6 +32,8 @@ WRITE_SECONDS: Final = 60.0
 _LIMITS: Final = {"keepalive_timeout": 15.0, "max_line_size": 4096, "max_field_size": 4096}
 _ACCEPT_BATCH: Final = 64
 """Up to twice this many further connections may be open before the first of them is counted."""
+_TLS_HANDSHAKE: Final = b"\x16"
+"""The first byte of every TLS connection, and of no HTTP request."""
 _MAX_LOGGED_CHARACTERS: Final = 200
 """Maximum length of a logged error, which quotes the client's input."""
 
@@ -37,8 +41,20 @@ _MAX_LOGGED_CHARACTERS: Final = 200
 class HttpServer(ABC):
     """An HTTP server that listens between `start` and `stop`. Subclasses define the routes."""
 
-    def __init__(self, hosts: Sequence[str | None], port: int, *, reuse_port: bool = False) -> None:
-        """A host of None means all IPv4 and IPv6 addresses. Port 0 picks a free port."""
+    def __init__(
+        self,
+        hosts: Sequence[str | None],
+        port: int,
+        *,
+        reuse_port: bool = False,
+        tls: Callable[[], ssl.SSLContext] | None = None,
+    ) -> None:
+        """A host of None means all IPv4 and IPv6 addresses. Port 0 picks a free port.
+
+        With `tls`, which gives a connection's context, the port speaks both HTTP and HTTPS.
+        """
+        self._tls = tls
+        self._openings: list[asyncio.Task[None]] = []  # connections before their first byte, or in their handshake
         self._hosts = hosts
         self._port = port
         self._reuse_port = reuse_port
@@ -88,17 +104,48 @@ class HttpServer(ABC):
         def connection() -> _Connection:
             return _Connection(self, server, loop=loop, logger=self._log, access_log=None, **_LIMITS)
 
+        def accept() -> asyncio.Protocol:
+            return connection() if self._tls is None else _Handover(lambda client: self._open(client, connection))
+
         for host in self._hosts:
             listener = await loop.create_server(
-                connection, host, self._port, reuse_port=self._reuse_port, backlog=_ACCEPT_BATCH
+                accept, host, self._port, reuse_port=self._reuse_port, backlog=_ACCEPT_BATCH
             )
             self._listeners.append(listener)
+
+    def _open(self, client: socket.socket, connection: Callable[[], asyncio.Protocol]) -> None:
+        """Serve a client with or without TLS, as its first byte says."""
+        loop = asyncio.get_running_loop()
+
+        async def serve() -> None:
+            has_sent = asyncio.Event()
+            loop.add_reader(client, has_sent.set)
+            try:
+                await has_sent.wait()
+            finally:
+                loop.remove_reader(client)
+            tls = self._tls() if self._tls and client.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE else None
+            await loop.connect_accepted_socket(connection, client.dup(), ssl=tls)
+
+        def end(task: asyncio.Task[None]) -> None:
+            self._openings.remove(task)
+            client.close()
+            if not task.cancelled() and (error := task.exception()):
+                self._log.error("cannot open a connection", exc_info=error)
+
+        self._openings.append(loop.create_task(serve()))
+        self._openings[-1].add_done_callback(end)
+        for oldest in self._openings[:-MAX_CONNECTIONS]:
+            oldest.cancel()
 
     async def stop(self) -> None:
         """Close the port and every connection."""
         runner, self._runner = self._runner, None
         while self._listeners:
             self._listeners.pop().close()
+        for opening in self._openings:
+            opening.cancel()
+        await asyncio.gather(*self._openings, return_exceptions=True)
         if runner is not None:
             await runner.cleanup()
         for connection in list(self._sockets):
@@ -133,12 +180,12 @@ class HttpServer(ABC):
             self._abort(request.protocol)
             raise ConnectionResetError(f"client did not read {len(chunk):,} bytes in {WRITE_SECONDS:g} s") from error
 
-    def register_connection(self, connection: web.RequestHandler, socket: asyncio.Transport) -> None:
+    def register_connection(self, connection: web.RequestHandler, transport: asyncio.Transport) -> None:
         """Register a connection. Above the limit, evict the oldest one without a streaming response, else the oldest.
 
         The newest connections are exempt, so that a new client can send its request even if all others are streaming.
         """
-        self._sockets[connection] = socket
+        self._sockets[connection] = transport
         excess = len(self._sockets) - MAX_CONNECTIONS
         if excess > 0:
             older = list(self._sockets)[: -(MAX_CONNECTIONS // 4)]
@@ -151,9 +198,19 @@ class HttpServer(ABC):
 
     def _abort(self, connection: web.RequestHandler) -> None:
         """Abort a connection. `close` would wait until the client has read all buffered data."""
-        socket = self._sockets.pop(connection, None)
-        if socket is not None:
-            socket.abort()
+        if (transport := self._sockets.pop(connection, None)) is not None:
+            transport.abort()
+
+
+class _Handover(asyncio.Protocol):
+    """Passes an accepted socket on before asyncio has read from it."""
+
+    def __init__(self, take: Callable[[socket.socket], None]) -> None:
+        self._take = take
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        with contextlib.closing(transport):
+            self._take(transport.get_extra_info("socket").dup())
 
 
 class _Connection(web.RequestHandler):
@@ -187,7 +244,7 @@ class _ClientErrorLogger(logging.LoggerAdapter[logging.Logger]):
 
     def log(self, level: int, msg: object, *args: object, **kwargs: Any) -> None:
         error = kwargs.get("exc_info")
-        if not isinstance(error, (HttpProcessingError, web.RequestPayloadError, ConnectionError)):
+        if not isinstance(error, (HttpProcessingError, web.RequestPayloadError, ConnectionError, ssl.SSLError)):
             super().log(level, msg, *args, **kwargs)
             return
         problem = " ".join(f"{type(error).__name__}: {error}".split())[:_MAX_LOGGED_CHARACTERS]

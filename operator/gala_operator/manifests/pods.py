@@ -54,9 +54,8 @@ def build_learner_pod(
     shared pod about its learners' earlier failures, in the format of `gala.formats.pod_status`, and `has_trained` that
     the run has made steps.
     """
-    worker, tls_secret = _resolve_worker(run.spec, owner, rank, settings), protection.find_tls_secret(run.spec, owner)
+    worker = _resolve_worker(run.spec, owner, rank, settings)
     capacity, gpus = pods.pod_capacity(run.spec), pods.pod_gpus(run.spec, rank)
-    tls = {names.ENV_TLS_DIR: names.TLS_MOUNT, names.ENV_TLS_NAME: names.certificate_name(owner.namespace)}
     request = None if "memory" in worker.resources.limits else worker.resources.requests.get("memory")
     variant = _PodVariant(
         name=names.learner_name(owner.name, rank),
@@ -71,14 +70,12 @@ def build_learner_pod(
             names.ENV_INCARNATION: str(int(created.timestamp() * 1000)),
             names.ENV_HOLD: str(HOLD_SECONDS),
             **({names.ENV_MEMORY_REQUEST: request} if request else {}),
-            **(tls if tls_secret else {}),
             **({pod_status.ENV_FAILURES: failures} if failures else {}),
             **({pod_status.ENV_HAS_TRAINED: "1"} if has_trained and capacity > 1 else {}),
         },
         gpus=gpus,
         resources=overlay.build_resources(worker, with_gpus=gpus > 0),
         scheduling=overlay.build_scheduling(worker, owner),
-        tls_secret=tls_secret,
         volume=run.spec.checkpoint.volume,
         has_unique_files=eviction.find_lone_pod(plan) == rank,
     )
@@ -222,8 +219,6 @@ class _PodVariant:
     """None for the pod's name."""
     needs_code: bool = True
     """Whether the run's init containers run, and its code and requirements are set up, first."""
-    tls_secret: str | None = None
-    """Name of the Secret with the certificate, if it gossips over TLS."""
 
 
 def _build_pod(
@@ -232,9 +227,8 @@ def _build_pod(
     spec, worker, checkpoint = run.spec, variant.worker, variant.volume
     image = worker.image or settings.worker_image
     bundle = spec.code.bundle if spec.code else None
-    volumes = overlay.build_volumes(
-        worker, owner, checkpoint, variant.name, variant.tls_secret, bundle, gpus=variant.gpus
-    )
+    tls_secret = protection.find_tls_secret(spec, owner)
+    volumes = overlay.build_volumes(worker, owner, checkpoint, variant.name, tls_secret, bundle, gpus=variant.gpus)
     stores_on_claim = spec.storage is not None and spec.storage.uri.startswith("file://")
     users_labels, users_annotations = overlay.get_pod_metadata(worker)
     labels = {**owner.labels, **users_labels, **variant.labels}
@@ -267,7 +261,7 @@ def _build_pod(
         },
     }
     _redirect_references(pod["spec"], container["name"])
-    return protection.protect_pod(pod, owner, is_shared=variant.capacity > 1)
+    return protection.protect_pod(pod, owner)
 
 
 def _redirect_references(part: Any, container: str) -> None:
@@ -285,6 +279,7 @@ def _build_container(
     environment = {
         names.ENV_PLAN_FILE: join(names.PLAN_MOUNT, names.PLAN_FILE),
         names.ENV_OUTPUT_DIR: join(names.OUTPUT_MOUNT, owner.name),
+        **protection.build_tls_variables(spec, owner),
         **variant.environment,
     }
     worker, is_shared = variant.worker, variant.capacity > 1

@@ -7,7 +7,7 @@ from posixpath import join
 from typing import Any, Final
 
 from gala import names
-from gala.crd.status_schema import MUTUAL_TLS, TOKEN_REQUIRED
+from gala.crd.status_schema import HTTPS, MUTUAL_TLS
 from gala.formats.access import TOKEN_KEY
 from gala.spec import RunSpec
 from gala_operator.actions import Manifest
@@ -24,35 +24,36 @@ def protections_annotation(owner: RunObject) -> dict[str, str]:
     return {names.ANNOTATION_PROTECTIONS: ",".join(protections)} if protections else {}
 
 
+def uses_https(owner: RunObject) -> bool:
+    """Return whether the run's pods take tokens only under TLS."""
+    return HTTPS in (owner.recorded.protections or ())
+
+
 def find_tls_secret(spec: RunSpec, owner: RunObject) -> str | None:
-    """Return the name of the Secret with the learners' certificate: the user's, or the run's own; None without TLS."""
-    own = names.secret_name(owner.name, owner.identity) if MUTUAL_TLS in (owner.recorded.protections or ()) else None
-    return spec.gossip.tls.secret_name or own
+    """Return the name of the Secret with the pods' certificate: the user's, or the run's own; None without TLS."""
+    has_own = uses_https(owner) or MUTUAL_TLS in (owner.recorded.protections or ())
+    return spec.gossip.tls.secret_name or (names.secret_name(owner.name, owner.identity) if has_own else None)
 
 
-def has_own_secret(spec: RunSpec, owner: RunObject) -> bool:
-    """Return whether any of the run's pods mounts the Secret that the operator makes."""
-    return _requires_token(owner) or find_tls_secret(spec, owner) == names.secret_name(owner.name, owner.identity)
+def build_tls_variables(spec: RunSpec, owner: RunObject) -> dict[str, str]:
+    """Return the variables that make a pod use the Secret of `find_tls_secret`."""
+    if find_tls_secret(spec, owner) is None:
+        return {}
+    https = {names.ENV_HTTPS: "1"} if uses_https(owner) else {}
+    return {names.ENV_TLS_DIR: names.TLS_MOUNT, names.ENV_TLS_NAME: names.certificate_name(owner.namespace), **https}
 
 
-def protect_pod(pod: Manifest, owner: RunObject, *, is_shared: bool) -> Manifest:
-    """Return the pod with the files that it checks HTTP requests against. If it `is_shared`, it has a supervisor."""
-    annotations = protections_annotation(owner)
+def protect_pod(pod: Manifest, owner: RunObject) -> Manifest:
+    """Return the pod with the files that it checks HTTP requests against, also in a run that began without a token."""
     # Separate volumes: a projected one would stop following the annotation if the Secret were deleted.
-    if _requires_token(owner):
-        items = [{"key": TOKEN_KEY, "path": TOKEN_KEY}]
-        secret = {"secretName": names.secret_name(owner.name, owner.identity), "items": items}
-        pod = _mount(pod, {"name": TOKEN_VOLUME, "secret": secret}, names.TOKEN_MOUNT, TOKEN_KEY, names.ENV_TOKEN_FILE)
-    if _requires_token(owner) or (is_shared and owner.recorded.protections):
-        annotations[names.ANNOTATION_OPERATOR_DIGEST] = "none"
-        field = {"fieldPath": f"metadata.annotations['{names.ANNOTATION_OPERATOR_DIGEST}']"}
-        volume = {"name": OPERATOR_VOLUME, "downwardAPI": {"items": [{"path": _DIGEST_FILE, "fieldRef": field}]}}
-        pod = _mount(pod, volume, names.OPERATOR_MOUNT, _DIGEST_FILE, names.ENV_OPERATOR_FILE)
+    items = [{"key": TOKEN_KEY, "path": TOKEN_KEY}]
+    secret = {"secretName": names.secret_name(owner.name, owner.identity), "items": items}
+    pod = _mount(pod, {"name": TOKEN_VOLUME, "secret": secret}, names.TOKEN_MOUNT, TOKEN_KEY, names.ENV_TOKEN_FILE)
+    field = {"fieldPath": f"metadata.annotations['{names.ANNOTATION_OPERATOR_DIGEST}']"}
+    volume = {"name": OPERATOR_VOLUME, "downwardAPI": {"items": [{"path": _DIGEST_FILE, "fieldRef": field}]}}
+    pod = _mount(pod, volume, names.OPERATOR_MOUNT, _DIGEST_FILE, names.ENV_OPERATOR_FILE)
+    annotations = {**protections_annotation(owner), names.ANNOTATION_OPERATOR_DIGEST: "none"}
     return {**pod, "metadata": {**pod["metadata"], "annotations": {**pod["metadata"]["annotations"], **annotations}}}
-
-
-def _requires_token(owner: RunObject) -> bool:
-    return TOKEN_REQUIRED in (owner.recorded.protections or ())
 
 
 def _mount(pod: Manifest, volume: Mapping[str, Any], folder: str, file: str, variable: str) -> Manifest:

@@ -15,7 +15,7 @@ from gala.errors import RunError, UsageError
 from gala.hosts import credentials, protocol
 from gala.local.hosts.server import LeaderServer
 from gala.local.hosts.table import Blocks, HostTable
-from gala.processes.ports import PortReservation, parse_address
+from gala.processes.ports import PortReservation
 from gala.run_folder.rundir import RunDirectory
 from gala_worker.host import client
 from gala_worker.system.network.access import Access
@@ -93,21 +93,13 @@ def test_the_credentials_last_and_only_their_owner_reads_them(tmp_path):
     assert {stat.S_IMODE(path.stat().st_mode) & 0o077 for path in (folder, *folder.iterdir())} == {0}
 
 
-def test_a_learner_on_a_host_serves_no_files_to_the_other_users_of_its_machine():
-    request = {"headers": {}, "client": "127.0.0.1", "server": "127.0.0.1"}
-    assert Access.from_environment({}).admits(**request)
-    assert not Access.from_environment({"GALA_HOST_RANKS": "0"}).admits(**request)
-
-
-def test_two_runs_cannot_reserve_one_port():
-    with contextlib.closing(PortReservation()) as first, pytest.raises(UsageError, match="Address already in use"):
-        PortReservation().address(0, parse_address(first.address(0).gossip, "")[1])
-
-
-def test_addresses_are_parsed_or_refused():
-    good = {"": ("", 0), ":7": ("", 7), "a-1.b:80": ("a-1.b", 80), "10.0.0.1": ("10.0.0.1", 0)}
-    for text, parts in (good | {"fd77::1": ("fd77::1", 0), "[fd77::1]:9": ("fd77::1", 9)}).items():
-        assert parse_address(text, "--address") == parts
-    for text in ("7069", "a:0", "a:65536", "a:b", "https://a", "a b", "a..b", "a:"):
-        with pytest.raises(UsageError, match="--address: must be HOST"):
-            parse_address(text, "--address")
+def test_a_learner_outside_a_pod_serves_no_files_to_the_other_users_of_its_machine(tmp_path):
+    token, ends = credentials.provide(tmp_path / ".hosts"), {"client": "127.0.0.1", "server": "127.0.0.1"}
+    guard = Access.from_environment(credentials.build_environment(tmp_path))
+    assert [guard.admits({"Authorization": f"Bearer {each}"}, **ends) for each in ("", "other", token)] == [
+        False,
+        False,
+        True,
+    ]
+    assert not Access.from_environment({}).admits({}, **ends)
+    assert not Access.from_environment({}).admits_command({})

@@ -250,15 +250,19 @@ def test_checkpoints_live_where_the_run_says() -> None:
         assert output({"volume": {"claimName": "all"}}, pod) == {"persistentVolumeClaim": {"claimName": "all"}}
 
 
-def test_only_learners_get_the_certificate_and_its_variables(namespace) -> None:
+def test_pods_get_the_users_certificate_and_its_variables(namespace) -> None:
     plain, encrypted = run_with(), run_with(gossip={"tls": {"secretName": "gala-tls"}})
-    for pod in (learner_of(plain), results_of(plain), results_of(encrypted)):
+    for pod in (learner_of(plain), results_of(plain)):
         assert "/etc/gala-tls" not in mounts_of(pod)
         assert not {"GALA_TLS_DIR", "GALA_TLS_NAME"} & environment_of(pod).keys()
     pod = learner_of(encrypted)
     kubernetes_validate.validate(pod, SERVERS[0], strict=True)
     assert find_violations(namespace, pod) == []
-    assert mounts_of(pod)["/etc/gala-tls"] == {"secret": {"secretName": "gala-tls"}}
+    assert (
+        mounts_of(pod)["/etc/gala-tls"]
+        == mounts_of(results_of(encrypted))["/etc/gala-tls"]
+        == {"secret": {"secretName": "gala-tls"}}
+    )
     [mount] = [mount for mount in container_of(pod)["volumeMounts"] if mount["mountPath"] == "/etc/gala-tls"]
     assert mount["readOnly"]
     assert "subPath" not in mount  # else a renewed certificate would never arrive
@@ -266,7 +270,7 @@ def test_only_learners_get_the_certificate_and_its_variables(namespace) -> None:
     assert environment_of(pod)["GALA_TLS_NAME"] == "gala-learners.lab.svc"
     observed = parse.parse_pod({**pod, "metadata": {**pod["metadata"], "uid": "pod"}})
     assert observed is not None
-    assert observed.secrets == ("gala-tls",)
+    assert "gala-tls" in observed.secrets
 
 
 def test_a_learner_that_is_not_root_can_write_to_its_claim() -> None:

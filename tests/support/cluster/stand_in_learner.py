@@ -16,6 +16,7 @@ import io
 import json
 import os
 import signal
+import socket
 import socketserver
 import sys
 import tarfile
@@ -48,6 +49,10 @@ def fetch(address, path):
     """Return the body of a GET; None unless the status is 200."""
     with contextlib.closing(http.client.HTTPConnection(address, timeout=3)) as connection:
         try:
+            if certificate := ACCESS.certificate:
+                connection.connect()
+                context = certificate.build_context(is_server=False)
+                connection.sock = context.wrap_socket(connection.sock, server_hostname=certificate.name)
             connection.request("GET", path, headers=ACCESS.headers())
             response = connection.getresponse()
             return response.read() if response.status == 200 else None
@@ -68,6 +73,7 @@ def serve(address, answer):
         def do_GET(self):
             path = self.path.partition("?")[0]
             ends = {"client": self.client_address[0], "server": self.connection.getsockname()[0]}
+            ends["is_encrypted"] = hasattr(self.connection, "cipher")
             if path not in {*OPEN_PATHS, "/progress"} and not ACCESS.admits(self.headers, **ends):
                 code, body = 401, b""
             else:
@@ -87,6 +93,13 @@ def serve(address, answer):
 
     class Server(socketserver.ThreadingTCPServer):  # HTTPServer would look its host name up
         allow_reuse_port = allow_reuse_address = daemon_threads = True
+
+        def finish_request(self, request, client):
+            with contextlib.suppress(OSError):
+                if ACCESS.certificate and request.recv(1, socket.MSG_PEEK) == b"\x16":
+                    request = ACCESS.certificate.build_context(is_server=True).wrap_socket(request, server_side=True)
+                with request:
+                    super().finish_request(request, client)
 
     host, port = address.rsplit(":", 1)
     server = Server((host if host == "127.0.0.1" else "", int(port)), Handler)

@@ -15,6 +15,7 @@ from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.observability.tensorboard import EventFile
 from gala_worker.system.network.loop_thread import LoopThread
+from pod_access import IN_POD
 from remote_cluster import SPEC, FakeCluster
 
 
@@ -39,7 +40,12 @@ class ServingLearners:
                 self.cluster.add_pod(f"pole-{rank}", "pole", self.uid, rank=rank)
             status = {"state": "training", "run": "pole", "uid": self.uid, "rank": rank}
             server = StatusServer(
-                "127.0.0.1:0", status=status.copy, exposition=bytes, heartbeat=LearnerHeartbeat(), learner_dir=folder
+                "127.0.0.1:0",
+                status=status.copy,
+                exposition=bytes,
+                heartbeat=LearnerHeartbeat(),
+                learner_dir=folder,
+                access=IN_POD,
             )
             self._loop.run(server.start())
             self._servers.append(server)

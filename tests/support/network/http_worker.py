@@ -11,6 +11,7 @@ import aiohttp
 
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
+from pod_access import IN_POD
 
 
 class Clock:
@@ -36,6 +37,7 @@ class Worker:
             status=lambda: self.status,
             exposition=lambda: self.exposition,
             heartbeat=self.heartbeat,
+            access=IN_POD,
         )
 
 

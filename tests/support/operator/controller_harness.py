@@ -30,7 +30,7 @@ class FakeWorkers:
     def watch(self, key: Key, wanted: bool) -> None:
         self.watched[key] = wanted
 
-    async def send(self, request: WorkerRequest, token: str = "") -> bool:
+    async def send(self, request: WorkerRequest, token: str = "", *, uses_https: bool = False) -> bool:
         self.tokens.append(token)
         if request.path == "/release":
             self.released.append(request.ip)

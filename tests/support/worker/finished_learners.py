@@ -23,8 +23,9 @@ from gala_worker.observability.server import StatusServer
 from gala_worker.results import pipeline
 from gala_worker.results.download import DownloadTimeouts, download_all
 from gala_worker.system.config import ResultsConfig
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import Access
 from gala_worker.system.network.loop_thread import LoopThread
+from pod_access import IN_POD
 
 QUICK = DownloadTimeouts(learner_seconds=0.5, total_seconds=1.0, first_retry_seconds=0.05, longest_retry_seconds=0.1)
 STEPS = 1000
@@ -84,6 +85,7 @@ class Run:
             "kind": "GalaRun",
             "metadata": {"name": "tiny"},
             "spec": {
+                "algorithm": "GALA-A2C",
                 "environment": {"id": "CartPole-v1"},
                 "learners": 3,
                 "totalSteps": steps,
@@ -109,7 +111,7 @@ class Run:
         return loop.run(download_all(self.plan, self.directory, timeouts=QUICK, progress=lambda line: None))
 
     def gather(self, address: str = "127.0.0.1:0") -> bool:
-        config = ResultsConfig(plan_file=self.plan_file, output_dir=self.directory)
+        config = ResultsConfig(plan_file=self.plan_file, output_dir=self.directory, access=IN_POD)
         return pipeline.serve_result(config, address, QUICK)
 
     def final_vector(self) -> torch.Tensor:
@@ -118,7 +120,7 @@ class Run:
 
 
 @contextmanager
-def finished_run(directory: Path, host: str = "127.0.0.1", access: Access = OPEN) -> Iterator[Run]:
+def finished_run(directory: Path, host: str = "127.0.0.1", access: Access = IN_POD) -> Iterator[Run]:
     """Yield a `Run` whose learners are served on a separate asyncio thread."""
     loop = LoopThread()
     try:

@@ -21,6 +21,8 @@ from gala.spec import GalaRun
 from gala.support import atomic
 from ports import hold_port
 
+OPERATOR_TOKEN = "of-the-operator"
+
 
 class LocalPods(contextlib.ExitStack):
     """One run's plan and pods. Pods are named by their first rank, and are stopped when the context ends."""
@@ -35,6 +37,7 @@ class LocalPods(contextlib.ExitStack):
         self.callback(self._ports.close)
         directory.mkdir(parents=True)
         conventions.mark_new_run(directory)
+        directory.with_name("operator-digest").write_text(access.digest(OPERATOR_TOKEN))
 
     def apply(self, run: GalaRun, *, new_epoch: bool = True) -> None:
         """Write the plan."""
@@ -51,6 +54,8 @@ class LocalPods(contextlib.ExitStack):
             names.ENV_PLAN_FILE: str(self.directory / names.PLAN_FILE),
             names.ENV_OUTPUT_DIR: str(self.directory),
             names.ENV_INCARNATION: str(time.time_ns() // 1_000_000),
+            names.ENV_TOKEN_FILE: os.devnull,
+            names.ENV_OPERATOR_FILE: str(self.directory.with_name("operator-digest")),
         }
         inherited = {name: value for name, value in os.environ.items() if name != "OMP_NUM_THREADS"}
         with (self.directory / f"pod-{pod}.log").open("wb") as log:
@@ -87,7 +92,7 @@ class LocalPods(contextlib.ExitStack):
         """Return a learner's /status; empty while it does not answer."""
         return fetch_status(self._ports.address(rank).http) or {}
 
-    def request(self, pod: int, method: str, path: str, token: str = "") -> int:
+    def request(self, pod: int, method: str, path: str, token: str = OPERATOR_TOKEN) -> int:
         """Send a request to the supervisor and return the status code."""
         return self._request(f"127.0.0.1:{self._supervisor_ports[pod]}", method, path, token)
 

@@ -21,6 +21,7 @@ from gala_worker.rollout import Collector
 from gala_worker.system.config import WorkerConfig
 from gala_worker.training import agent
 from gala_worker.transport.stats import GossipStats
+from pod_access import IN_POD
 from ports import free_ports
 
 STEPS_PER_UPDATE = 10
@@ -85,6 +86,7 @@ class WorkerHarness:
             "kind": "GalaRun",
             "metadata": {"name": "led"},
             "spec": {
+                "algorithm": "GALA-A2C",
                 "environment": {"id": "CartPole-v1", "simulators": 2},
                 "learners": learners,
                 "totalSteps": 10**9,
@@ -124,6 +126,7 @@ class WorkerHarness:
             threads=threads,
             incarnation=1,
             hold_seconds=hold,
+            access=IN_POD,
         )
         self.worker = Worker(config)
         done = self.worker.run()

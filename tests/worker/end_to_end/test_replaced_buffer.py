@@ -10,6 +10,7 @@ import pytest
 
 from gala import names, storage
 from gala.formats import conventions, replay_files
+from pod_access import POD_VARIABLES
 from replay_parts import DIAL, count_steps, read_loaded_steps
 from waiting import eventually
 from worker_harness import WorkerHarness
@@ -30,6 +31,7 @@ def test_a_replaced_pod_takes_its_neighbours_state_and_its_own_stored_buffer(s3,
             names.ENV_PLAN_FILE: str(tmp_path / "plan.json"),
             names.ENV_OUTPUT_DIR: str(folder),
             names.ENV_HOLD: "600",
+            **POD_VARIABLES,
             "PYTHONPATH": str(Path(__file__).parents[2] / "support/environments"),
         }
         process = subprocess.Popen([sys.executable, "-P", "-m", "gala_worker"], env=os.environ | variables)

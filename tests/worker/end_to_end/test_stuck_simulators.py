@@ -11,6 +11,7 @@ import pytest
 
 from gala.processes.closing import NOTICE
 from gala.run_folder.rundir import RunDirectory
+from pod_access import POD_VARIABLES
 from replay_parts import count_steps, read_parts
 from waiting import PATIENCE_SECONDS, eventually
 from worker_harness import WorkerHarness
@@ -94,7 +95,9 @@ def test_a_pod_whose_simulator_crashes_in_close_still_serves_its_results(harness
     in_namespace = ["unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child", "--mount-proc"]
     if subprocess.run([*in_namespace, "true"], capture_output=True, check=False).returncode:
         pytest.skip("needs a PID namespace")
-    process = start("crash", "close", 64, PPO | {"totalSteps": 64}, *in_namespace, GALA_HOLD_SECONDS="1")
+    process = start(
+        "crash", "close", 64, PPO | {"totalSteps": 64}, *in_namespace, GALA_HOLD_SECONDS="1", **POD_VARIABLES
+    )
     assert process.wait(500) == 0
     assert capfd.readouterr().err.count("holding the result") == 1
     assert [each["incarnation"] for each in harness.events() if each["event"] == "finished"] == [1, 2]

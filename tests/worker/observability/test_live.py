@@ -14,6 +14,7 @@ from gala.support import atomic
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.server import StatusServer
 from gala_worker.system.network.loop_thread import LoopThread
+from pod_access import IN_POD
 
 EVENTS = "tensorboard/events.out.tfevents.1700000000.run-0.7.0"
 
@@ -32,7 +33,12 @@ def get(folder):
     loop = LoopThread()
     status = {"state": "training", "run": "pong", "uid": "uid-1", "rank": 0}
     server = StatusServer(
-        "127.0.0.1:0", status=lambda: status, exposition=bytes, heartbeat=LearnerHeartbeat(), learner_dir=folder
+        "127.0.0.1:0",
+        status=lambda: status,
+        exposition=bytes,
+        heartbeat=LearnerHeartbeat(),
+        learner_dir=folder,
+        access=IN_POD,
     )
     loop.run(server.start())
 

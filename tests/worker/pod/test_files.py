@@ -7,6 +7,7 @@ from gala.spec import parse
 from gala_worker.pod import files
 from gala_worker.results.download import DownloadTimeouts, download_all
 from gala_worker.system.config import WorkerConfig
+from pod_access import IN_POD
 from ports import free_ports
 
 MODEL = "final/model.safetensors"
@@ -22,7 +23,12 @@ def test_the_models_of_all_ranks_of_a_pod_can_be_downloaded(tmp_path):
         (model := tmp_path / "volume" / f"learner-{rank}" / MODEL).parent.mkdir(parents=True)
         model.write_text(f"model {rank}")
     config = WorkerConfig(
-        rank=0, plan_file=tmp_path / "plan.json", output_dir=tmp_path / "volume", threads=1, incarnation=0
+        rank=0,
+        plan_file=tmp_path / "plan.json",
+        output_dir=tmp_path / "volume",
+        threads=1,
+        incarnation=0,
+        access=IN_POD,
     )
 
     async def download():

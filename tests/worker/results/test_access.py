@@ -2,21 +2,28 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import http.client
+import shutil
+import socket
 
 import pytest
 
 from finished_learners import QUICK, finished_run
 from gala.errors import RunError
 from gala.formats.access import OPEN_PATHS, digest, to_headers
+from gala.hosts import credentials
+from gala.hosts.protocol import CERTIFICATE_NAME
+from gala.support.http_server import MAX_CONNECTIONS
 from gala_worker.observability.downloads import Downloads
 from gala_worker.pod.files import FilesServer
 from gala_worker.results import pipeline
-from gala_worker.results.download import copy_result
+from gala_worker.results.download import copy_result, download_all
 from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.system.config import ResultsConfig
 from gala_worker.system.network.access import Access
+from gala_worker.system.network.certificate import RunCertificate
 from waiting import eventually
 
 POD_IP = "127.0.0.9"
@@ -100,6 +107,38 @@ def test_new_files_apply_at_once_and_empty_or_missing_ones_admit_nobody(run, acc
 def test_a_port_forward_needs_no_token_and_a_sidecar_is_not_taken_for_one(run, access, source, host, headers, status):
     with serving(run, FilesServer(f"{host}:0", Downloads(run.learners[0].directory), access)) as server:
         assert ask(server.port, "/files", headers, host=host, source=source) == status
+
+
+@pytest.fixture
+def encrypted(tmp_path, access):
+    credentials.provide(tmp_path / "tls")
+    return dataclasses.replace(access, certificate=RunCertificate(tmp_path / "tls", CERTIFICATE_NAME))
+
+
+def test_with_a_certificate_models_travel_only_under_tls_and_only_from_its_holders(tmp_path, encrypted):
+    def collect(access):
+        return asyncio.run(download_all(run.plan, run.directory, timeouts=QUICK, progress=print, access=access))
+
+    with finished_run(tmp_path, POD_IP, encrypted) as run:
+        for learner in run.learners:
+            learner.hold()
+        port = run.learners[0].server.port
+        assert {ask(port, path) for path in OPEN_PATHS} == {200}
+        assert {ask(port, "/files", to_headers(token)) for token in ("of-the-run", "of-the-operator")} == {401}
+        credentials.provide(tmp_path / "other")
+        with pytest.raises(RunError, match="CERTIFICATE_VERIFY_FAILED"):
+            collect(dataclasses.replace(encrypted, certificate=RunCertificate(tmp_path / "other", CERTIFICATE_NAME)))
+        shutil.copytree(tmp_path / "other", tmp_path / "tls", dirs_exist_ok=True)  # a renewal
+        assert collect(encrypted) == {}
+
+
+def test_a_port_with_tls_serves_a_port_forward_and_drops_the_oldest_silent_clients(run, encrypted):
+    server = FilesServer("127.0.0.1:0", Downloads(run.learners[0].directory), encrypted)
+    with contextlib.ExitStack() as stack, serving(run, server):
+        address = ("127.0.0.1", server.port)
+        silent = [stack.enter_context(socket.create_connection(address, 20)) for _ in range(MAX_CONNECTIONS)]
+        assert ask(server.port, "/files", host="127.0.0.1", source="127.0.0.1") == 200
+        assert silent[0].recv(1) == b""
 
 
 @pytest.mark.slow

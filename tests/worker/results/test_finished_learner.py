@@ -27,6 +27,7 @@ from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.checkpointing import model_file
 from gala_worker.results.download import DownloadTimeouts, copy_result
+from pod_access import POD_VARIABLES
 
 pytestmark = pytest.mark.processes
 
@@ -54,6 +55,7 @@ class Cluster:
             "kind": "GalaRun",
             "metadata": {"name": "tiny"},
             "spec": {
+                "algorithm": "GALA-A2C",
                 "environment": {"id": "CartPole-v1", "simulators": 2},
                 "learners": learners,
                 "totalSteps": total_steps,
@@ -78,6 +80,7 @@ class Cluster:
             "GALA_OUTPUT_DIR": str(self.output(rank)),
             "GALA_THREADS": "1",
             "GALA_HOLD_SECONDS": "600",
+            **POD_VARIABLES,
         }
         with (self.folder / f"log-{rank}").open("wb") as log:
             return subprocess.Popen([sys.executable, "-P", "-m", "gala_worker"], env=environment, stderr=log)
@@ -221,7 +224,7 @@ def test_a_worker_that_is_terminated_while_it_starts_ends_at_once_and_quietly(tm
         "apiVersion": "gala.dev/v1alpha1",
         "kind": "GalaRun",
         "metadata": {"name": "tiny"},
-        "spec": {"environment": {"id": "CartPole-v1"}, "learners": 1},
+        "spec": {"algorithm": "GALA-A2C", "environment": {"id": "CartPole-v1"}, "learners": 1},
     }
     made = plan(parse(document), address=lambda rank: Address(gossip="127.0.0.1:1", http="127.0.0.1:1"))
     # A plan without this worker's rank: it waits for a newer one.

@@ -35,6 +35,7 @@ from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.system.config import ResultsConfig
 from gala_worker.system.network.access import Access
 from gala_worker.system.network.loop_thread import LoopThread
+from pod_access import POD_VARIABLES
 
 pytestmark = pytest.mark.slow
 
@@ -321,7 +322,9 @@ def test_the_process_serves_its_status_and_a_usable_archive_until_sigterm(
     run: Run, tmp_path: Path, held_port: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     base = f"http://127.0.0.1:{held_port}"
-    environment = os.environ | {"GALA_PLAN_FILE": str(run.plan_file), "GALA_OUTPUT_DIR": str(run.directory)}
+    environment = (
+        os.environ | POD_VARIABLES | {"GALA_PLAN_FILE": str(run.plan_file), "GALA_OUTPUT_DIR": str(run.directory)}
+    )
     command = [sys.executable, "-P", "-m", "gala_worker.results", "--listen", f"127.0.0.1:{held_port}"]
     process = subprocess.Popen(command, env=environment)
     try:

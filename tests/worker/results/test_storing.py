@@ -23,6 +23,7 @@ from gala_worker.results import pipeline, report_process, storing
 from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
 from gala_worker.storage.learner import acquire_lease
+from pod_access import IN_POD
 from storage_link import open_link
 from stored_runs import store_folder
 from waiting import eventually
@@ -56,7 +57,7 @@ def run(tmp_path, s3, link, monkeypatch):
 def release(run, results):
     """Return the status of POST /release to a results pod, and whether the pod would exit."""
     released = threading.Event()
-    server = ResultsServer("127.0.0.1:0", results, released)
+    server = ResultsServer("127.0.0.1:0", results, released, IN_POD)
     run.loop.run(server.start())
     try:
         response = urllib.request.urlopen(f"http://127.0.0.1:{server.port}/release", b"", timeout=SECONDS)

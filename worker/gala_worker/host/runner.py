@@ -128,7 +128,7 @@ class HostRunner:
         self._report.ports = [self._ports.address(it, self._port and self._port + it) for it in range(setup.capacity)]
         for name, content in setup.files.items():
             atomic.make_folder((self._folder / name).parent)
-            atomic.replace(self._folder / name, content, durable=False)
+            atomic.replace(self._folder / name, content, durable=False, private=True)
         self._code_variables = await asyncio.to_thread(self._activate_code, setup)
         os.chdir(self._code_variables.get(activation.ENV_DIRECTORY) or self._start_directory)
         self._report.session = setup.session

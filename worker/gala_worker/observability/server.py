@@ -13,7 +13,7 @@ The server shares the asyncio thread with gossip and only reads values that the 
     /finalize       POST while holding: 202, and the worker makes the run's final model, once; else 409
     /archive        the run directory as a tar, once this worker has made the final model; else 409
 
-In a cluster, all but the first four may need a token (`gala.formats.access`).
+All but the first four need a token (`gala.formats.access`).
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from typing import Any, Final, Protocol
 
 from aiohttp import web
 
-from gala.formats import live_files, result_archive, worker_status
+from gala.formats import live_files, worker_status
 from gala_worker.observability import live
 from gala_worker.observability.downloads import Downloads, read_chunks
 from gala_worker.observability.health import LearnerHeartbeat
 from gala_worker.observability.metrics import to_json
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 from gala_worker.system.network.http_server import WorkerServer
 
 READY_STATES: Final = frozenset({"training", "waiting"})
@@ -52,7 +52,7 @@ class ResultsHost(Protocol):
     def status(self) -> Mapping[str, Any] | None:
         """Return the progress for /status; None if this learner cannot make the model."""
 
-    def open_archive(self, omission: str = "") -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
 
 
@@ -67,7 +67,7 @@ class StatusServer(WorkerServer):
         exposition: Callable[[], bytes],
         heartbeat: LearnerHeartbeat,
         learner_dir: Path | None = None,
-        access: Access = OPEN,
+        access: Access = NOBODY,
     ) -> None:
         """Configure the server for `host:port`. The callbacks run on the asyncio thread and must be fast.
 
@@ -180,8 +180,7 @@ class StatusServer(WorkerServer):
         return web.Response(status=202)
 
     async def _get_archive(self, request: web.Request) -> web.StreamResponse:
-        omission = request.query.get(result_archive.OMIT, "")
-        archive = None if self._results is None else self._results.open_archive(omission)
+        archive = None if self._results is None else self._results.open_archive()
         if archive is None:
             raise web.HTTPConflict(text="this learner has not made the final model\n")
         chunks, num_bytes = archive

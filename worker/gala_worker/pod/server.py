@@ -16,7 +16,7 @@ from aiohttp import web
 from gala.formats import pod_status
 from gala.plan import RunPlan
 from gala_worker.pod.supervisor import PodSupervisor
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 from gala_worker.system.network.http_server import WorkerServer
 
 
@@ -26,7 +26,7 @@ class SupervisorServer(WorkerServer):
     refusal = "a supervisor obeys only the operator"
 
     def __init__(
-        self, address: str, supervisor: PodSupervisor, plan: Callable[[], RunPlan], access: Access = OPEN
+        self, address: str, supervisor: PodSupervisor, plan: Callable[[], RunPlan], access: Access = NOBODY
     ) -> None:
         """`address` is `host:port`, and `plan` returns the plan that the supervisor follows."""
         super().__init__(address, access)
@@ -35,7 +35,7 @@ class SupervisorServer(WorkerServer):
 
     def admits(self, request: web.Request) -> bool:
         """Return whether the client is the operator. Neither the run's token nor a port-forward is enough."""
-        return self._access.admits_command(request.headers)
+        return self._access.admits_command(request.headers, is_encrypted=request.secure)
 
     def routes(self) -> Iterable[web.RouteDef]:
         """Return all routes except /healthz, which the base class serves."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import re
 import tarfile
 from collections.abc import AsyncGenerator
@@ -23,11 +22,6 @@ _TOP: Final = (names.SPEC_FILE, names.PLAN_FILE, names.CONVENTIONS_FILE, names.R
 _SUFFIXES: Final = (".yaml", ".json", ".jsonl", ".safetensors")
 _OTHERS: Final = (f"{names.CODE_DIRECTORY}/*.tar.gz", f"learner-*/{names.TENSORBOARD_DIRECTORY}/events.out.tfevents.*")
 _FOLDERS: Final = (names.FINAL_DIRECTORY, names.BEST_DIRECTORY, "learner-*", f"learner-*/{names.FINAL_DIRECTORY}")
-_LEARNER_MODELS: Final = f"learner-*/{names.FINAL_DIRECTORY}/*"
-_OMITTED: Final = {
-    "learnerModels": (_LEARNER_MODELS,),
-    "allButFinal": (_LEARNER_MODELS, f"{names.BEST_DIRECTORY}/*", _OTHERS[1]),
-}
 _MEMBER_NAME: Final = re.compile(r"([^./][^/]*/){0,2}[^./][^/]*")
 """Relative, at most two folders deep, and without `..` or hidden files."""
 
@@ -51,14 +45,6 @@ class Archive:
             for path in found
             if path.is_file() and not path.is_symlink() and not path.name.startswith(".")
         ]
-
-    def without(self, omission: str) -> Archive:
-        """Return the archive without the files of one of `result_archive.OMISSIONS`. Another name omits nothing."""
-        smaller, patterns = copy.copy(self), _OMITTED.get(omission, ())
-        smaller._members = [
-            each for each in self._members if not any(map(each[0].relative_to(self._run_dir).match, patterns))
-        ]
-        return smaller
 
     @property
     def num_bytes(self) -> int:

@@ -33,7 +33,7 @@ from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
 from gala_worker.observability.downloads import SERVED, checksum
 from gala_worker.results import archive
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,12 @@ class _DownloadError(Exception):
 
 
 async def download_all(
-    plan: RunPlan, run_dir: Path, *, timeouts: DownloadTimeouts, progress: Callable[[str], None], access: Access = OPEN
+    plan: RunPlan,
+    run_dir: Path,
+    *,
+    timeouts: DownloadTimeouts,
+    progress: Callable[[str], None],
+    access: Access = NOBODY,
 ) -> dict[int, str]:
     """Download every learner's files into its folder in `run_dir`. Of the best models, only the top one is fetched.
 
@@ -81,8 +86,8 @@ async def download_all(
     # No DNS cache: a replaced pod has a new address.
     connector = aiohttp.TCPConnector(use_dns_cache=False, limit=MAX_TRANSFERS)
     timeout = aiohttp.ClientTimeout(total=TRANSFER_SECONDS, connect=10.0, sock_connect=5.0, sock_read=20.0)
-    async with aiohttp.ClientSession(connector=connector, timeout=timeout, headers=access.headers()) as session:
-        downloader = _Downloader(session, run_dir, timeouts, progress, plan)
+    async with aiohttp.ClientSession(connector=connector, timeout=timeout) as session:
+        downloader = _Downloader(session, access, run_dir, timeouts, progress, plan)
         while True:
             await asyncio.gather(*(downloader.download_learner(learner) for learner in plan.learners))
             missing = {rank: reason for rank, reason in downloader.left_out.items() if rank in plan.stateful_ranks}
@@ -95,7 +100,7 @@ async def download_all(
                 raise RunError(f"cannot download a final model from any learner; rank {rank}: {reason}")
 
 
-async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts, access: Access = OPEN) -> None:
+async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts, access: Access = NOBODY) -> None:
     """Download the archive of the learner at `address` (`host:port`) and extract it into `run_dir`.
 
     Raises:
@@ -106,9 +111,9 @@ async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts
     while True:
         try:
             with tempfile.TemporaryFile(dir=run_dir) as file:
-                async with aiohttp.ClientSession(timeout=timeout, headers=access.headers()) as session:
+                async with aiohttp.ClientSession(timeout=timeout) as session:
                     await _get(
-                        session, f"http://{address}/archive", file.write, archive.MAX_BYTES, "its archive is too large"
+                        session, access, f"{address}/archive", file.write, archive.MAX_BYTES, "its archive is too large"
                     )
                 file.seek(0)
                 archive.extract(file, run_dir)
@@ -123,6 +128,7 @@ async def copy_result(address: str, run_dir: Path, *, timeouts: DownloadTimeouts
 @dataclass
 class _Downloader:
     session: aiohttp.ClientSession
+    access: Access
     run_dir: Path
     timeouts: DownloadTimeouts
     progress: Callable[[str], None]
@@ -177,7 +183,7 @@ class _Downloader:
         learner = max(self.plan.learners, key=score)
         if score(learner) == -math.inf:
             return
-        base = f"http://{learner.address.http}/files"
+        base = f"{learner.address.http}/files"
         try:
             announced = await self._listing(base)
             await self._file(f"{base}/{BEST}", self._directory(learner.rank) / BEST, announced[BEST])
@@ -203,7 +209,7 @@ class _Downloader:
         self.left_out[rank] = reason
 
     async def _fetch(self, learner: LearnerPlan) -> None:
-        base = f"http://{learner.address.http}/files"
+        base = f"{learner.address.http}/files"
         announced = await self._listing(base)
         if MODEL not in announced and learner.rank in self.plan.stateful_ranks:
             raise _DownloadError("it serves no final model")
@@ -233,7 +239,7 @@ class _Downloader:
 
     async def _listing(self, url: str) -> dict[str, dict[str, Any]]:
         content = bytearray()
-        await _get(self.session, url, content.extend, MAX_LISTING_BYTES, "its list of files is too long")
+        await _get(self.session, self.access, url, content.extend, MAX_LISTING_BYTES, "its list of files is too long")
         try:
             entries = json.loads(content)
         except RecursionError as error:
@@ -255,7 +261,7 @@ class _Downloader:
         partial = target.with_name(f".{target.name}.{os.getpid()}.partial")
         try:
             with partial.open("wb") as file:
-                await _get(self.session, url, file.write, size, f"{target.name} is longer than announced")
+                await _get(self.session, self.access, url, file.write, size, f"{target.name} is longer than announced")
                 received = file.tell()
             if not await asyncio.to_thread(_matches, partial, announced):
                 raise _DownloadError(f"size or checksum mismatch in {target.name}: {received:,} of {size:,} bytes")
@@ -266,11 +272,20 @@ class _Downloader:
 
 
 async def _get(
-    session: aiohttp.ClientSession, url: str, write: Callable[[bytes], object], max_bytes: int, too_large: str
+    session: aiohttp.ClientSession,
+    access: Access,
+    url: str,
+    write: Callable[[bytes], object],
+    max_bytes: int,
+    too_large: str,
 ) -> None:
-    """Pass a response's body to `write`. `too_large` is the error message for more than `max_bytes`."""
+    """Pass the body at `url`, which lacks its scheme, to `write`. `too_large` is the error beyond `max_bytes`."""
+    scheme, options = "http", dict[str, Any](headers=access.headers())
+    if (certificate := access.certificate) is not None:
+        scheme = "https"
+        options |= {"ssl": certificate.build_context(is_server=False), "server_hostname": certificate.name}
     try:
-        await http_client.get(session, url, write, max_bytes=max_bytes)
+        await http_client.get(session, f"{scheme}://{url}", write, max_bytes=max_bytes, **options)
     except http_client.StatusError as error:
         raise _DownloadError(UNFINISHED if error.status == 409 else str(error)) from error
     except http_client.TooLargeError as error:

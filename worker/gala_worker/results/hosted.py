@@ -16,7 +16,7 @@ from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.storage import StorageRefusedError
 from gala_worker.results.server import ResultsStatus
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 
 log = logging.getLogger(__name__)
 
@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 class HostedResults:
     """Implements `observability.server.ResultsHost`."""
 
-    def __init__(self, plan: RunPlan, run_dir: Path, access: Access = OPEN) -> None:
+    def __init__(self, plan: RunPlan, run_dir: Path, access: Access = NOBODY) -> None:
         self._plan = plan
         self._run_dir = run_dir
         self._access = access
@@ -50,9 +50,9 @@ class HostedResults:
             return {worker_status.STATE: worker_status.IDLE}
         return None if self._has_crashed else self._results.status()
 
-    def open_archive(self, omission: str = "") -> tuple[AsyncGenerator[bytes, None], int] | None:
+    def open_archive(self) -> tuple[AsyncGenerator[bytes, None], int] | None:
         """Return the archive's chunks and length; None until the model is made."""
-        archive = self._results.archive and self._results.archive.without(omission)
+        archive = self._results.archive
         return None if archive is None else (archive.chunks(), archive.num_bytes)
 
     def _run(self) -> None:

@@ -35,7 +35,7 @@ from gala_worker.results.storing import ResultsStorage
 from gala_worker.storage.run_files import make_document
 from gala_worker.system import files
 from gala_worker.system.config import ResultsConfig
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
@@ -102,7 +102,7 @@ def make_result(
     *,
     is_complete: bool = False,
     incarnation: int | None = None,
-    access: Access = OPEN,
+    access: Access = NOBODY,
 ) -> bool:
     """Make the final model unless `run_dir` or the storage has it, store it, and publish it on `results`.
 

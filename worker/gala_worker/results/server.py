@@ -7,7 +7,7 @@
 /archive   the run's folder as a tar, once the result is ready; else 409
 /release   POST, once the result is stored: 204, and the pod exits; else 409
 
-The last two may need a token (`gala.formats.access`).
+The last two need a token (`gala.formats.access`).
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from typing import Any, Literal
 from aiohttp import web
 
 from gala import names
-from gala.formats import result_archive, worker_status
+from gala.formats import worker_status
 from gala.plan import RunPlan
 from gala.support.plural import format_plural
 from gala_worker.observability.metrics import to_json
 from gala_worker.results.archive import Archive
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 from gala_worker.system.network.http_server import WorkerServer
 
 log = logging.getLogger(__name__)
@@ -92,7 +92,7 @@ class ResultsServer(WorkerServer):
     """Serves one `ResultsStatus`."""
 
     def __init__(
-        self, address: str, results: ResultsStatus, released: threading.Event | None = None, access: Access = OPEN
+        self, address: str, results: ResultsStatus, released: threading.Event | None = None, access: Access = NOBODY
     ) -> None:
         """`released` is set by POST /release."""
         super().__init__(address, access)
@@ -128,7 +128,6 @@ class ResultsServer(WorkerServer):
         archive = self._results.archive
         if archive is None:
             raise web.HTTPConflict(text=f"not yet: {self._results.status()[worker_status.MESSAGE]}\n")
-        archive = archive.without(request.query.get(result_archive.OMIT, ""))
         return await self.stream(
             request, archive.chunks(), num_bytes=archive.num_bytes, content_type="application/x-tar"
         )

@@ -11,7 +11,7 @@ from gala import names
 from gala.errors import UsageError
 from gala.formats import model_card
 from gala.support.cores import available_cores
-from gala_worker.system.network.access import OPEN, Access
+from gala_worker.system.network.access import NOBODY, Access
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -35,7 +35,7 @@ class WorkerConfig:
     """The folder of TLS certificates (see `transport.grpc.certificates`); None for unencrypted gossip."""
     tls_name: str = ""
     """The name that the certificates are issued for."""
-    access: Access = OPEN
+    access: Access = NOBODY
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> WorkerConfig:
@@ -45,7 +45,7 @@ class WorkerConfig:
             UsageError: a variable is missing or invalid.
         """
         tls_dir = environment.get(names.ENV_TLS_DIR)
-        return cls(
+        config = cls(
             rank=_whole_number(environment, names.ENV_RANK, 0),
             plan_file=Path(_required(environment, names.ENV_PLAN_FILE)),
             output_dir=Path(_required(environment, names.ENV_OUTPUT_DIR)),
@@ -56,6 +56,9 @@ class WorkerConfig:
             tls_name=_required(environment, names.ENV_TLS_NAME) if tls_dir else "",
             access=Access.from_environment(environment),
         )
+        if config.is_in_cluster and config.access.token_file is None:  # nobody could collect its model
+            raise UsageError(f"{names.ENV_TOKEN_FILE} is not set: upgrade the operator to this image's version")
+        return config
 
     @property
     def is_in_cluster(self) -> bool:
@@ -79,7 +82,7 @@ class ResultsConfig:
     """Increases with every results pod of a run; the storage prefers the highest. None counts as the highest."""
     lost_ranks: frozenset[int] = frozenset()
     """Ranks whose nodes are lost. They are asked once, and not waited for."""
-    access: Access = OPEN
+    access: Access = NOBODY
     has_ended: bool = False
     """Whether the run has ended with the model in `output_dir`."""
 

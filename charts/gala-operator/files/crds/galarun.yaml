@@ -254,7 +254,8 @@ spec:
                 has(self.hyperparameters.bufferSteps) || has(self.hyperparameters.gradientStepsPerStep) ? false : has(self.environment)
                 && self.environment.id != ''Blackjack'' && self.environment.id.matches(''^(ale_py:)?(ALE/.*|(Adventure|AirRaid|Alien|Amidar|Assault|Asterix|Asteroids|Atlantis|Atlantis2|Backgammon|BankHeist|BasicMath|BattleZone|BeamRider|Berzerk|Blackjack|Bowling|Boxing|Breakout|Carnival|Casino|Centipede|ChopperCommand|CrazyClimber|Crossbow|Darkchambers|Defender|DemonAttack|DonkeyKong|DoubleDunk|Earthworld|ElevatorAction|Enduro|Entombed|Et|FishingDerby|FlagCapture|Freeway|Frogger|Frostbite|Galaxian|Gopher|Gravitar|Hangman|HauntedHouse|Hero|HumanCannonball|IceHockey|Jamesbond|JourneyEscape|Kaboom|Kangaroo|KeystoneKapers|KingKong|Klax|Koolaid|Krull|KungFuMaster|LaserGates|LostLuggage|MarioBros|MiniatureGolf|MontezumaRevenge|MrDo|MsPacman|NameThisGame|Othello|Pacman|Phoenix|Pitfall|Pitfall2|Pong|Pooyan|PrivateEye|Qbert|Riverraid|RoadRunner|Robotank|Seaquest|SirLancelot|Skiing|Solaris|SpaceInvaders|SpaceWar|StarGunner|Superman|Surround|Tennis|Tetris|TicTacToe3D|TimePilot|Trondead|Turmoil|Tutankham|UpNDown|Venture|VideoCheckers|VideoChess|VideoCube|VideoPinball|WizardOfWor|WordZapper|YarsRevenge|Zaxxon)(-ram)?(NoFrameskip|Deterministic)?(-v[045])?)$'')
                 ? false : true) || !has(self.environment) || !has(self.hyperparameters.rolloutLength) || !has(self.hyperparameters.minibatches)
-                || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * self.environment.simulators'
+                || self.hyperparameters.minibatches <= self.hyperparameters.rolloutLength * (has(self.environment.totalSimulators)
+                ? self.environment.totalSimulators : has(self.environment.simulators) ? self.environment.simulators : 16)'
               message: 'must be at most rolloutLength x simulators, or stepsPerUpdate; lower it: a minibatch needs at least
                 one step'
               fieldPath: .hyperparameters.minibatches
@@ -416,9 +417,16 @@ spec:
                     minLength: 1
                     pattern: ^([A-Za-z_][A-Za-z0-9_.]*:)?([A-Za-z0-9_:-]+/)?[A-Za-z0-9_:.-]+$
                   simulators:
-                    description: Copies of the environment that each learner has.
+                    description: Copies of the environment that each learner has. Unset = its part of totalSimulators, if
+                      the run has that.
                     type: integer
-                    default: 16
+                    minimum: 1
+                    maximum: 65536
+                  totalSimulators:
+                    description: Copies of the environment that the learners divide among them when the run starts, rounded
+                      up. PPO's batch is made for this number. Unset = 16 with GALA-PPO and PPO, unless simulators is set,
+                      or the task is an Atari game without stepsPerUpdate.
+                    type: integer
                     minimum: 1
                     maximum: 65536
                   independent:
@@ -677,9 +685,9 @@ spec:
                       message: 'is immutable: make a new run with another name to change it; policy.pretrained starts it from
                         this one''s model'
                   relay:
-                    description: 'Whether a slow or waiting learner forwards the ring''s messages, and so does not hold the
-                      others back. Its data then has little weight. Unset = true, unless the learners'' data may differ: with
-                      a custom trainer, or an environment that takes simulator_index or dense_simulator_index.'
+                    description: Whether a slow or waiting learner forwards the ring's messages, and so does not hold the
+                      others back. true also says that all learners' data are alike, so that its own may have little weight.
+                      Unset = on, except with a custom trainer or GALA-SAC.
                     type: boolean
                   maxBytesPerSecond:
                     description: Limit on the bytes that a learner sends, on average; it leaves out messages to keep it. No
@@ -747,9 +755,10 @@ spec:
                     - linear
                     - adaptive
                   stepsPerUpdate:
-                    description: 'PPO: environment steps of an update, summed over all learners; minibatches then also counts
-                      for the whole run. Each learner''s rollout, of at least 16 steps, and its minibatches follow, also when
-                      the run is scaled. No effect if rolloutLength is set. Unset = the batch grows with the learners.'
+                    description: 'PPO: environment steps of an update, summed over all learners; minibatches also counts for
+                      the whole run. Each learner''s rollout, of at least 16 steps, and its minibatches follow. The batch
+                      grows where shorter rollouts than one learner''s would lose rare rewards. No effect if rolloutLength
+                      is set. Unset = 128 for each of environment.totalSimulators; on Atari, the batch grows with the learners.'
                     type: integer
                     minimum: 1
                     maximum: 2147483647
@@ -4193,8 +4202,8 @@ spec:
                 type: boolean
               protections:
                 description: 'MutualTLS: gossip is encrypted. OperatorOnly: supervisors obey only the operator. TokenRequired:
-                  files are served only with the run''s token. A run keeps those that it started with; absent = it started
-                  under an earlier operator.'
+                  files are served only with the run''s token. HTTPS: tokens and files travel under TLS. A run keeps those
+                  that it started with; absent = it started under an earlier operator.'
                 type: array
                 items:
                   description: A protection.

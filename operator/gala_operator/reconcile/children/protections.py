@@ -10,9 +10,8 @@ from dataclasses import replace
 
 from gala import names
 from gala.algorithms import ALGORITHMS
-from gala.crd.status_schema import MUTUAL_TLS, OPERATOR_ONLY, TOKEN_REQUIRED, RunStatus
+from gala.crd.status_schema import HTTPS, MUTUAL_TLS, OPERATOR_ONLY, TOKEN_REQUIRED, RunStatus
 from gala.spec import RunSpec
-from gala_operator.manifests.protection import has_own_secret
 from gala_operator.observed import Observed, RunObject
 from gala_operator.reconcile.base import context
 from gala_operator.reconcile.base.context import ReconcileContext
@@ -39,15 +38,15 @@ def choose(run: RunObject, spec: RunSpec, observed: Observed, settings: Operator
     chosen = {
         MUTUAL_TLS: wants_tls and ALGORITHMS[spec.algorithm].supports_tls,
         OPERATOR_ONLY: True,
-        TOKEN_REQUIRED: settings.require_token,
+        TOKEN_REQUIRED: True,
+        HTTPS: wants_tls,
     }
     return _record(run, [protection for protection, applies in chosen.items() if applies])
 
 
 def is_secret_due(ctx: ReconcileContext) -> bool:
     """Return whether the run's Secret has to be created. It precedes the other children, so these show that it was."""
-    has_children = bool(ctx.pods) or children.find_plan_child(ctx.run, ctx.observed) is not None
-    return not has_children and has_own_secret(ctx.spec, ctx.run)
+    return not ctx.pods and children.find_plan_child(ctx.run, ctx.observed) is None
 
 
 def _record(run: RunObject, protections: Sequence[str]) -> RunObject:

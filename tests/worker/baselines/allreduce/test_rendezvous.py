@@ -5,17 +5,24 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import shutil
 import socket
+import ssl
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
+from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from gala.hosts import credentials
+from gala.hosts.protocol import CERTIFICATE_NAME
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.baselines.allreduce import rendezvous
 from gala_worker.baselines.allreduce.rendezvous import RendezvousClient, RendezvousHello, RendezvousServer
+from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
 from waiting import eventually
 
@@ -103,6 +110,34 @@ def test_all_ranks_get_the_member_list_once_all_have_connected(
         assert (welcome.generation, welcome.store_port) == (1, 1234)
         assert (welcome.store_host, welcome.own_host) == ("127.0.0.1", "127.0.0.1")
     assert local.own_host == quorum.host == "127.0.0.1"
+
+
+@pytest.mark.parametrize("stranger", ["no TLS", "no certificate", "another run's certificate"])
+def test_only_the_holders_of_the_runs_certificate_take_part_also_after_its_renewal(
+    stack: ExitStack, loop: LoopThread, free_port: int, tmp_path: Path, stranger: str
+) -> None:
+    ours, other = (RunCertificate(tmp_path / name, CERTIFICATE_NAME) for name in ("ours", "other"))
+    credentials.provide(ours.folder)
+    rank0 = RendezvousServer(loop, make_plan(free_port, 2), 0, ours)
+    rank0.start(SCHEMA)
+    stack.callback(rank0.close)
+    ours.folder.rename(other.folder)
+    credentials.provide(ours.folder)
+    shutil.copy(ours.folder / "ca.crt", other.folder)  # the stranger accepts the server
+
+    connection = stack.enter_context(socket.create_connection(("127.0.0.1", free_port), 20))
+    if stranger != "no TLS":
+        context = other.build_context(is_server=False, is_mutual=stranger != "no certificate")
+        connection = stack.enter_context(context.wrap_socket(connection, server_hostname=CERTIFICATE_NAME))
+    with suppress(ConnectionError, ssl.SSLError):
+        connection.sendall(json.dumps(asdict(hello(1))).encode() + b"\n")
+        assert connection.recv(1) != b"\n", "the heartbeat of a participant"
+    assert rank0.wait_for_quorum(hello(0), 0) is None
+
+    member = RendezvousClient(loop, f"127.0.0.1:{free_port}", hello(1), ours)
+    stack.callback(member.cancel)
+    rank0.wait_for_quorum(hello(0), 20).announce(1234)
+    assert member.result(20).store_port == 1234
 
 
 def test_a_participant_behind_a_sidecar_proxy_uses_its_own_address(

@@ -386,4 +386,5 @@ class SynchronousA2C(Algorithm):
 
     def _make_builder(self) -> GroupBuilder:
         setup = self.setup
-        return GroupBuilder(setup.loop, self.plan, setup.me.rank, setup.flat.schema.hash, setup.device)
+        certificate = setup.tls.certificate if setup.tls else None
+        return GroupBuilder(setup.loop, self.plan, setup.me.rank, setup.flat.schema.hash, setup.device, certificate)

@@ -18,6 +18,7 @@ from gala_worker.baselines.allreduce.rendezvous import (
     RendezvousServer,
     RendezvousWelcome,
 )
+from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
@@ -29,7 +30,15 @@ TIMEOUT_FACTOR: Final = 3.0
 class GroupBuilder:
     """One rank's side of creating a group. Owned by the learner thread; no call blocks beyond its timeout."""
 
-    def __init__(self, loop: LoopThread, plan: RunPlan, rank: int, schema: str, device: torch.device) -> None:
+    def __init__(
+        self,
+        loop: LoopThread,
+        plan: RunPlan,
+        rank: int,
+        schema: str,
+        device: torch.device,
+        certificate: RunCertificate | None,
+    ) -> None:
         """The plan's lowest rank starts the rendezvous server immediately.
 
         Raises:
@@ -39,11 +48,12 @@ class GroupBuilder:
         self._plan = plan
         self._rank = rank
         self._device = device
+        self._certificate = certificate
         self._client: RendezvousClient | None = None
         self._pending: PendingGroup | None = None
         self._server: RendezvousServer | None = None
         if rank == min(plan.ranks):
-            self._server = RendezvousServer(loop, plan, rank)
+            self._server = RendezvousServer(loop, plan, rank, certificate)
             self._server.start(schema)
 
     def set_plan(self, plan: RunPlan) -> None:
@@ -128,7 +138,7 @@ class GroupBuilder:
     def _wait_for_welcome(self, hello: RendezvousHello, seconds: float) -> RendezvousWelcome | None:
         if self._client is None:
             address = self._plan.learner(min(self._plan.ranks)).address.gossip
-            self._client = RendezvousClient(self._loop, address, hello)
+            self._client = RendezvousClient(self._loop, address, hello, self._certificate)
         welcome = self._client.result(seconds)
         if welcome is not None:
             self._client = None

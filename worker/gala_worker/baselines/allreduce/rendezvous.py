@@ -5,7 +5,8 @@ freezes or leaves, the others return to the rendezvous, so they need no restart.
 
 The protocol is JSON lines of at most `MAX_LINE` bytes over TCP. A participant sends a hello. The server replies with a
 welcome that lists all members once all are present, or immediately with a refusal. Until then both sides send empty
-lines as heartbeats, so an open connection means that the participant is still waiting.
+lines as heartbeats, so an open connection means that the participant is still waiting. Both sides prove by mutual TLS
+that they have the run's certificate, unless a service mesh takes that over.
 """
 
 from __future__ import annotations
@@ -15,11 +16,13 @@ import concurrent.futures
 import contextlib
 import json
 import logging
+import ssl
 import threading
 import time
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Annotated, Final, TypeVar
+from functools import partial
+from typing import Annotated, Any, Final, TypeVar
 
 from pydantic import Field, TypeAdapter, ValidationError
 
@@ -27,6 +30,7 @@ from gala.errors import GossipError, MessageError, RefusedError
 from gala.plan import RunPlan
 from gala.support.rate_limited_log import RateLimitedLogger
 from gala_worker.system.network import address as addresses
+from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.system.network.loop_thread import LoopThread
 
 log = logging.getLogger(__name__)
@@ -103,7 +107,8 @@ REPLY_ADAPTER: Final = TypeAdapter(RendezvousReply)
 class RendezvousServer:
     """Rank 0's side. The learner thread calls its public methods; connections are handled on the event loop."""
 
-    def __init__(self, loop: LoopThread, plan: RunPlan, rank: int) -> None:
+    def __init__(self, loop: LoopThread, plan: RunPlan, rank: int, certificate: RunCertificate | None = None) -> None:
+        self._certificate = certificate
         self._loop = loop
         self._plan = plan
         self._rank = rank
@@ -132,8 +137,13 @@ class RendezvousServer:
             raise GossipError(f"cannot listen on {self._address}: {error}") from error
 
     async def _serve(self, hosts: tuple[str, ...], port: int) -> asyncio.Server:
+        tls: dict[str, Any] = {}
+        if (certificate := self._certificate) is not None:
+            build = partial(certificate.build_context, is_server=True, is_mutual=True)
+            tls = {"ssl": build(), "ssl_handshake_timeout": IDLE_TIMEOUT_SECONDS}
+            tls["ssl"].sni_callback = lambda connection, *_: setattr(connection, "context", build())  # after a renewal
         # The launcher reserves the port with SO_REUSEPORT too, so that no other program takes it during a restart.
-        return await asyncio.start_server(self._receive, list(hosts), port, limit=MAX_LINE, reuse_port=True)
+        return await asyncio.start_server(self._receive, list(hosts), port, limit=MAX_LINE, reuse_port=True, **tls)
 
     def set_plan(self, plan: RunPlan) -> None:
         """Switch to a new plan. Only participants of its epoch count towards a quorum."""
@@ -288,7 +298,10 @@ def _write(writer: asyncio.StreamWriter, line: bytes) -> None:
 class RendezvousClient:
     """The side of the other ranks. It keeps reconnecting to rank 0 until it receives a welcome or is cancelled."""
 
-    def __init__(self, loop: LoopThread, address: str, hello: RendezvousHello) -> None:
+    def __init__(
+        self, loop: LoopThread, address: str, hello: RendezvousHello, certificate: RunCertificate | None = None
+    ) -> None:
+        self._certificate = certificate
         self._address = address
         self._hello = hello
         self._peer_log = RateLimitedLogger(log)
@@ -311,7 +324,7 @@ class RendezvousClient:
                 return await self._request_welcome()
             except RefusedError as error:
                 self._peer_log.add("refused", 0, f"rank 0 refuses this rank: {error}", time.monotonic())
-            except MessageError as error:
+            except (MessageError, ssl.SSLError) as error:
                 self._peer_log.add("malformed", 0, f"rank 0 at {self._address}: {error}", time.monotonic())
             except (OSError, TimeoutError, ValueError) as error:
                 log.debug("rank 0 at %s: %s", self._address, error)
@@ -319,8 +332,11 @@ class RendezvousClient:
 
     async def _request_welcome(self) -> RendezvousWelcome:
         host, port = addresses.split(self._address)
+        tls: dict[str, Any] = {}
+        if (own := self._certificate) is not None:
+            tls = {"ssl": own.build_context(is_server=False, is_mutual=True), "server_hostname": own.name}
         async with asyncio.timeout(IDLE_TIMEOUT_SECONDS):
-            reader, writer = await asyncio.open_connection(host, port, limit=MAX_LINE)
+            reader, writer = await asyncio.open_connection(host, port, limit=MAX_LINE, **tls)
         try:
             # Only this end knows both addresses: behind a sidecar proxy, the server sees the proxy as its peer.
             store_host, own_host = _endpoint_host(writer, "peername"), _endpoint_host(writer, "sockname")

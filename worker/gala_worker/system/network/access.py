@@ -1,4 +1,4 @@
-"""A pod's side of `gala.formats.access`: the check of a request, and the token for its own requests."""
+"""A worker's side of `gala.formats.access`: the check of a request, and the token for its own requests."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from typing import Final
 
 from gala import names
 from gala.formats import access
+from gala_worker.system.network.certificate import RunCertificate
 
 _LOCALHOST: Final = ("127.0.0.1", "::1")
 _PROXY_HEADERS: Final = ("forwarded", "via", "x-forwarded-", "x-envoy-", "l5d-")
@@ -18,46 +19,47 @@ _PROXY_HEADERS: Final = ("forwarded", "via", "x-forwarded-", "x-envoy-", "l5d-")
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Access:
-    """The files that hold a pod's credentials. They are read for every request, because the kubelet updates them."""
+    """The files that hold a worker's credentials. They are read for every request, because the kubelet updates them."""
 
     token_file: Path | None = None
-    """The run's token; None if the routes of learners and of the results pod are open."""
+    """The run's token. Without one, no token is accepted."""
     operator_file: Path | None = None
-    """The digest of the operator's token for this pod; None if the supervisor obeys everyone."""
-    is_closed: bool = False
-    """Whether nobody is admitted. On a host of `gala run`, other users may share the machine, and none needs to be."""
+    """The digest of the operator's token. Only a pod has it, and only there is localhost closed to other users."""
+    certificate: RunCertificate | None = None
+    """With it, tokens are sent and accepted only under TLS."""
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str]) -> Access:
         """Read the `GALA_*` variables."""
         token, operator = environment.get(names.ENV_TOKEN_FILE), environment.get(names.ENV_OPERATOR_FILE)
+        certificate = RunCertificate(
+            Path(environment.get(names.ENV_TLS_DIR, "")), environment.get(names.ENV_TLS_NAME, "")
+        )
         return cls(
             token_file=Path(token) if token else None,
             operator_file=Path(operator) if operator else None,
-            is_closed=names.ENV_HOST_RANKS in environment,
+            certificate=certificate if environment.get(names.ENV_HTTPS) == "1" else None,
         )
 
     def headers(self) -> dict[str, str]:
         """Return the headers for a request to another pod of the run."""
         return access.to_headers(_read(self.token_file))
 
-    def admits_command(self, headers: Mapping[str, str]) -> bool:
-        """Return whether a supervisor obeys a request with these headers."""
-        return self.operator_file is None or _presents(headers, _read(self.operator_file))
+    def admits_command(self, headers: Mapping[str, str], *, is_encrypted: bool = False) -> bool:
+        """Return whether a request is the operator's, which alone a supervisor obeys."""
+        return (is_encrypted or self.certificate is None) and _presents(headers, _read(self.operator_file))
 
-    def admits(self, headers: Mapping[str, str], *, client: str, server: str) -> bool:
+    def admits(self, headers: Mapping[str, str], *, client: str, server: str, is_encrypted: bool = False) -> bool:
         """Return whether a learner or the results pod serves a request. The addresses are its connection's IPs."""
-        if self.is_closed:
-            return False
-        if self.token_file is None or _is_port_forward(headers, client, server):
+        if self.operator_file is not None and _is_port_forward(headers, client, server):
             return True
-        token = _read(self.token_file)
+        token = _read(self.token_file) if is_encrypted or self.certificate is None else ""
         is_member = bool(token) and _presents(headers, access.digest(token))
-        return is_member or _presents(headers, _read(self.operator_file))
+        return is_member or self.admits_command(headers, is_encrypted=is_encrypted)
 
 
-OPEN: Final = Access()
-"""No route needs a token, as under `gala run`."""
+NOBODY: Final = Access()
+"""No credentials: only the routes of `access.OPEN_PATHS` answer."""
 
 
 def _is_port_forward(headers: Mapping[str, str], client: str, server: str) -> bool:

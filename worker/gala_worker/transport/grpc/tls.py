@@ -19,6 +19,7 @@ import grpc
 import grpc.aio
 
 from gala.support.rate_limited_log import RateLimitedLogger
+from gala_worker.system.network.certificate import RunCertificate
 from gala_worker.transport.grpc.certificates import Certificates, TlsFiles
 
 log = logging.getLogger(__name__)
@@ -39,6 +40,7 @@ class MutualTls:
 
         Raises: as `Certificates`.
         """
+        self.certificate = RunCertificate(folder, name)
         self._certificates = Certificates(folder, name)
         self._limited_log = RateLimitedLogger(log)
         self._handshakes: deque[float] = deque(maxlen=1000)
