@@ -55,6 +55,15 @@ def test_one_giant_reward_does_not_set_the_scale_for_good() -> None:
     np.testing.assert_allclose(found, expected, rtol=0.55)
 
 
+def test_the_first_reward_of_thousands_of_times_the_others_counts_in_full() -> None:
+    normalise, always = RewardNormalisation(0.99, ReturnStatistics()), np.ones((T, 1), bool)
+    rewards = np.array([[0], [1]] * (T // 2), np.float32)
+    normalise(rewards, always, always)
+    rewards[0] = -2000
+    found = normalise(rewards, always, always)
+    np.testing.assert_allclose(found[0] / found[1], -2000, rtol=1e-6)
+
+
 def test_large_rewards_that_appear_late_are_soon_distinguished() -> None:
     """One-step episodes pay almost the same for a long time, and then thousands of standard deviations more."""
     normalise, always = RewardNormalisation(0.99, ReturnStatistics()), np.ones((T, 1), bool)

@@ -40,7 +40,7 @@ def test_the_stand_in_counts_waits() -> None:
     [("PPO", "CartPole-v1", False), ("PPO", "Pendulum-v1", True), ("A2C", "CartPole-v1", False)],
 )
 @on_fake_gpu
-def test_the_host_waits_once_per_step_and_once_per_update(algorithm: str, environment: str, recurrent: bool) -> None:
+def test_the_host_waits_once_per_step_and_twice_per_update(algorithm: str, environment: str, recurrent: bool) -> None:
     device = torch.device("cuda")
     simulators = make_simulators(Environment(id=environment), 4)
     spaces = simulators.observation_space, simulators.action_space
@@ -53,12 +53,12 @@ def test_the_host_waits_once_per_step_and_once_per_update(algorithm: str, enviro
     for measures in (False, False, True):  # the first rollout updates the observation statistics at every step
         start = fake_cuda.count_host_waits()
         update = rule.update(collector.collect(), 0.0, measure_update=measures)
-        assert fake_cuda.count_host_waits() - start == T + 1 + measures + recurrent  # that for few columns' statistics
+        assert fake_cuda.count_host_waits() - start == T + 2 + measures + recurrent  # that for few columns' statistics
         assert not update.is_skipped
     simulators.close()
 
 
-# With few simulators, it also reads the advantages' statistics after each of the four segments.
+# With few simulators, it also reads the advantages' mean after each of the four segments.
 @pytest.mark.parametrize(("environment", "count", "more"), [("CartPole-v1", 8, 0), ("Pendulum-v1", 4, 4)])
 @on_fake_gpu
 def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int, more: int) -> None:
@@ -76,7 +76,7 @@ def test_a_rolling_update_waits_once_more_per_step(environment: str, count: int,
     start, steps = fake_cuda.count_host_waits(), int(ppo.optimizer.state["optimizer.steps"])
     assert not rolling.update(NO_RING, 0.0, independent=False).is_skipped
     waits = fake_cuda.count_host_waits() - start
-    assert waits == 2 * T + more + 1, waits  # the last is for the update's KL
+    assert waits == 2 * T + 4 + more + 1, waits  # the scales of each segment, and the update's KL
     assert int(ppo.optimizer.state["optimizer.steps"]) - steps == 24
     simulators.close()
 

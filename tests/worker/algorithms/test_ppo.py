@@ -238,8 +238,8 @@ def test_the_linear_clip_range_schedule_decays_to_zero(monkeypatch: pytest.Monke
     seen: list[float] = []
     original = ppo_loss
 
-    def watched(*given: Tensor, clip_range: float, **options: Any) -> A2CLoss:
-        seen.append(clip_range)
+    def watched(*given: Tensor, clip_range: Tensor, **options: Any) -> A2CLoss:
+        seen.append(float(clip_range.min()))
         return original(*given, clip_range=clip_range, **options)
 
     monkeypatch.setattr("gala_worker.algorithms.updates.torch_gradient.ppo_loss", watched)
@@ -345,7 +345,7 @@ def test_recomputed_advantages_are_those_of_the_critic_after_the_previous_epoch(
         )
     for each in (learner, twin, plain):
         each.ppo.update(each.rollout, 0.0)
-    twin.ppo.update(dataclasses.replace(twin.rollout, values=replay(twin)[1]), 0.0)
+    twin.ppo.update(dataclasses.replace(twin.rollout, values=replay(twin)[1], num_steps=0), 0.0)  # no new steps
     torch.testing.assert_close(learner.flat.trainable, twin.flat.trainable, rtol=1e-3, atol=1e-4)
     assert not torch.allclose(learner.flat.trainable, plain.flat.trainable, rtol=1e-3, atol=1e-4)
 

@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from gala.formats.notices import Kind
-from gala_worker.algorithms.updates.scales import RunningScales
+from gala_worker.algorithms.updates.centre import RunningCentre
 from gala_worker.system.notices import Channel
 from gala_worker.training.checks.base import Training
 from gala_worker.training.checks.batch_check import BatchCheck
@@ -21,7 +21,7 @@ SETTINGS = {"stepsPerUpdate": 256, "gaeLambda": 1.0, "learningRate": 1e-3, "epoc
     [(1, 32, 0.94, 3), (1, 200, 0.99, 3), (1, 200, 0.94, None), (1, 4, 0.99, None), (8, 32, 0.99, None)],
 )
 def test_the_centre_is_a_running_mean_only_for_few_episodes_that_credit_spans(simulators, episode, trace, centre):
-    scales = RunningScales(10, 64 * simulators, trace)
+    scales = RunningCentre(64 * simulators, trace)
     for steps in np.arange(1, 1025).reshape(-1, 16, 1):
         scales.add_segment(np.full(simulators, 16), np.tile(steps % episode == 0, simulators))
         scales.add_window(3.0)

@@ -103,6 +103,8 @@ class Gala(GossipAlgorithm):
         named = {ROLLING_WINDOW: marks.window, INDEPENDENT_SIMULATORS: marks.independent}
         named[VALUE_CURVE] = self.replay is not None and self._has_value_curve
         tensors = {name: torch.tensor(True) for name, is_set in named.items() if is_set}
+        if not isinstance(self._learner, ReplayLearner):
+            tensors |= self._learner.scales.checkpoint_tensors()
         return {**self.optimizer_state, **tensors, **({} if added is None else added.checkpoint_tensors())}
 
     def resume(self, tensors: Mapping[str, Tensor]) -> None:
@@ -111,6 +113,8 @@ class Gala(GossipAlgorithm):
         self._has_value_curve = VALUE_CURVE in tensors
         if self.replay and self._has_begun:  # a neighbour's state has arrived late
             self.replay.sampler.compresses_penalties = self._has_value_curve
+        if not isinstance(self._learner, ReplayLearner):
+            self._learner.scales.resume(tensors)
         added = self._learner.momentum
         if added is None or added.resume(tensors) or ROLLING_WINDOW in tensors:  # momentum may replace the window
             return

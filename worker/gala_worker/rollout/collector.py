@@ -385,7 +385,9 @@ class Collector:
         terminated, truncated, valid = map(self._upload, flags)
         num_steps, self._is_first = int(np.count_nonzero(flags[2])), False
         self._total_steps += num_steps
-        self._last = Rollout(self._cache, actions, values, rewards, terminated, truncated, valid, num_steps, recording)
+        scale = None if self._clip_rewards else self._normalise_rewards.scale if self._normalise_rewards else 1.0
+        parts = actions, values, rewards, terminated, truncated, valid
+        self._last = Rollout(self._cache, *parts, num_steps, recording, reward_scale=scale)
         if isinstance(self._simulators, PooledSimulators):
             self._last = replace(self._last, survival=1 - self._simulators.cut_rows / max(1, self._total_steps))
             self._judge_failures(stored, flags[2], self._suspects[:longest])

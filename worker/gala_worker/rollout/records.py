@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -63,12 +62,12 @@ class Rollout:
     """The number of environment steps: the valid entries."""
     recording: Recording | None = None
     """Set if the collector records. The next rollout overwrites it."""
+    reward_scale: float | None = None
+    """The number by which the rewards were divided; None if they were clipped to [-1, 1], so that none is large."""
     recent: Tensor | None = None
     """bool [T, B], the steps on which PPO measures its KL; None for all. A rolling window leaves out old ones."""
     replayed: Tensor | None = None
     """bool [T, B], the valid steps and the earlier ones that only a memory replays; None without those."""
-    estimate_advantages: Callable[[Rollout, Tensor], Tensor] | None = None
-    """Maps this rollout and values [T + 1, B] to the advantages [T, B], if they are not the usual ones."""
     survival: float = 1.0
     """The probability that no failure cuts an episode off in one step."""
 

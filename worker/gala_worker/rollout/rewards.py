@@ -19,8 +19,10 @@ from gala_worker.environments.base import Flags
 
 MAX_NORMALISED_REWARD: Final = 10.0
 """The scale is raised until no reward exceeds this. The first reward after a long run of zeros would be huge."""
+PLAUSIBLE_GROWTH: Final = 1000.0
+"""A reward that raises the scale by at most this factor counts in full at once."""
 FIRST_GROWTH: Final = 2.0
-"""The largest factor by which one rollout raises the scale. It grows tenfold whenever it is not enough."""
+"""The factor by which a larger reward raises it. It grows tenfold whenever it is not enough."""
 
 
 @dataclass(slots=True)
@@ -62,8 +64,8 @@ class RewardNormalisation:
 
     All rewards get the same divisor, so that their ratios, and with them the task, stay the same. It is raised as far
     as a rare large reward needs, and if the returns barely vary, so that their mean is at most
-    `MAX_NORMALISED_REWARD` / 2. A single outlier, such as that of a diverging simulation, must not set the scale for
-    good, so the divisor follows in growing steps, and only the first few rollouts with such a reward are clipped.
+    `MAX_NORMALISED_REWARD` / 2. A single absurd reward, as of a diverging simulation, must not set the scale for
+    good, so the divisor follows such rewards in growing steps, and the first few of them are clipped.
     """
 
     def __init__(self, discount: float, statistics: ReturnStatistics) -> None:
@@ -93,7 +95,7 @@ class RewardNormalisation:
         is_finite = np.isfinite(rewards)
         largest = float(np.maximum.reduce(np.abs(rewards), None, initial=0.0, where=valid & is_finite))
         if largest > MAX_NORMALISED_REWARD * self.scale:
-            if largest > limit * self._growth:
+            if largest > limit * max(self._growth, PLAUSIBLE_GROWTH):
                 largest, self._growth = limit * self._growth, 10.0 * self._growth
             statistics.variance = max(statistics.variance, (largest / MAX_NORMALISED_REWARD) ** 2)
         scaled = rewards.astype(np.float64) / (self.scale or 1.0)

@@ -16,6 +16,7 @@ from gala_worker.algorithms.optimizers.rmsprop import RMSprop, Step
 from gala_worker.algorithms.updates.gradient import Gradient
 from gala_worker.algorithms.updates.losses import A2CLoss
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
@@ -68,6 +69,7 @@ class A2C:
         self._flat = flat
         self._hyper = hyperparameters
         self._gradient: Gradient | None = None
+        self.scales = RunningScales()
         self.optimizer = RMSprop(
             flat.trainable, decay=hyperparameters.rms_prop_decay, epsilon=hyperparameters.rms_prop_epsilon
         )
@@ -87,22 +89,25 @@ class A2C:
         `progress`, the fraction of the run's total steps in [0, 1], drives the schedules.
         """
         loss = self.gradient(rollout, progress)
-        return self.apply(loss, progress, measure_update=measure_update)
+        return self.apply(loss, progress, measure_update=measure_update, excess=self.scales.excess)
 
     def gradient(self, rollout: Rollout, progress: float = 0.0) -> A2CLoss:
         """Return the loss of `rollout` and store its gradient in `flat.gradient` [P]. The parameters are unchanged."""
         if self._gradient is None:  # the collector has chosen between NumPy and torch
-            mlp, parts = rollout.cache.numpy_mlp, (self._flat, self._hyper)
+            mlp, parts = rollout.cache.numpy_mlp, (self._flat, self._hyper, self.scales)
             self._gradient = TorchGradient(self._policy, *parts) if mlp is None else NumpyGradient(mlp, *parts)
         return self._gradient.differentiate_rollout(rollout, scheduled_entropy_coefficient(self._hyper, progress))
 
-    def apply(self, loss: A2CLoss, progress: float, *, measure_update: bool = False) -> Update:
-        """Take one optimiser step with `flat.gradient` [P]. `loss` is only passed through to the result."""
+    def apply(self, loss: A2CLoss, progress: float, *, measure_update: bool = False, excess: float = 1.0) -> Update:
+        """Take one optimiser step with `flat.gradient` [P], clipped at `excess` times `maxGradientNorm`.
+
+        `loss` is only passed through to the result.
+        """
         learning_rate = scheduled_learning_rate(self._hyper, progress)
         step = self.optimizer.step(
             self._flat.gradient,
             learning_rate=learning_rate,
-            max_gradient_norm=self._hyper.max_gradient_norm,
+            max_gradient_norm=excess * self._hyper.max_gradient_norm,
             measure_update=measure_update,
         )
         return Update(loss, step, learning_rate)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import NamedTuple, Protocol, SupportsFloat
 
 from torch import Tensor
@@ -19,6 +20,8 @@ class Objective(NamedTuple):
     """The divisor of normalised advantages; None for each minibatch's standard deviation."""
     advantage_centre: float | None = None
     """The number that is subtracted from them; None for each minibatch's mean."""
+    outlier: float = math.inf
+    """The clip range of a larger advantage, before normalisation, is wider in proportion to it."""
 
 
 class Terms(NamedTuple):
@@ -58,11 +61,8 @@ class Gradient(Protocol):
     def explain_variance(self) -> SupportsFloat:
         """Return the share of the loaded returns' variance that the values explain."""
 
-    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
-        """Return the mean and the variance of the loaded advantages, or 0 twice without any. The host waits for a GPU.
-
-        `chosen` selects transitions, by their positions in a flattened array [T, B].
-        """
+    def measure_advantages(self) -> tuple[float, float]:
+        """Return the mean and the variance of the loaded advantages, or 0 twice without any. This waits for a GPU."""
 
     def average(self, terms: list[Terms]) -> Terms:
         """Return the means of at least one result of `differentiate`, as tensors."""

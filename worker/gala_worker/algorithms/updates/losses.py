@@ -74,7 +74,7 @@ def ppo_loss(
     advantages: Tensor,
     valid: Tensor,
     *,
-    clip_range: float,
+    clip_range: float | Tensor,
     value_coefficient: float,
     entropy_coefficient: float,
     reduction: Literal["mean", "sum"] = "mean",
@@ -82,7 +82,7 @@ def ppo_loss(
     """Compute `a2c_loss` with PPO's clipped objective (equation 7). Values and advantages are used as given.
 
     policy = -mean(min(ratio * A, clip(ratio, 1 - clip_range, 1 + clip_range) * A)),
-    where ratio = exp(log_prob - behaviour_log_prob).
+    where ratio = exp(log_prob - behaviour_log_prob). Each transition may have its own `clip_range`.
     """
     if behaviour_log_prob.shape != valid.shape:
         raise ValueError(f"behaviour_log_prob must be {list(valid.shape)}, got {list(behaviour_log_prob.shape)}")
@@ -120,7 +120,7 @@ def normalise_advantages(
 
 
 def measure_divergence(
-    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: float
+    log_prob: Tensor, behaviour_log_prob: Tensor, valid: Tensor, clip_range: float | Tensor
 ) -> tuple[Tensor, Tensor]:
     """Return the approximate KL from the behaviour policy, and the share of ratios outside the clip range.
 

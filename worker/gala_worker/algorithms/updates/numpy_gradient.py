@@ -8,6 +8,7 @@ Shapes: N transitions, which are rows here and columns within `gala_worker.model
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -18,6 +19,7 @@ from torch import Tensor
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.gradient import Objective, Terms
 from gala_worker.algorithms.updates.losses import NORMALISATION_EPSILON, A2CLoss, compute_explained_variance
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.model.distributions import MASKED_LOGIT
 from gala_worker.model.flat import FlatState
 from gala_worker.model.numpy.numpy_distributions import Array
@@ -46,11 +48,9 @@ class Transitions(NamedTuple):
 def compute_targets(rollout: Rollout, discount: float, gae_lambda: float | None) -> tuple[Array, Array]:
     """Return the returns and advantages [T, B] of `returns.compute_targets`."""
     rewards, values, terminated = rollout.rewards.numpy(), rollout.values.numpy(), rollout.terminated.numpy()
-    if rollout.estimate_advantages is not None:
-        return (advantages := rollout.estimate_advantages(rollout, rollout.values).numpy()) + values[:-1], advantages
     ended = terminated | rollout.truncated.numpy()
     baseline, bootstrap = values[:-1], np.where(terminated, 0.0, discount * values[1:])
-    if gae_lambda is None:
+    if (gae_lambda := rollout.correct_lambda(gae_lambda, discount)) is None:
         ended[-1] = True
         returns = _accumulate(rewards + np.where(ended, bootstrap, 0.0), ended, discount)
         return returns, returns - baseline
@@ -70,10 +70,10 @@ def _accumulate(terms: Array, ended: Array, factor: float) -> Array:
 class NumpyGradient:
     """A `Gradient` for the policy of `mlp`, whose parameters are in `flat`."""
 
-    def __init__(self, mlp: NumpyMlp, flat: FlatState, hyperparameters: Hyperparameters) -> None:
+    def __init__(self, mlp: NumpyMlp, flat: FlatState, hyperparameters: Hyperparameters, scales: RunningScales) -> None:
         mlp.refresh()
         self._mlp = mlp
-        self._hyper = hyperparameters
+        self._hyper, self._scales = hyperparameters, scales
         self._gradient = flat.gradient.numpy()
         self._of_actor = [flat.gradient_of(parameter).numpy() for parameter in mlp.actor.parameters]
         self._of_critic = [flat.gradient_of(parameter).numpy() for parameter in mlp.critic.parameters]
@@ -112,9 +112,8 @@ class NumpyGradient:
         return compute_explained_variance(*map(torch.from_numpy, (loaded.returns, loaded.advantages, loaded.valid)))
 
     @np.errstate(all="ignore")
-    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
-        at = slice(None) if chosen is None else chosen.numpy()
-        advantages = self._loaded.advantages[at][self._loaded.valid[at]]
+    def measure_advantages(self) -> tuple[float, float]:
+        advantages = self._loaded.advantages[self._loaded.valid]
         return (float(advantages.mean()), float(advantages.var())) if len(advantages) else (0.0, 0.0)
 
     @np.errstate(all="ignore")
@@ -126,7 +125,8 @@ class NumpyGradient:
         returns, advantages = compute_targets(valued, self._hyper.discount, self._hyper.gae_lambda)
         actions, valid = _flatten(rollout.actions.numpy()), rollout.valid.numpy().ravel()
         values = rollout.values.numpy()[:-1].ravel()
-        return Transitions(inputs, masks, actions, returns.ravel(), advantages.ravel(), valid, values)
+        advantages = self._scales.add(rollout, returns.ravel(), advantages.ravel(), valid, lambda: inputs)
+        return Transitions(inputs, masks, actions, returns.ravel(), advantages, valid, values)
 
     def _differentiate(
         self,
@@ -136,6 +136,7 @@ class NumpyGradient:
         entropy_coefficient: float,
         scale: float | None = None,
         centre: float | None = None,
+        outlier: float = math.inf,
     ) -> Terms:
         """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
         mlp, hyper, count = self._mlp, self._hyper, len(chosen)
@@ -154,12 +155,13 @@ class NumpyGradient:
             objective, by_log_prob, kl, clip_fraction = log_prob * advantages, advantages, 0.0, 0.0
         else:
             assert transitions.behaviour_log_prob is not None
+            ranges = clip_range * np.maximum(np.abs(advantages) / outlier, 1.0)
             if hyper.normalize_advantages and count > 1:
                 advantages -= _sum(advantages) / count if centre is None else centre
                 advantages /= (scale or (_sum(np.square(advantages)) / (count - 1)) ** 0.5) + NORMALISATION_EPSILON
             log_ratio = log_prob - transitions.behaviour_log_prob.take(chosen)
             ratio = np.exp(log_ratio)
-            clipped = np.minimum(np.maximum(ratio, 1.0 - clip_range), 1.0 + clip_range)
+            clipped = np.minimum(np.maximum(ratio, 1.0 - ranges), 1.0 + ranges)
             divergences = ratio - 1.0 - log_ratio
             if transitions.recent is not None:
                 divergences = divergences[transitions.recent.take(chosen)]

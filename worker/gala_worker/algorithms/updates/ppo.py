@@ -26,10 +26,11 @@ from gala_worker.algorithms.updates.a2c import (
     scheduled_learning_rate,
     scheduled_value,
 )
+from gala_worker.algorithms.updates.centre import MIN_EPISODES
 from gala_worker.algorithms.updates.gradient import Gradient, Objective, Terms
 from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
-from gala_worker.algorithms.updates.scales import MIN_EPISODES
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
@@ -44,9 +45,13 @@ ADAPTIVE_RATES: Final = (1e-5, 1e-2)
 MAX_UPDATE_KL: Final = 2.0
 """The largest KL of an update with momentum, as a multiple of the target KL or else of the squared clip range. An
 update that moves every probability ratio to the edge of the clip range has a KL of half that square."""
+RESTART_GROWTH: Final = 10.0
+"""Adam starts anew if one reward raises the rewards' divisor by this factor. Its moments, which stem from the small
+rewards alone, would slow the correction for many updates. Synchronous ranks keep theirs, which must stay equal."""
 
-Average = Callable[[float, float], float]
-"""Takes a minibatch's valid steps and its KL, averages `flat.gradient` over all ranks, and returns their mean KL."""
+Average = Callable[[float, float], tuple[float, float]]
+"""Takes a minibatch's valid steps and its KL, averages `flat.gradient` over all ranks, and returns their mean KL and
+`RunningScales.excess`."""
 
 
 def adapt_learning_rate(rate: float, kl: float, target: float, factor: float = ADAPTATION_FACTOR) -> float:
@@ -65,7 +70,6 @@ class UpdateState:
     objective: Objective
     before: Tensor | None
     """The parameters [P] at its start, if the change is needed."""
-    max_gradient_norm: float
     is_on_policy: bool = True
     """Whether the present parameters are those that acted, so that a minibatch's KL is only rounding."""
     has_old_steps: bool = False
@@ -96,10 +100,13 @@ class PPO:
         self._compute_type = compute_type
         self.generator = torch.Generator().manual_seed(seed)
         """The source of the minibatches' order."""
+        self.scales = RunningScales()
+        self._unit = 0.0
+        """The rewards' divisor at the last optimiser step; 0 if it is unknown."""
         self.gradient: Gradient = (
-            NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters)
+            NumpyGradient(numpy_mlp.NumpyMlp(policy), flat, hyperparameters, self.scales)
             if numpy_mlp.is_supported(policy, compute_type) and hyperparameters.auxiliary_coefficient is None
-            else TorchGradient(policy, flat, hyperparameters, compute_type)
+            else TorchGradient(policy, flat, hyperparameters, self.scales, compute_type)
         )
         self.optimizer = Adam(flat.trainable, epsilon=hyperparameters.adam_epsilon)
         self.learning_rate = hyperparameters.learning_rate
@@ -195,9 +202,7 @@ class PPO:
             self.learning_rate = scheduled_learning_rate(hyper, progress)
         clip_range = scheduled_value(hyper.clip_range, hyper.clip_range_schedule, progress)
         objective = Objective(clip_range, scheduled_entropy_coefficient(hyper, progress))
-        return UpdateState(
-            objective, self._flat.trainable.clone() if keep_parameters else None, hyper.max_gradient_norm
-        )
+        return UpdateState(objective, self._flat.trainable.clone() if keep_parameters else None)
 
     def shuffle(self, samples: int | Tensor, minibatches: int) -> tuple[Tensor, ...]:
         """Return the indices of each minibatch of one epoch, which covers the `samples` once, in random order.
@@ -213,19 +218,26 @@ class PPO:
     def descend(self, minibatches: Iterable[Tensor], state: UpdateState, average: Average | None = None) -> bool:
         """Queue an optimiser step for each minibatch of loaded samples. Return False if the target KL stops them."""
         hyper, target = self._hyper, self._hyper.target_kl
+        if average is None and 0 < RESTART_GROWTH * self._unit < self.scales.unit:
+            for tensor in self.optimizer.state.values():
+                tensor.zero_()
+        self._unit = self.scales.unit if self.scales.deviation else 0.0
+        scale = self.scales.deviation or state.objective.advantage_scale
+        objective = state.objective._replace(advantage_scale=scale, outlier=self.scales.outlier)
         for chosen in minibatches:
-            terms = self.gradient.differentiate(chosen, state.objective)
+            terms = self.gradient.differentiate(chosen, objective)
             state.terms.append(terms)
-            kl = terms.kl if average is None else average(float(terms.steps), float(terms.kl))
+            kl, excess = terms.kl, self.scales.excess
+            if average is not None:
+                kl, excess = average(float(terms.steps), float(kl))
             if target is not None and not state.is_on_policy and not (state.has_old_steps and kl == 0):
                 if hyper.learning_rate_schedule == "adaptive":
                     factor = state.adaptation_factor
                     self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target, factor)
                 elif float(kl) > STOPPING_FACTOR * target:
                     return False
-            self.optimizer.queue_step(
-                self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=state.max_gradient_norm
-            )
+            limit = excess * hyper.max_gradient_norm
+            self.optimizer.queue_step(self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=limit)
             state.is_on_policy = False
         return True
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
 
@@ -28,9 +28,9 @@ from torch import Tensor
 
 from gala.spec import Hyperparameters
 from gala_worker.algorithms.updates.a2c import Update, scheduled_learning_rate
+from gala_worker.algorithms.updates.centre import RunningCentre
 from gala_worker.algorithms.updates.credit import LONG_CREDIT, are_rewards_rare
 from gala_worker.algorithms.updates.ppo import ADAPTATION_FACTOR, PPO, UpdateState
-from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.sequences import draw_minibatches, mark_sequences
 from gala_worker.algorithms.updates.window import Contents, Window
 from gala_worker.environments.spaces.tensors import upload
@@ -138,10 +138,7 @@ class RollingUpdate:
         self._rewards = list[np.ndarray]() if hyperparameters.trace**length >= LONG_CREDIT else None
         """The latest raw rewards, while rare ones would change the window and have not yet done so."""
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
-        steps = hyperparameters.epochs * hyperparameters.minibatches
-        self._scales = RunningScales(steps, self._size, hyperparameters.trace, parts)
-        self._variance = math.nan
-        """That of the loaded advantages; NaN with many simulators in lockstep, which have no use for it."""
+        self._centre = RunningCentre(self._size, hyperparameters.trace, parts)
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
         self._unearned_steps, self._rows_left = 0.0, 0
@@ -174,7 +171,7 @@ class RollingUpdate:
             time_shares.switch(time_shares.LEARNING)
             if not ring.is_complete:
                 self._descend(state, self._unearned_steps)  # a fast simulator may have ended the segment early
-            self._scales.add_segment(segment.lengths, segment.ended)
+            self._centre.add_segment(segment.lengths, segment.ended)
             self._judge_rewards()
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
@@ -233,14 +230,10 @@ class RollingUpdate:
             return
         time_shares.switch(time_shares.LEARNING)
         tally.made_steps += due
-        scale, limit = self._scales.choose(self._variance)
-        state.objective = state.objective._replace(advantage_scale=scale, advantage_centre=self._scales.centre)
-        state.max_gradient_norm = max(self._hyper.max_gradient_norm, limit)
+        state.objective = state.objective._replace(advantage_centre=self._centre.centre)
         state.has_old_steps = self._loaded is not None and self._loaded.rollout.recent is not None
         ppo.descend(itertools.islice(self._minibatches, due), state)
         state.gradient_norms += (norms := ppo.optimizer.finish_steps())
-        for norm in norms:
-            self._scales.add_step(self._variance, norm)
         self._is_spoiled = not math.isfinite(sum(norms))
 
     @staticmethod
@@ -263,11 +256,13 @@ class RollingUpdate:
                 contents = mark_sequences(contents, hyper.rollout_length if policy.trunk.sees_images else None)
                 self._minibatches = draw_minibatches(contents, self._size / hyper.minibatches, self._ppo.generator)
             self._loaded = contents
-            gradient = self._ppo.gradient
-            gradient.load(contents.rollout, recompute_values=bool(hyper.recompute_advantages))
-            if independent or self._num_rows < self._scales.least_episodes:
-                mean, self._variance = gradient.measure_advantages()
-                self._scales.add_window(mean)
+            gradient, rollout = self._ppo.gradient, contents.rollout
+            is_uneven = independent or self._num_rows < self._centre.least_episodes
+            if is_uneven and rollout.reward_scale is None:  # a minibatch of one scene needs running scales too
+                rollout = replace(rollout, reward_scale=1.0)
+            gradient.load(rollout, recompute_values=bool(hyper.recompute_advantages))
+            if is_uneven:
+                self._centre.add_window(gradient.measure_advantages()[0])
             self._unearned_steps = float(contents.uses.sum()) * hyper.minibatches / self._size
 
     def _draw(self, contents: Contents) -> Iterator[Tensor]:

@@ -1,91 +1,95 @@
-"""Running scales for PPO's advantages and gradients, for steps that arrive in bursts or stem from few episodes.
+"""Running scales of the advantages, with which a rare large reward counts in full.
 
-PPO normalises the advantages of each minibatch and clips its gradient, so all minibatches weigh the same. In lockstep
-each is a sample of all scenes. A burst fills minibatches with one fast scene, and the slow scenes then have theirs to
-themselves. The size of a scene's rewards would no longer count.
+The usual PPO and A2C bound a step's influence in three ways, and so follow the typical outcome instead of the mean:
 
-A good action raises the advantages of all later steps in its episode. In a window of few episodes it thus raises the
-mean and the deviation by which its own advantage is normalised, and can lose its lead.
+    the usual update                         here
+    divides by a minibatch's deviation       divides by s, the deviation over the last `MEMORY_STEPS`
+    clips the gradient at maxGradientNorm    clips at maxGradientNorm * max(1, largest recent |A| / 4s)
+    clips the ratio at 1 +- clipRange        clips at 1 +- clipRange * max(1, |A| / 4s)
+
+No reward that is clipped to [-1, 1] is large, so such runs keep the usual update.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import numpy as np
+import torch
+from torch import Tensor
 
-from gala_worker.algorithms.updates.credit import Counts
-from gala_worker.environments.base import Flags
+from gala_worker.algorithms.updates.quiet import QuietStates
+from gala_worker.model.numpy.numpy_distributions import Array
+from gala_worker.rollout import Rollout
 
-MEMORY_UPDATES: Final = 20
-"""The span of the running means, and the time for which they apply after a burst."""
-BURST_RATIO: Final = 4
-"""A segment is a burst if half of the simulators have made at most the mean steps divided by this."""
-OUTLIER_RATIO: Final = 4.0
-"""A gradient is still clipped at this multiple of the mean norm."""
-MIN_EPISODES: Final = 8
-"""Advantages are centred on at least this many episodes, or parts of them."""
-LONG_EPISODE: Final = 64
-"""One reward shifts few advantages of an episode that has this many steps and four times the mean reach of credit. A
-minibatch's own mean is then sound, and a running one, which lags behind the episode's phases, slows learning."""
+SCALES: Final = "optimizer.advantage_scales"
+"""In a checkpoint, `[4]` float64: the steps, the variance, the largest advantage and the rewards' divisor."""
+MEMORY_STEPS: Final = 32_768
+"""The span of the running values. It holds several outcomes that come once in a few thousand steps."""
+USUAL_PEAK: Final = 4.0
+"""About the largest of that many normally distributed advantages, in standard deviations."""
+LEAST_WEIGHT: Final = 1e-20
+"""The weight of a learner that has seen no reward."""
 
 
 class RunningScales:
-    """The means of the advantages, of their variance and of the gradient's norm, over the last updates."""
+    """The deviation and the largest of one learner's recent advantages, in the units of its latest rewards."""
 
-    def __init__(self, steps_per_update: int, size: int, trace: float, parts: int = 1) -> None:
-        """An update has `steps_per_update` optimiser steps, and `size` environment steps.
-
-        A minibatch sees one of these `parts` of the window's episodes. A sample of single steps sees all of them.
-        `trace` is `discount` x `gaeLambda`.
-        """
-        self.least_episodes = MIN_EPISODES * parts
-        """With fewer episodes in the window, a minibatch's own mean is not used."""
-        self._memory = MEMORY_UPDATES * steps_per_update
-        self._steps = self._steps_left = 0
-        self._means = np.zeros(2)
-        self._size, self._recent = size, np.zeros(2)
-        """The ends of episodes, and the updates in which they were counted. Both fade within `MIN_EPISODES` updates."""
-        self._episodes = self._new_episodes = self._centred_episodes = self._centre = 0.0
-        """The episodes in a rollout, in the last segment and in the centre; and the mean advantage of those."""
-        self._all_steps = self._all_ends = 0
-        self._long_episode = max(LONG_EPISODE, 4 / (1 - trace)) if trace < 1 and parts == 1 else math.inf
-        self._are_long = False
+    def __init__(self) -> None:
+        self._steps = self._variance = self._peak = 0.0
+        self.unit = 1.0
+        """The latest `Rollout.reward_scale`."""
+        self._rollout: Rollout | None = None
+        self._quiet = QuietStates(MEMORY_STEPS)
 
     @property
-    def centre(self) -> float | None:
-        """The number to subtract from the advantages; None if a minibatch's mean stems from enough episodes."""
-        return self._centre if self._episodes < self.least_episodes and not self._are_long else None
+    def deviation(self) -> float | None:
+        """s; None while it is unknown or 0."""
+        return math.sqrt(self._variance) or None
 
-    def add_segment(self, lengths: Counts, ended: Flags) -> None:
-        """Note the steps [B] that the simulators have made in a segment, and its ends of episodes [S, B]."""
-        updates = int(lengths.sum()) / self._size
-        self._recent = (1 - updates / MIN_EPISODES) * self._recent + np.array([np.count_nonzero(ended), updates])
-        self._episodes = max(len(lengths), float(self._recent[0] / self._recent[1]))
-        self._new_episodes = updates * self._episodes
-        self._all_steps, self._all_ends = self._all_steps + int(lengths.sum()), self._all_ends + int(ended.sum())
-        self._are_long = self._all_steps > self._long_episode * (self._all_ends + len(lengths))
-        if BURST_RATIO * np.sort(lengths)[(len(lengths) - 1) // 2] <= lengths.mean():
-            self._steps_left = self._memory
+    @property
+    def outlier(self) -> float:
+        """The size beyond which an advantage has a wider clip range."""
+        return USUAL_PEAK * (self.deviation or math.inf)
 
-    def add_window(self, mean: float) -> None:
-        """Note the mean advantage in the window after that segment, unless it is not finite."""
-        if math.isfinite(mean):
-            self._centred_episodes = min(self._centred_episodes + self._new_episodes, MIN_EPISODES)
-            self._centre += (mean - self._centre) * min(1.0, self._new_episodes / self._centred_episodes)
+    @property
+    def excess(self) -> float:
+        """The factor on `maxGradientNorm`."""
+        return max(1.0, self._peak / self.outlier)
 
-    def add_step(self, variance: float, gradient_norm: float) -> None:
-        """Note an optimiser step. Non-finite numbers are left out."""
-        if math.isfinite(variance + gradient_norm):
-            self._steps, self._steps_left = self._steps + 1, self._steps_left - 1
-            self._means += (np.array([variance, gradient_norm]) - self._means) / min(self._steps, self._memory)
+    def get_weight(self, *, normalised: bool) -> float:
+        """Return the raw reward that an advantage of 1 stands for, also if advantages are `normalised` by s."""
+        return max(LEAST_WEIGHT, self.unit * (self.deviation or 1.0) if normalised else self.unit)
 
-    def choose(self, variance: float) -> tuple[float | None, float]:
-        """Return the divisor for advantages of this `variance`, and the least limit for the gradient's norm.
+    def add(
+        self, rollout: Rollout, returns: Array, advantages: Array, valid: Array, read_inputs: Callable[[], Array | None]
+    ) -> Array:
+        """Note a rollout's targets [N], unless they are not finite. Return the advantages to learn from.
 
-        They are None and 0 unless there has been a burst, or the episodes are few.
+        `read_inputs` returns the observed vectors [N, D], if any. A rollout that is added again counts once.
         """
-        if (self._steps_left <= 0 and self.centre is None) or not self._steps:
-            return None, 0.0
-        return max(float(self._means[0]), variance / OUTLIER_RATIO**2) ** 0.5, OUTLIER_RATIO * float(self._means[1])
+        own, unit = advantages[valid].astype(np.float64), rollout.reward_scale
+        if unit is None or len(own) < 2 or not np.isfinite(own).all():
+            return advantages
+        steps, change = 0 if rollout is self._rollout else rollout.num_steps, self.unit / unit if unit else 1.0
+        self._rollout, self.unit, self._steps = rollout, unit, min(self._steps + steps, MEMORY_STEPS)
+        share = min(1.0, steps / max(1.0, self._steps))
+        self._variance = (1 - share) * change**2 * self._variance + share * float(own.var(ddof=1))
+        fade = math.exp(-steps / MEMORY_STEPS / 2)
+        self._peak = max(fade * change * self._peak, float(np.abs(own - own.mean()).max()))
+        if (quiet := self._quiet.find(returns, valid, read_inputs, steps, change)) is None:
+            return advantages
+        return self._quiet.amplify(returns, advantages, quiet, steps, self._variance)
+
+    def checkpoint_tensors(self) -> dict[str, Tensor]:
+        """Return the state by checkpoint tensor name; none before the first advantages."""
+        state = self._steps, self._variance, self._peak, self.unit
+        return {SCALES: torch.tensor(state, dtype=torch.float64)} if self._steps else {}
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> None:
+        """Restore the state from a checkpoint's tensors. Without a valid one, the scales are measured anew."""
+        state = tensors.get(SCALES)
+        if state is not None and state.shape == (4,) and (state.isfinite() & (state >= 0)).all():
+            self._steps, self._variance, self._peak, self.unit = state.tolist()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import numpy as np
 import torch
 from torch import Tensor
 
@@ -17,10 +18,13 @@ from gala_worker.algorithms.updates.losses import (
     ppo_loss,
 )
 from gala_worker.algorithms.updates.returns import Targets, compute_targets
+from gala_worker.algorithms.updates.scales import RunningScales
 from gala_worker.algorithms.updates.sequences import replay_steps
+from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import Replay, forward_batch
 from gala_worker.model.flat import FlatState
+from gala_worker.model.numpy.numpy_distributions import Array
 from gala_worker.rollout import Rollout
 
 
@@ -32,8 +36,10 @@ class TorchGradient:
         policy: ActorCritic,
         flat: FlatState,
         hyperparameters: Hyperparameters,
+        scales: RunningScales,
         compute_type: torch.dtype = torch.float32,
     ) -> None:
+        self._scales = scales
         self._policy, self._flat, self._hyper, self._compute_type = policy, flat, hyperparameters, compute_type
         self._auxiliary = None if hyperparameters.auxiliary_coefficient is None else AuxiliaryLoss(policy)
 
@@ -44,7 +50,7 @@ class TorchGradient:
             distribution.log_prob(parameters, rollout.actions),
             distribution.entropy(parameters),
             values,
-            *self._compute_targets(rollout, rollout.values),
+            *self._weigh(rollout, self._compute_targets(rollout, rollout.values)),
             rollout.valid,
             value_coefficient=hyper.value_coefficient,
             entropy_coefficient=entropy_coefficient,
@@ -56,7 +62,7 @@ class TorchGradient:
     def load(self, rollout: Rollout, *, recompute_values: bool) -> int:
         self._rollout = rollout
         values = self._compute_values(rollout) if recompute_values else rollout.values
-        self._targets = self._compute_targets(rollout, values)
+        self._targets = self._weigh(rollout, self._compute_targets(rollout, values))
         return rollout.valid.shape[1] if self._takes_columns else rollout.valid.numel()
 
     @property
@@ -89,6 +95,7 @@ class TorchGradient:
         if (bound := hyper.value_clip_range) is not None:
             acted = select(rollout.values[:-1])
             values = values.clamp(acted - bound, acted + bound)
+        ranges = objective.clip_range * (torch.where(valid, advantages, 0.0).abs() / objective.outlier).clamp(min=1.0)
         loss = ppo_loss(
             log_prob,
             behaviour_log_prob,
@@ -99,7 +106,7 @@ class TorchGradient:
             if hyper.normalize_advantages
             else advantages,
             valid,
-            clip_range=objective.clip_range,
+            clip_range=ranges,
             value_coefficient=hyper.value_coefficient,
             entropy_coefficient=objective.entropy_coefficient,
             reduction=hyper.loss_reduction,
@@ -110,7 +117,7 @@ class TorchGradient:
             auxiliary = self._auxiliary.compute(rollout, select(positions).flatten())
             total = total + (hyper.auxiliary_coefficient or 0.0) * auxiliary
         self._flat.differentiate(total)
-        kl, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, objective.clip_range)
+        kl, clip_fraction = measure_divergence(log_prob, behaviour_log_prob, valid, ranges)
         if rollout.recent is not None:
             kl, _ = measure_divergence(log_prob, behaviour_log_prob, valid & select(rollout.recent), 1.0)
         return Terms(
@@ -120,9 +127,8 @@ class TorchGradient:
     def explain_variance(self) -> Tensor:
         return compute_explained_variance(*self._targets, self._rollout.valid)
 
-    def measure_advantages(self, chosen: Tensor | None = None) -> tuple[float, float]:
-        at = slice(None) if chosen is None else chosen
-        advantages, valid = self._targets.advantages.flatten()[at], self._rollout.valid.flatten()[at]
+    def measure_advantages(self) -> tuple[float, float]:
+        advantages, valid = self._targets.advantages.flatten(), self._rollout.valid.flatten()
         count = valid.sum().clamp(min=1)  # with masked sums, the host waits for a GPU only once
         centre = torch.where(valid, advantages, 0.0).sum() / count
         squares = torch.where(valid, advantages - centre, 0.0).square().sum()
@@ -134,10 +140,28 @@ class TorchGradient:
         return Terms(*torch.stack(rows).mean(0).unbind())
 
     def _compute_targets(self, rollout: Rollout, values: Tensor) -> Targets:
-        if rollout.estimate_advantages is not None:
-            return Targets((advantages := rollout.estimate_advantages(rollout, values)) + values[:-1], advantages)
-        ends, gae_lambda = (rollout.terminated, rollout.truncated), self._hyper.gae_lambda
+        ends = rollout.terminated, rollout.truncated
+        gae_lambda = rollout.correct_lambda(self._hyper.gae_lambda, self._hyper.discount)
         return compute_targets(rollout.rewards, values, *ends, discount=self._hyper.discount, gae_lambda=gae_lambda)
+
+    def _weigh(self, rollout: Rollout, targets: Targets) -> Targets:
+        """Pass the advantages through the running scales. The host waits for a GPU, unless rewards are clipped."""
+        if rollout.reward_scale is None:
+            return targets
+
+        def read_inputs() -> Array | None:
+            if rollout.recording is None:
+                vectors = rollout.cache.cached_inputs()[0]
+            else:
+                vectors = self._policy.extract_vector(rollout.recording.observations[:-1].flatten(0, 1))
+            return None if vectors is None or vectors.ndim != 2 else vectors.float().cpu().numpy()
+
+        returns, advantages, valid = torch.stack((*targets, rollout.valid)).flatten(1).cpu().numpy()
+        with np.errstate(all="ignore"):
+            weighed = self._scales.add(rollout, returns, advantages, valid > 0, read_inputs)
+        if weighed is advantages:
+            return targets
+        return Targets(targets.returns, upload(weighed, rollout.valid.device).view_as(rollout.valid))
 
     @torch.no_grad()
     def _compute_values(self, rollout: Rollout) -> Tensor:

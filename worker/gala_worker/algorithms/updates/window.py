@@ -86,6 +86,8 @@ class Window:
         self._guard, self._shares = CreditGuard(self._length, num_simulators, hyper.trace), Shares(num_simulators)
         self.has_rare_rewards = False
         """If so, and episodes outlast T, steps leave by their age. Those that waited together cannot push any out."""
+        self._scale: float | None = None
+        """The `Rollout.reward_scale` of the last segment."""
         self._buffers: list[Tensor] = []
         """[capacity * B, ...], in which step t of simulator b is at (t % capacity) * B + b. So are the next six."""
         self._weights, self._acted_at = np.zeros((2, self._capacity * num_simulators))
@@ -142,6 +144,10 @@ class Window:
         parts += [] if new.recording.states is None else [new.recording.states]
         if not self._buffers:
             self._buffers = [part.new_zeros(self._capacity * len(lengths), *part.shape[2:]) for part in parts]
+        if self._scale and new.reward_scale and new.reward_scale > 2 * self._scale:
+            for index in (2, 8):  # the earlier rewards and values would outweigh the large reward that has raised it
+                self._buffers[index] *= self._scale / new.reward_scale
+        self._scale = new.reward_scale
         for which, counts in ((slice(6, None), lengths + 1), (slice(6), lengths)):
             t, columns = np.nonzero(np.arange(len(new.values))[:, None] < counts)
             steps = self._end[columns] + t

@@ -2,9 +2,8 @@
 
     act -> local gradient -> all-reduce -> the same optimiser step on every rank
 
-The update equals that of one worker with all the simulators, except that each rank scales its rewards separately:
-gradients of summed losses are added and divided by the total number of valid steps. A single rank needs no process
-group.
+The update equals that of one worker with all the simulators, except that each rank scales its rewards separately. Its
+gradient is weighted by that scale and by its valid steps. A single rank needs no process group.
 
 Parameters stay identical because all ranks start from one state and add the same numbers in the same order; a checksum
 sent with the gradient verifies that periodically. Every rank is required. If one fails, the others wait for it at the
@@ -45,8 +44,8 @@ log = logging.getLogger(__name__)
 CHECK_EVERY_UPDATES: Final = 50
 """Interval between comparisons of the ranks' parameters, each of which costs a pass over them."""
 
-Finish = Callable[[float, bool], Update]
-"""Completes an update, given the run's progress and whether to measure the update's norm."""
+Finish = Callable[[float, bool, float], Update]
+"""Completes an update, given the run's progress, whether to measure its norm, and the ranks' mean excess."""
 
 
 @dataclass(slots=True)
@@ -70,6 +69,7 @@ class SynchronousA2C(Algorithm):
     def __init__(self, setup: Setup, acting: PolicySetup) -> None:
         super().__init__(setup)
         self._learner = self._make_learner(acting)
+        self._summand_size = len(setup.flat.gradient) + 2
         self._statistics = SharedStatistics(acting.policy)
         self._builder: GroupBuilder | None = None
         self._group: ProcessGroup | None = None
@@ -101,6 +101,12 @@ class SynchronousA2C(Algorithm):
     @property
     def optimizer_state(self) -> Mapping[str, Tensor]:
         return self._learner.optimizer.state
+
+    def checkpoint_tensors(self) -> Mapping[str, Tensor]:
+        return {**self.optimizer_state, **self._learner.scales.checkpoint_tensors()}
+
+    def resume(self, tensors: Mapping[str, Tensor]) -> None:
+        self._learner.scales.resume(tensors)
 
     @property
     def is_waiting(self) -> bool:
@@ -182,7 +188,7 @@ class SynchronousA2C(Algorithm):
         assert isinstance(learner, A2C)
         loss = learner.gradient(rollout, self.fraction_done(counters))
         self._record_gradient(counters)
-        return lambda progress, measure: learner.apply(loss, progress, measure_update=measure)
+        return lambda progress, measure, excess: learner.apply(loss, progress, measure_update=measure, excess=excess)
 
     # ---------------------------------------------------------------- a single rank
 
@@ -191,7 +197,8 @@ class SynchronousA2C(Algorithm):
         rollout = self._collector.collect()
         time_shares.switch(time_shares.LEARNING)
         finish = self._start_update(rollout, counters)
-        update = finish(self.fraction_done(counters), measure or self._diagnostics is not None)
+        measure = measure or self._diagnostics is not None
+        update = finish(self.fraction_done(counters), measure, self._learner.scales.excess)
         time_shares.switch(time_shares.OTHER)
         self._count(counters, update, {self.setup.me.rank: rollout.num_steps})
         return update
@@ -290,7 +297,7 @@ class SynchronousA2C(Algorithm):
         self._rollout_ms.append(min(int(1000 * (time.monotonic() - started)), MAX_PACE_MS))
         time_shares.switch(time_shares.GOSSIP)
         began = time.perf_counter()
-        sums = ReduceBuffer(group, len(flat.trainable) * self._sends_gradient, self._statistics.num_elements)
+        sums = ReduceBuffer(group, self._summand_size * self._sends_gradient, self._statistics.num_elements)
         if self._sends_gradient:
             self._write_gradient(sums.gradient, rollout.num_steps)
         sums.steps[group.index] = rollout.num_steps
@@ -303,26 +310,28 @@ class SynchronousA2C(Algorithm):
         return round_
 
     def _finish_round(self, round_: _Round, steps: dict[int, int], counters: Counters, measure: bool) -> Update:
-        if self._sends_gradient:
-            self._read_gradient(round_.sums.gradient, sum(steps.values()))
+        excess = self._read_gradient(round_.sums.gradient) if self._sends_gradient else 1.0
         time_shares.switch(time_shares.LEARNING)
-        update = round_.finish(self.fraction_done(counters), measure or self._diagnostics is not None)
+        update = round_.finish(self.fraction_done(counters), measure or self._diagnostics is not None, excess)
         # Only now, because PPO replays the rollout with the statistics that it was collected with.
         self._statistics.merge(round_.sums.statistics.to(self.setup.flat.vector.device), round_.rescaled)
         self._count(counters, update, steps)
         return update
 
     def _write_gradient(self, into: Tensor, steps: float) -> None:
-        """Write `flat.gradient`, which comes from `steps` valid steps, to `into` [P] as a summand."""
-        # Means are weighted by their number of valid steps, which varies because dummy steps do not count.
-        gradient = self.setup.flat.gradient
-        into.copy_(gradient.mul_(steps) if self.plan.spec.hyperparameters.loss_reduction == "mean" else gradient)
+        """Write `flat.gradient` of `steps` valid steps, its weight and its excess to `into` [P + 2] as a summand."""
+        # The weight undoes the rank's own scales. Ranks that have not met a rare penalty would outweigh the others.
+        hyper, scales, gradient = self.plan.spec.hyperparameters, self._learner.scales, self.setup.flat.gradient
+        weight = steps * scales.get_weight(normalised=self.records and hyper.normalize_advantages)
+        into[:-2].copy_(gradient.mul_(weight) if hyper.loss_reduction == "mean" else gradient)
+        into[-2], into[-1] = weight, weight * (scales.excess - 1)
 
-    def _read_gradient(self, summed: Tensor, steps: float) -> None:
-        """Set `flat.gradient` from the sum [P] of all ranks' summands, which come from `steps` valid steps."""
-        gradient = self.setup.flat.gradient.copy_(summed)
+    def _read_gradient(self, summed: Tensor) -> float:
+        """Set `flat.gradient` from the sum [P + 2] of all ranks' summands. Return their mean `RunningScales.excess`."""
+        gradient, (weight, excess) = self.setup.flat.gradient.copy_(summed[:-2]), summed[-2:].tolist()
         if self.plan.spec.hyperparameters.loss_reduction == "mean":
-            gradient.div_(max(1, steps))
+            gradient.div_(weight or 1.0)
+        return float(1 + excess / (weight or 1.0))
 
     def _wait(self, exchange: Collective) -> bool:
         began = time.perf_counter()

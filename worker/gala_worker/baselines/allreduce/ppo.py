@@ -3,7 +3,7 @@
     act -> wait for all ranks -> for each minibatch: local gradient -> all-reduce -> the same step on every rank
 
 The update is that of one worker with all the simulators and the same number of minibatches, except that each rank
-scales its rewards and normalises its advantages separately. The rendezvous and the recovery are those of `a2c`.
+scales its rewards and centres its advantages separately. The rendezvous and the recovery are those of `a2c`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from gala_worker.algorithms.updates.ppo import PPO
 from gala_worker.baselines.allreduce.a2c import Finish, SynchronousA2C
 from gala_worker.baselines.allreduce.process_group import ProcessGroup
 from gala_worker.checkpointing.state import Counters
-from gala_worker.rollout import Rollout
+from gala_worker.rollout import Collector, Rollout
 from gala_worker.system import time_shares
 
 
@@ -29,6 +29,10 @@ class SynchronousPPO(SynchronousA2C):
     @property
     def records(self) -> bool:
         return True
+
+    def begin(self, collector: Collector | None, counters: Counters) -> None:
+        super().begin(collector, counters)
+        self.watch_batch(self._collector)
 
     def step(self, counters: Counters, *, measure: bool) -> Update | None:
         self._learner.set_batch(self.mode.batch, self._collector)  # a new plan has discarded any update in progress
@@ -46,11 +50,11 @@ class SynchronousPPO(SynchronousA2C):
     def _start_update(self, rollout: Rollout, counters: Counters) -> Finish:
         group = self._group
 
-        def average(steps: float, kl: float) -> float:
+        def average(steps: float, kl: float) -> tuple[float, float]:
             self._record_gradient(counters)
-            return kl if group is None else self._average(group, steps, kl)
+            return (kl, self._learner.scales.excess) if group is None else self._average(group, steps, kl)
 
-        def finish(progress: float, measure: bool) -> Update:
+        def finish(progress: float, measure: bool, _: float) -> Update:
             is_plain = group is None and self._diagnostics is None
             update = self._learner.update(
                 rollout, progress, measure_update=measure, average=None if is_plain else average
@@ -62,15 +66,14 @@ class SynchronousPPO(SynchronousA2C):
 
         return finish
 
-    def _average(self, group: ProcessGroup, steps: float, kl: float) -> float:
-        """Average `flat.gradient` and the KL over all ranks, weighted by their minibatches' valid steps."""
-        sums = torch.empty(len(self.setup.flat.gradient) + 2, device=group.device)
+    def _average(self, group: ProcessGroup, steps: float, kl: float) -> tuple[float, float]:
+        """Average `flat.gradient` over all ranks, and return their mean KL and excess."""
+        sums = torch.empty(self._summand_size + 2, device=group.device)
         self._write_gradient(sums[2:], steps)
         sums[0], sums[1] = steps, steps * kl
         self._sum(group, sums)
         all_steps, weighted_kl = sums[:2].tolist()
-        self._read_gradient(sums[2:], all_steps)
-        return float(weighted_kl / max(1.0, all_steps))
+        return weighted_kl / max(1.0, all_steps), self._read_gradient(sums[2:])
 
     def _sum(self, group: ProcessGroup, vector: torch.Tensor) -> None:
         """All-reduce `vector` in place. All ranks have their rollouts, so only a failure makes this take long.
