@@ -138,7 +138,7 @@ def test_states_are_resumed_by_class_and_a_new_callback_starts_fresh(harness, mo
     other = define(module, on_start=lambda self, learner: None)
     train(harness, other, "Levels", {"id": "mine:Levels", "kwargs": {"level": 50}}, totalSteps=32, algorithm="GALA-A2C")
     assert Levels.started_at == [1, 4, 50]
-    assert train(harness, totalSteps=40)["globalSteps"] == 40
+    assert train(harness, totalSteps=40, algorithm="GALA-A2C")["globalSteps"] == 40
 
 
 def test_a_joining_learner_and_one_that_catches_up_take_a_neighbour_s_state(harness, monkeypatch):

@@ -151,7 +151,7 @@ def test_other_algorithms_learn_from_such_a_density(algorithm, learners):
     assert train(spec | {"algorithm": algorithm, "learners": learners}, tasks.Plasma())[0] > -0.2
 
 
-def test_a_wide_range_of_actions_is_explored():
+def test_a_wide_range_of_actions_is_explored_without_a_remark():
     with VirtualRun(make_spec("Heater", 300, {"simulators": 1})) as run:
         run.train()
         assert score(run, tasks.Heater()) > 17
