@@ -17,7 +17,7 @@ import socket
 import sys
 import threading
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any, Final, Literal
@@ -426,16 +426,20 @@ class RunDirectory:
                 file.chmod(0o600)
 
 
-def read_last_train_record(metrics: Path) -> dict[str, Any]:
-    """Return the last `train` record in a learner's metrics.jsonl, or an empty dict."""
+def read_last_records(metrics: Path) -> Iterator[dict[str, Any]]:
+    """Return the records at the end of a learner's metrics.jsonl, the last one first."""
     try:
         with metrics.open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - MAX_RECORD_BYTES))
             lines = file.read().splitlines()
     except OSError:
-        return {}
-    records = (safe_json.json_object(line) or {} for line in reversed(lines))  # the last line may be incomplete
-    return next((record for record in records if record.get("kind") == "train"), {})
+        lines = []
+    return (safe_json.json_object(line) or {} for line in reversed(lines))  # the last line may be incomplete
+
+
+def read_last_train_record(metrics: Path) -> dict[str, Any]:
+    """Return the last `train` record in a learner's metrics.jsonl, or an empty dict."""
+    return next((record for record in read_last_records(metrics) if record.get("kind") == "train"), {})
 
 
 def _remove(path: Path) -> None:

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from gala_worker.model.normalisation.divergence import DivergenceFilter
+from gala_worker.model.divergence import DivergenceFilter
 
 
 def play(sizes, *, simulators=2, offset=0.0):

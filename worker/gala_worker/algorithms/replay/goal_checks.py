@@ -93,7 +93,7 @@ class GoalCheck:
             found = f"{REWARD} gives {own.rewards[at]:.6g} where step() gave {steps.environment_rewards[at]:.6g}"
             if own.ends[at] and not steps.terminated[at]:
                 found = f"{TERMINATED} is true where step() went on"
-            count = max(self._differing, differs.sum())
+            count = max(self._differing, int(differs.sum()))
             _refuse(
                 f"{count:,} of {self.compared:,} steps of {task.id} differ: in one, {found}",
                 f"{_explain_rounding(achieved)}let step() return the function's value, and append to {ACHIEVED} and "
@@ -103,7 +103,7 @@ class GoalCheck:
             self._check_reached(results[4], {DESIRED: results[:2], ACHIEVED: results[2:4]})
         self._check_copies(steps.next_observations, achieved, desired)
 
-    def _check_reached(self, reached: goals.Values, others: dict[str, goals.Values]) -> None:
+    def _check_reached(self, reached: npt.NDArray[Any], others: dict[str, npt.NDArray[Any]]) -> None:
         """Check the outcomes [N, 2] of reached goals, R(a, a) and T(a, a). Real steps cannot while all of them fail.
 
         `others` has, by an argument's name, the outcomes [2, N, 2] with the real goal in its place, and with what

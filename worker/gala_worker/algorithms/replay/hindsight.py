@@ -27,7 +27,7 @@ from gala_worker.environments import Simulators
 from gala_worker.environments.base import Flags
 from gala_worker.environments.goals import ACHIEVED, FIELD, GOAL_KEYS, REWARD
 from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.normalisation.divergence import DivergenceFilter
+from gala_worker.model.divergence import DivergenceFilter
 from gala_worker.system.notices import notify
 
 SHARE: Final = 0.8

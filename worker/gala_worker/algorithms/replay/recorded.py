@@ -23,7 +23,7 @@ from gala_worker.algorithms.replay.buffer import ReplayBuffer, Steps
 from gala_worker.algorithms.replay.minari_steps import MinariSteps
 from gala_worker.environments import Simulators
 from gala_worker.environments.spaces.tensors import upload
-from gala_worker.model.normalisation.divergence import GROUPS, DivergenceFilter
+from gala_worker.model.divergence import GROUPS, DivergenceFilter
 from gala_worker.model.policy import SoftActorCritic
 from gala_worker.system.notices import notify
 

@@ -14,9 +14,8 @@ from typing import Final, NamedTuple
 
 from gala import names
 from gala.formats.worker_status import REPEATED_STEPS, STEPS
-from gala.run_folder.rundir import read_last_train_record
+from gala.run_folder.rundir import read_last_records, read_last_train_record
 from gala.support.safe_json import count
-from gala_worker.observability.metrics import read_records
 
 FILE: Final = ".steps-made"
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -44,8 +43,8 @@ def count_made(learner_dir: Path) -> Made:
     with suppress(OSError, ValueError):
         text, boot = (learner_dir / FILE).read_text().split()
         steps = int(text)
-    last, events = read_last_train_record(metrics), (each.get("event") for each in read_records(metrics, "event"))
-    has_stopped = ["started", *(each for each in events if each in ("started", "stopped", "finished"))][-1] != "started"
+    last, events = read_last_train_record(metrics), (each.get("event") for each in read_last_records(metrics))
+    has_stopped = next((it for it in events if it in ("started", "stopped", "finished")), "started") != "started"
     repeated = count(last, REPEATED_STEPS) or 0
     recorded = (count(last, STEPS) or 0) + repeated
     is_exact = (steps >= recorded and boot == _identify_boot()) or (steps <= recorded and has_stopped)

@@ -16,8 +16,8 @@ from gala_worker.baselines.parameter_server.impala_rollouts import Batch
 from gala_worker.baselines.parameter_server.vtrace import vtrace
 from gala_worker.model import ActorCritic
 from gala_worker.model.batch import forward_batch
+from gala_worker.model.divergence import DivergenceFilter
 from gala_worker.model.flat import FlatState
-from gala_worker.model.normalisation.divergence import DivergenceFilter
 
 
 class Impala:
