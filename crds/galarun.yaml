@@ -906,7 +906,7 @@ spec:
                   rollingWindow:
                     description: 'GALA-PPO: several learners learn from their last rolloutLength steps while they act, and
                       exchange every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset
-                      = true, except in a run that began without, and for images without stepsPerUpdate or independent simulators.
+                      = true, except in a run that began without, and for images in lockstep with a batch for each learner.
                       A run with momentumWeight, maxStaleness, everyUpdates above 1 or diagnostics needs whole rollouts.'
                     type: boolean
                   targetKl:

@@ -7,14 +7,14 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: CartPole-v1
-    simulators: 8
+    totalSimulators: 24       # divided among the learners
   learners: 3
   totalSteps: 200000          # environment steps, summed over all learners
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
-    stepsPerUpdate: 1536      # summed over all learners, whatever their number
-    epochs: 4                 # passes over those steps, in 12 minibatches of 128 steps
+    rolloutLength: 64         # steps of each simulator in an update
+    epochs: 4                 # passes over a batch, in 12 minibatches of 128 steps
     minibatches: 12
     clipRange: 0.2
     discount: 0.98

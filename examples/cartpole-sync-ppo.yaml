@@ -7,14 +7,13 @@ spec:
   algorithm: PPO              # GALA-PPO gossips instead, and no learner waits for another
   environment:
     id: CartPole-v1
-    simulators: 8             # per rank
   learners: 2                 # the run trains only while all of them do
   totalSteps: 100000          # environment steps, summed over both ranks
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
-    stepsPerUpdate: 1024      # summed over all learners, whatever their number
-    epochs: 4                 # passes over those steps, in 4 minibatches of 256 steps
+    rolloutLength: 64         # steps of each simulator in an update
+    epochs: 4                 # passes over a batch, in 4 minibatches of 256 steps
     minibatches: 4
     clipRange: 0.2
     discount: 0.98

@@ -10,8 +10,6 @@ spec:
   learners: 2                 # processes; at most one for each core
   totalSteps: 100000          # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
-    stepsPerUpdate: 2048      # summed over all learners, whatever their number
   worker:
     gpus: 0                   # a small network is faster on the CPU
   evaluation: {everySteps: 50000, episodes: 10}

@@ -5,7 +5,7 @@ metadata:
   name: maze                  # the results go to runs/maze
 spec:
   algorithm: GALA-PPO
-  environment: {id: "examples.curiosity:Maze", simulators: 16}
+  environment: {id: "examples.curiosity:Maze", totalSimulators: 32}
   callbacks:                  # without it, the same run never finds the goal
     - id: "examples.curiosity:Distillation"
       kwargs: {weight: 1.0}
@@ -14,7 +14,7 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
-    stepsPerUpdate: 2048      # summed over all learners, whatever their number
+    rolloutLength: 64         # steps of each simulator in an update
     epochs: 4
     minibatches: 8
     discount: 0.95

@@ -5,7 +5,7 @@ metadata:
   name: lock                  # the results go to runs/lock
 spec:
   algorithm: GALA-PPO
-  environment: {id: "examples.curriculum:Lock", simulators: 8}
+  environment: {id: "examples.curriculum:Lock"}
   callbacks:                  # every learner creates and calls its own
     - id: "examples.curriculum:Curriculum"
       kwargs: {success_rate: 0.8}
@@ -14,7 +14,7 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3
-    stepsPerUpdate: 512       # summed over all learners, whatever their number
+    rolloutLength: 32         # steps of each simulator in an update
     clipRange: 0.2
   policy:
     normalizeObservations: false   # a position that was never seen would get a huge value

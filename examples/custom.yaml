@@ -10,12 +10,9 @@ spec:
     kwargs:
       length: 8               # for the constructor
       max_episode_steps: 50   # the time limit
-    simulators: 8             # copies of the environment in each learner
   learners: 2                 # processes; at most one for each core
   totalSteps: 30000           # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
-    stepsPerUpdate: 1024      # summed over all learners, whatever their number
   worker:
     gpus: 0                   # per learner
   evaluation: {everySteps: 10000, episodes: 10}

@@ -7,7 +7,7 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: "examples.instructions:House"
-    simulators: 16
+    totalSimulators: 32       # divided among the learners
     wrappers:
       - id: "gala_worker.text:Tokenize"
         kwargs: {tokenizer: sentence-transformers/all-MiniLM-L6-v2, length: 12}
@@ -24,7 +24,7 @@ spec:
   learners: 2
   totalSteps: 30000
   seed: 1
-  hyperparameters: {stepsPerUpdate: 1024, learningRate: 1.0e-3, discount: 0.9}
+  hyperparameters: {rolloutLength: 32, learningRate: 1.0e-3, discount: 0.9}
   worker: {gpus: 0}
   evaluation:                 # the share of instructions that are followed; guessing a room gives 0.25
     kwargs: {wordings: unseen}

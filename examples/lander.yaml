@@ -5,7 +5,7 @@ metadata:
   name: lander
 spec:
   algorithm: GALA-PPO
-  environment: {id: LunarLander-v3, simulators: 16}
+  environment: {id: LunarLander-v3, totalSimulators: 32}
   code:
     requirements: ["gymnasium[box2d]"]   # gala run and pods install those that they lack
   learners: 2
@@ -13,8 +13,8 @@ spec:
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3      # decays linearly to 0
-    stepsPerUpdate: 8192      # summed over all learners, whatever their number
-    epochs: 4                 # passes over those steps, in 32 minibatches of 256 steps
+    rolloutLength: 256        # steps of each simulator in an update
+    epochs: 4                 # passes over a batch, in 32 minibatches of 256 steps
     minibatches: 32
     clipRange: 0.2
     discount: 0.999           # landing pays off hundreds of steps later; with 0.995 and 0.95 the lander only hovers

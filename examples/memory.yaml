@@ -13,8 +13,6 @@ spec:
   learners: 2                 # processes; at most one for each core
   totalSteps: 50000           # environment steps, summed over all learners
   seed: 1
-  hyperparameters:
-    stepsPerUpdate: 2048      # summed over all learners, whatever their number
   worker:
     gpus: 0
   evaluation: {everySteps: 25000, episodes: 10}

@@ -7,14 +7,12 @@ spec:
   algorithm: GALA-PPO         # its defaults are for such tasks; docs/reference/algorithms.md says what to tune
   environment:
     id: Hopper-v5             # or HalfCheetah-v5, Walker2d-v5, Ant-v5, Humanoid-v5
-    simulators: 8
   code:
     requirements: ["gymnasium[mujoco]"]   # gala run and pods install those that they lack
   learners: 2                 # at most one for each core
   totalSteps: 1000000         # environment steps, summed over all learners
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
-    stepsPerUpdate: 2048      # summed over all learners, whatever their number
     recomputeAdvantages: true
   policy:
     initialLogStd: -0.5       # less action noise at the start

@@ -7,14 +7,12 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: Pendulum-v1
-    simulators: 8
   learners: 2
   totalSteps: 200000          # environment steps, summed over all learners
   seed: 1
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 1.0e-3      # decays linearly to 0
-    stepsPerUpdate: 2048      # summed over all learners, whatever their number
-    epochs: 10                # passes over those steps, in 32 minibatches of 64 steps
+    epochs: 10                # passes over a batch, in 32 minibatches of 64 steps
     minibatches: 32
     clipRange: 0.2
     discount: 0.9

@@ -7,7 +7,6 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: "examples.self_play:TicTacToe"
-    simulators: 16
   callbacks:
     - {id: "examples.self_play:League", kwargs: {every_updates: 5, size: 8}}
   code:
@@ -18,7 +17,7 @@ spec:
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3      # decays linearly to 0
     learningRateSchedule: linear
-    stepsPerUpdate: 512       # summed over all learners, whatever their number
+    rolloutLength: 32         # steps of each simulator in an update
     epochs: 6
     minibatches: 4
     clipRange: 0.2

@@ -7,7 +7,7 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: "examples.traffic:Junction"
-    simulators: 16            # each starts its own SUMO
+    totalSimulators: 16       # each starts its own SUMO
     independent: true         # in a process each, at its own pace
   code:
     requirements: [eclipse-sumo, traci]   # installed for the run; SUMO also needs the system's libgl1
@@ -17,7 +17,7 @@ spec:
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 3.0e-3
     learningRateSchedule: linear
-    stepsPerUpdate: 512       # summed over all learners, whatever their number
+    rolloutLength: 32         # steps of each simulator in an update
     discount: 0.9
     epochs: 8
     minibatches: 2

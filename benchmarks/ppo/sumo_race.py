@@ -92,11 +92,11 @@ def train_stable_baselines3(folder: Path, seed: int, stretch: float) -> None:
 
     torch.set_num_threads(1)
     spec = read_example()["spec"]
-    hyper, num, total = spec["hyperparameters"], spec["environment"]["simulators"], spec["totalSteps"]
+    hyper, num, total = spec["hyperparameters"], spec["environment"]["totalSimulators"], spec["totalSteps"]
     # This shortens a restart. With the start method "fork" it would be shorter still, but a crash would hang the run.
     multiprocessing.set_forkserver_preload(["stable_baselines3", "sumo_race"])
     simulators = SubprocVecEnv([partial(TimedJunction, str(folder / "episodes"), stretch)] * num)
-    size = hyper["stepsPerUpdate"]
+    size = hyper["rolloutLength"] * num
     if (folder / "model.zip").exists():
         env = VecNormalize.load(str(folder / "statistics"), simulators)
         model = PPO.load(folder / "model.zip", env)

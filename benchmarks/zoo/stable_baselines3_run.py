@@ -28,6 +28,7 @@ from torch import nn
 from gala import spec
 from gala.algorithms import GALA_A2C, GALA_PPO
 from gala.errors import GalaError
+from gala.spec.batch import derive_batch
 
 EVALUATION_SEED = 1_000_000
 
@@ -54,7 +55,8 @@ def make_schedule(value: float, *, decays: bool) -> Callable[[float], float]:
 def make_model(run: spec.RunSpec, envs: VecEnv) -> BaseAlgorithm:
     """Create Stable-Baselines3's A2C or PPO with the run's hyperparameters, or sb3-contrib's RecurrentPPO."""
     hyper, exploration = run.hyperparameters, run.policy.state_dependent_exploration
-    length = round(hyper.rollout_length / run.learners) if run.derives_rollout else hyper.rollout_length
+    batch = derive_batch(run, run.environment.simulators)
+    length = batch.rollout_length if batch else hyper.rollout_length
     shared: dict[str, Any] = {
         "learning_rate": make_schedule(hyper.learning_rate, decays=hyper.learning_rate_schedule == "linear"),
         "n_steps": length,

@@ -51,10 +51,9 @@ data:
       generateName: nightly-cartpole-
     spec:
       algorithm: GALA-PPO
-      environment: {id: CartPole-v1, simulators: 8}
+      environment: {id: CartPole-v1}
       learners: 3
       totalSteps: 100000
-      hyperparameters: {stepsPerUpdate: 2048}
       worker:
         gpus: 0
         resources:

@@ -9,7 +9,8 @@ spec:
   algorithm: GALA-PPO
   environment:
     id: "examples.traffic:Junction"
-    simulators: 4
+    simulators: 4             # of each learner, also after the run is scaled
+    totalSimulators: 8        # of the run's batch
     independent: true
     kwargs: {ports: [8813, 8814, 8815, 8816]}   # a pod needs simulators x learnersPerPod servers
   code:
@@ -18,7 +19,7 @@ spec:
   totalSteps: 20000
   hyperparameters:            # tuned for this task; begin another with GALA-PPO and without them
     learningRate: 2.0e-3
-    stepsPerUpdate: 512       # summed over all learners, whatever their number
+    rolloutLength: 64         # steps of each simulator in an update
     discount: 0.9
     epochs: 8
     minibatches: 4

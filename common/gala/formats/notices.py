@@ -51,9 +51,6 @@ class Kind(enum.StrEnum):
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
     FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
     # The batch
-    SHORT_HORIZON = "RolloutsCutEpisodes"
-    SHORT_MEMORY = "RolloutsCutMemory"
-    EARLY_REWARD_LEARNED = "EarlyRewardMayPersist"
     BATCH_NOT_FILLED = "BatchNotFilled"
     # The ring
     TRAINED_APART = "LearnersTrainedApart"

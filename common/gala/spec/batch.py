@@ -65,7 +65,9 @@ def derive_batch(
         # One whole rollout that is too short could already decide for an early reward.
         is_due = seen.cuts_episodes(shortest) if seen.longest_episode else not has_window
         if may_lose_rewards and is_due:
-            length = horizon
+            length = min(horizon, max(shortest, ALGORITHMS[spec.algorithm].defaults["rollout_length"]))
+            while length < horizon and hyper.trace**length > LEAST_CREDIT:
+                length = min(horizon, 2 * length)
         elif spec.policy.chosen_memory and not replays_memory and seen.cuts_episodes(shortest):
             length = min(horizon, shortest * -(-seen.longest_episode // shortest))
     size = length * rows

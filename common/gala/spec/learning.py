@@ -161,7 +161,7 @@ class Hyperparameters(Section):
         default=None,
         description="GALA-PPO: several learners learn from their last rolloutLength steps while they act, and exchange"
         " every few optimiser steps. false = learn from whole rollouts and exchange after each. Unset = true, except"
-        " in a run that began without, and for images without stepsPerUpdate or independent simulators. A run with"
+        " in a run that began without, and for images in lockstep with a batch for each learner. A run with"
         " momentumWeight, maxStaleness, everyUpdates above 1 or diagnostics needs whole rollouts.",
     )
     target_kl: Annotated[Number, Field(gt=0, le=10)] | None = Field(

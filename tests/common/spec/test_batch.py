@@ -1,4 +1,4 @@
-"""`hyperparameters.stepsPerUpdate`: each learner's part, the warnings, and the way through documents and plans."""
+"""The run's simulators and batch: each learner's part, the warnings, and the way through documents and plans."""
 
 import json
 
@@ -8,21 +8,24 @@ from gala import spec
 from gala.formats.mode import Batch
 from gala.placement import memory
 from gala.plan import RunPlan, plan
+from gala.spec.batch import Seen
 from gala.spec.checks.changes import changed_common_fields
+from gala.spec.checks.former_defaults import keep_former_defaults
 from gala.spec.mode import Marks, Traits, choose_mode
 
 FIELD = "spec.hyperparameters.stepsPerUpdate"
+UNSET = {"simulators": None, "stepsPerUpdate": None}
 
 
-def parse(learners=4, algorithm="GALA-PPO", simulators=16, total=10**7, **hyper):
+def parse(learners=4, algorithm="GALA-PPO", simulators=16, total=10**7, environment=(), **hyper):
     fields = {"algorithm": algorithm, "learners": learners, "totalSteps": total}
-    fields |= {"environment": {"id": "CartPole-v1", "simulators": simulators}}
+    fields |= {"environment": {"id": "CartPole-v1", "simulators": simulators, **dict(environment)}}
     fields |= {"hyperparameters": {"stepsPerUpdate": 2048} | hyper}
     return spec.parse({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "t"}, "spec": fields})
 
 
 def find_mode(run, began=None, **traits):
-    return choose_mode(run.spec, Traits(**traits), began).mode
+    return choose_mode(run.spec, Traits(**{"seen": Seen(has_dense_rewards=True)} | traits), began).mode
 
 
 @pytest.mark.parametrize(
@@ -45,6 +48,18 @@ def find_mode(run, began=None, **traits):
         ({"algorithm": "GALA-A2C"}, None, "no effect with algorithm GALA-A2C"),
         ({"algorithm": "IMPALA"}, None, "no effect with algorithm IMPALA"),
         ({"stepsPerUpdate": None, "rolloutLength": 64}, None, ""),
+        (UNSET | {"learners": 1}, (128, 32, 2048), ""),
+        (UNSET | {"learners": 3}, (114, 11, 2052, 32 / 3 / 11), ""),
+        (UNSET | {"learners": 8}, (128, 4, 2048), ""),
+        (UNSET | {"learners": 8, "algorithm": "PPO"}, (128, 32, 2048), ""),
+        (UNSET | {"learners": 32}, (64, 1, 2048), ""),
+        (UNSET | {"rolloutLength": 8, "minibatches": 8}, (8, 2, 128), ""),
+        (UNSET | {"environment": {"totalSimulators": 64}}, (128, 8, 8192), ""),
+        (UNSET | {"environment": {"id": "ALE/Pong-v5"}}, None, ""),
+        ({"simulators": None, "stepsPerUpdate": 512}, (32, 2, 512), ""),
+        ({"stepsPerUpdate": None}, (32, 8, 2048), ""),
+        ({"stepsPerUpdate": None, "simulators": 2}, (128, 4, 1024), ""),
+        ({"stepsPerUpdate": None, "simulators": 4, "algorithm": "PPO"}, (128, 32, 2048), ""),
     ],
 )
 def test_each_learner_gets_its_part_or_the_run_says_why_not(fields, batch, warning):
@@ -53,6 +68,44 @@ def test_each_learner_gets_its_part_or_the_run_says_why_not(fields, batch, warni
         assert each.spec == run.spec
         assert ((found := find_mode(each).batch) and found[:4]) == (batch and Batch(*batch)[:4])
     assert [line.startswith(FIELD) and warning in line for line in spec.list_warnings(run)] == [True] * bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("fields", "simulators"),
+    [
+        ({"learners": 1}, 16),
+        ({"learners": 3}, 6),
+        ({"learners": 32}, 1),
+        ({"algorithm": "GALA-A2C"}, 16),
+        ({"environment": {"id": "ALE/Pong-v5"}}, 16),
+        ({"environment": {"id": "ALE/Pong-v5"}, "stepsPerUpdate": 2048}, 4),
+        ({"algorithm": "IMPALA", "environment": {"totalSimulators": 12}}, 4),
+    ],
+)
+def test_the_learners_divide_the_simulators(fields, simulators):
+    assert parse(**UNSET | fields).spec.environment.simulators == simulators
+
+
+@pytest.mark.parametrize("algorithm", ["GALA-PPO", "PPO"])
+def test_rare_rewards_keep_one_learners_rollout_and_ranks_their_number_of_minibatches(algorithm):
+    run = parse(8, algorithm)
+    dense, rare = (find_mode(run, seen=Seen(is_dense, 40, True)).batch for is_dense in (True, False))
+    assert (dense.rollout_length, rare.rollout_length) == (16, 128)
+    assert rare.minibatches == dense.minibatches * (1 if algorithm == "PPO" else 8)
+
+
+@pytest.mark.parametrize("began", [UNSET, {"stepsPerUpdate": None, "rolloutLength": 128}, {}], ids=str)
+def test_a_run_continues_with_the_simulators_and_the_batch_that_it_began_with(began):
+    started = RunPlan.from_json(plan(parse(4, **began)).to_json()).spec
+    document = parse(8, simulators=None, stepsPerUpdate=started.hyperparameters.steps_per_update)
+    kept = keep_former_defaults(document, started)
+    assert kept.document()["spec"] == started.model_dump(mode="json", by_alias=True) | {"learners": 8}
+
+
+def test_other_learners_do_not_make_another_run_but_other_simulators_do():
+    assert not spec.changed_immutable_fields(parse(2, **UNSET), parse(8, **UNSET))
+    other = parse(2, **UNSET, environment={"totalSimulators": 32})
+    assert spec.changed_immutable_fields(parse(2, **UNSET), keep_former_defaults(other, parse(2, **UNSET).spec))
 
 
 def test_the_mode_shows_the_derived_values():
@@ -77,6 +130,8 @@ def test_scaling_changes_no_field_that_synchronous_ranks_share():
 
 def test_an_older_worker_refuses_the_plan():
     assert json.loads(plan(parse()).to_json())["features"] == ["hyperparameters.stepsPerUpdate"]
+    assert json.loads(plan(parse(**UNSET)).to_json())["features"] == ["environment.totalSimulators"]
+    assert "features" not in json.loads(plan(parse(1, **UNSET)).to_json())
 
 
 def test_the_warning_about_few_updates_counts_the_runs_batch_and_names_the_field():
@@ -87,7 +142,8 @@ def test_the_warning_about_few_updates_counts_the_runs_batch_and_names_the_field
         assert FIELD in warning
 
 
-def test_the_memory_estimate_has_the_learners_own_rollout():
+def test_the_memory_estimate_has_the_learners_longest_rollout():
     sizes = memory.Sizes(rows=16, observation_bytes=100, parameters=10)
-    one, four = (memory.estimate_tensors(parse(learners).spec, 0, sizes)[-1] for learners in (1, 4))
-    assert (one.size, four.field) == (4 * four.size, FIELD)
+    runs = parse(1), parse(4), parse(4, discount=0.5)
+    one, four, short = (memory.estimate_tensors(run.spec, 0, sizes)[-1] for run in runs)
+    assert (one.size, one.size, four.field) == (four.size, 4 * short.size, FIELD)

@@ -41,7 +41,7 @@ def test_ids_as_people_type_them_are_accepted(id_):
 def test_only_a_plan_that_uses_a_new_field_has_format_2(text, version):
     planned = plan(spec.parse(read(text)))
     stored = json.loads(planned.to_json())
-    new_keys = stored["spec"]["environment"].keys() - {"id", "simulators", "preset", "kwargs"}
+    new_keys = stored["spec"]["environment"].keys() - {"id", "simulators", "totalSimulators", "preset", "kwargs"}
     assert (stored["format"], bool(new_keys) or "kwargs" in stored["spec"]["evaluation"]) == (version, version == 2)
     assert RunPlan.from_json(planned.to_json()) == planned
     assert planned.with_conventions(1).to_json() == planned.to_json()

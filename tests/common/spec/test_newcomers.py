@@ -162,8 +162,8 @@ def test_an_error_in_python_names_arguments_and_not_flags(tmp_path):
         ({"algorithm": "GALA-A2C"}, []),
         ({"algorithm": "GALA-A2C", "totalSteps": 20_000}, ["spec.totalSteps"]),
         ({"algorithm": "A3C", "totalSteps": 20_000}, []),
-        ({"algorithm": "GALA-PPO", "totalSteps": 20_000}, ["spec.totalSteps"]),
-        ({"algorithm": "GALA-PPO", "totalSteps": 20_000, "learners": 1}, []),
+        ({"algorithm": "GALA-PPO", "totalSteps": 10_000}, ["spec.totalSteps"]),
+        ({"algorithm": "GALA-PPO", "totalSteps": 20_000}, []),
     ],
 )
 def test_too_few_updates_get_a_warning(fields, paths):
@@ -172,7 +172,8 @@ def test_too_few_updates_get_a_warning(fields, paths):
 
 
 def test_the_steps_that_the_warning_names_remove_it():
-    fields = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1"}, "learners": 4}
+    fields = {"algorithm": "GALA-PPO", "environment": {"id": "CartPole-v1", "simulators": 16}, "learners": 4}
+    fields["hyperparameters"] = {"rolloutLength": 128}
     [warning] = list_training_advice(parse(totalSteps=20_000, **fields).spec)
     assert all(part in warning for part in ("3 updates", "81,920", "spec.learners", "simulators", "rolloutLength"))
     assert not list_training_advice(parse(totalSteps=81_920, **fields).spec)

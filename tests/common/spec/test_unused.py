@@ -31,7 +31,7 @@ ALWAYS = (
 """The fields and sections whose use depends neither on the algorithm nor on the network."""
 TABLE = [
     (POLICIES, "", "precision=bfloat16"),
-    (ALL, "environment.", 'id=ALE/Boxing-v5 simulators=8 kwargs.a=1 wrappers=[{"id":"A"}]'),
+    (ALL, "environment.", 'id=ALE/Boxing-v5 simulators=8 totalSimulators=8 kwargs.a=1 wrappers=[{"id":"A"}]'),
     (POLICIES, "environment.", "preset=modern infoKeys=[a] infoSums=[a] infoMeans=[a] processes=2 threadsPerProcess=2"),
     (WINDOW | SAC, "environment.", "independent=true"),
     (GOSSIP | SAC, "topology.", "type=Complete peers=2"),

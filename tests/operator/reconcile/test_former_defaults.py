@@ -40,3 +40,24 @@ def test_learners_are_told_which_changed_defaults_are_unset_if_they_may_resume_a
     assert (hyperparameters["epochs"], hyperparameters["clipRange"]) == (4, 0.2)
     unset = {"learning_rate", "value_coefficient", "entropy_coefficient", "minibatches", "clip_range"}
     assert set(config_map["data"][names.UNSET_FILE].split()) == unset
+
+
+def applied_spec(actions):
+    (config_map,) = [manifest for manifest in actions.apply if "plan.json" in manifest.get("data", ())]
+    return json.loads(config_map["data"]["plan.json"])["spec"]
+
+
+def test_scaling_leaves_each_learner_its_simulators(scene):
+    run = scene(algorithm="PPO", environment={"id": "Hopper-v5"}, learners=2).start()
+    run.edit(learners=4)
+    spec = applied_spec(run.step())
+    assert (spec["learners"], spec["environment"]["simulators"], spec["environment"]["totalSimulators"]) == (4, 8, 16)
+
+
+def test_the_learners_of_an_older_operators_run_each_keep_their_batch(scene):
+    environment = {"id": "Hopper-v5", "simulators": 16}
+    run = scene(algorithm="PPO", environment=environment, hyperparameters={"rolloutLength": 128}).start()
+    run.edit(hyperparameters={})  # that operator made the same ConfigMap for such a document
+    assert not run.step().apply
+    run.edit(totalSteps=777)
+    assert applied_spec(run.step())["hyperparameters"]["rolloutLength"] == 128
