@@ -1,6 +1,7 @@
 """Rings of GALA-PPO in virtual time keep what their learners learn, and their batch when they are scaled."""
 
 import dataclasses
+from contextlib import closing
 from pathlib import Path
 
 import gymnasium
@@ -10,6 +11,7 @@ import pytest
 from gala_worker.algorithms.optimizers.adam import STEPS
 from gala_worker.algorithms.updates import rolling
 from gala_worker.algorithms.updates.gradient import Terms
+from gala_worker.evaluation.episodes import evaluate, make_evaluation_simulators
 
 pytestmark = pytest.mark.slow
 
@@ -38,20 +40,25 @@ class Clock(gymnasium.Env):
 
 
 class Swap(gymnasium.Env):
-    """Pays for the action that is its observation in reverse. The index only says that the data may differ."""
+    """Pays up to 1 for the action that is its observation in reverse. The index only says that the data may differ."""
 
     observation_space = action_space = gymnasium.spaces.Box(-1, 1, (2,))
 
     def __init__(self, simulator_index):
         pass
 
+    def show(self):
+        self.shown = self.np_random.uniform(-1, 1, 2).astype(np.float32)
+        return self.shown
+
     def reset(self, *, seed=None, options=None):
         super().reset(seed=seed)
-        self.shown = self.np_random.uniform(-1, 1, 2).astype(np.float32)
-        return self.shown, {}
+        self.age = 0
+        return self.show(), {}
 
     def step(self, action):
-        return self.shown, 1 - float(np.abs(action - self.shown[::-1]).mean()), True, False, {}
+        reward, self.age = 1 - float(np.abs(action - self.shown[::-1]).mean()), self.age + 1
+        return self.show(), reward, self.age == 10, False, {}
 
 
 @pytest.fixture
@@ -148,6 +155,27 @@ def test_with_the_relay_it_keeps_more_than_its_share_of_the_steps_if_the_data_ma
     pace, share = measure_drift(make_run, 3, slowness=3, task="test_virtual_ring:Swap")
     assert pace == pytest.approx(1, rel=0.1)
     assert share > 1.5 / 7
+
+
+@pytest.mark.learning
+@pytest.mark.usefixtures("make_run")
+def test_a_slow_learner_does_not_lower_the_score_of_the_others():
+    from virtual_run import VirtualRun
+
+    def train(learners):
+        environment = {"id": "test_virtual_ring:Swap", "simulators": 8}
+        spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": learners, "totalSteps": 36_000}
+        spec["hyperparameters"] = {"rolloutLength": 32, "epochs": 4, "learningRate": 1e-3, "discount": 0.5}
+        with VirtualRun(spec, slowness={3: 30}) as run, closing(make_evaluation_simulators(run.plan.spec, 50)) as tests:
+            run.train()
+            agent, _, counters = run.learners[0]
+            assert all(0 < 20 * slow.counters.steps < counters.steps for slow in run.learners[3:])
+            agent.flat.vector.copy_(run.average())
+            options = {"environment_id": environment["id"], "mode": "sampled", "episodes": 50, "seed": 1}
+            return evaluate(agent._acting.policy, tests, **options).mean_return
+
+    # Its steps, 1 % of all, are too old to teach much. Without the relay, the score is 7 % lower.
+    assert train(4) > 0.975 * train(3) > 7
 
 
 def test_it_keeps_most_of_its_share_when_its_kl_alone_is_above_the_limit(make_run, monkeypatch):
