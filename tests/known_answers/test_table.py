@@ -145,8 +145,6 @@ ADJUSTED = {
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
 TOLD = {
-    # Crashes take half of the late rewards, and with them nearly all of the better choice's lead.
-    **{(row, "restarted"): "prefer earlier ones.*processes to 4$" for row in ("LateReward", "Undiscounted")},
     ("Undiscounted", "synchronous-one-batch"): "cuts the episodes.*simulators to 1",
 }
 """The cells that may learn another policy, with the notice that must say so."""
@@ -300,9 +298,7 @@ def test_a_ring_waits_for_a_late_reward_despite_rare_crashes(check_cell):
 
 @pytest.mark.slow
 @pytest.mark.learning
-def test_one_learner_whose_crashes_hide_a_late_reward_is_told_a_remedy_that_works(check_cell, tmp_path):
-    (notice,) = list_notices(make_spec("LateReward", "restarted") | {"learners": 1}, tmp_path)
-    assert re.search("prefer earlier ones.*processes to 4 and set spec.environment.independent to true", notice)
+def test_one_learner_waits_for_a_late_reward_despite_crashes(check_cell):
     check_cell("LateReward", "restarted", {"learners": 1, "environment": {"processes": 4, "independent": True}})
 
 

@@ -347,7 +347,7 @@ class FinalModel(Record):
     mean_return: Number | None = field("Mean return (raw score) of the greedy policy.")
     sampled_mean_return: Number | None = field("Mean return (raw score) of the policy that samples its actions.")
     checked_mean_return: Number | None = field(
-        "meanReturn with the episodes that its actions made fail, which evaluation.minReturn checks too."
+        "Up to 0.8.0: meanReturn with the episodes that its actions made fail, which meanReturn now counts."
     )
     success_rate: Number | None = field("Share of the greedy policy's episodes that ended with is_success.")
     info: _Info | None = field("Means of the greedy policy's recorded info values; only with a controller.")

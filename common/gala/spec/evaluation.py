@@ -69,7 +69,8 @@ class Evaluation(Section):
         default=None,
         description="Simulator servers that are reserved for periodic evaluations. Their dense_simulator_index follows"
         " those of the training, and only one learner evaluates. 0 = only the final model is evaluated, on the"
-        " training's servers. Unset = evaluations take the training's indices.",
+        " training's servers. Unset = 0 if the training's simulators connect to a server; otherwise evaluations take"
+        " the training's indices.",
     )
     parallel: Switch | None = Field(
         default=None,

@@ -35,6 +35,6 @@ class Supervision(Section):
     failure_penalty: Annotated[Number, Field(ge=0, le=1e9)] | None = Field(
         default=None,
         description="For engines that the agent can crash: a step in which a worker process fails ends its episode"
-        " with minus this reward, in training and in evaluations. Unset = the episode is cut off, and counts in no"
-        " score.",
+        " with minus this reward, in training and in evaluations. Batches and games refuse it. Unset = the episode is"
+        " cut off, and the run stops if its actions turn out to cause failures.",
     )

@@ -4,6 +4,8 @@ import contextlib
 import errno
 import re
 import socket
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -253,3 +255,20 @@ def test_the_learners_of_a_pod_have_their_own_indices_and_a_shared_server_is_see
 def test_learners_on_two_machines_share_only_a_server_that_is_on_neither(second, notices):
     used = ["192.0.2.1:9", "192.0.2.1:9", "127.0.0.1:9"], [second]
     assert len(servers.check_learners([{"event": "server", "address": a} for a in each] for each in used)) == notices
+
+
+def test_a_server_counts_after_one_request_but_not_if_it_is_the_simulators_own(monkeypatch):
+    monkeypatch.setattr(connections, "_servers", {})
+    program = (
+        "import socket; s = socket.create_server(('127.0.0.1', 0)); print(s.getsockname()[1], flush=True); input()"
+    )
+    with (
+        socket.create_server(("127.0.0.1", 0)) as other,
+        subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as own,
+    ):
+        ports = other.getsockname()[1], int(own.stdout.readline())
+        with connections.ConnectionWatch().watch():
+            for port in ports:
+                socket.create_connection(("127.0.0.1", port)).close()
+        own.communicate(b"\n")
+    assert connections.list_servers() == {f"127.0.0.1:{ports[0]}": False}

@@ -57,6 +57,8 @@ class Transition:
     lost: Flags | None = None
     """bool `[B]`: the simulator has failed, so the step was not made and its episode is cut off; None if none has.
     These rows are `terminated`, `starts` and not `valid`. The learner bootstraps from the observation before."""
+    cut: Flags | None = None
+    """bool `[B]`: a failure has ended the episode here, before or after the step."""
     suspects: Flags | None = None
     """bool `[B]`: the `lost` rows in whose own step the failure may have happened."""
     last_observations: Mapping[int, Observations] | None = None

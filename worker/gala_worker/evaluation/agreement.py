@@ -19,7 +19,6 @@ from gala.formats.notices import Kind, Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.scores import format_score
-from gala.spec import RunSpec
 from gala.support.safe_json import at, number
 from gala_worker.evaluation.episodes import EvaluationResult
 
@@ -122,22 +121,6 @@ def check_modes(greedy: EvaluationResult | None, sampled: EvaluationResult | Non
         "with predict(observation, deterministic=False) or gala evaluate --sampled"
     )
     return [Notice(Kind.SAMPLED_IS_BETTER, message)]
-
-
-def check_periodic_score(spec: RunSpec, last: LastEpisodes | None, result: EvaluationResult) -> list[Notice]:
-    """Return a notice if a periodic evaluation's `result` is far below its learner's `last` training episodes."""
-    if last is None or not last.mean_steps or result.mode != "sampled" or result.cut_episodes or spec.evaluation.kwargs:
-        return []
-    training = float(np.mean(last.returns))
-    if not result.mean_return < training or not disagrees([last], result, spec.hyperparameters.rollout_length):
-        return []
-    message = (
-        f"the sampled score is {result.mean_return:.4g}, but the learner's last {len(last.returns):,} training "
-        f"episodes scored {training:.4g}; if its simulators are servers, evaluations and training may be driving the "
-        "same ones, so set spec.evaluation.servers; otherwise the tasks differ, or the network acts differently in "
-        "evaluation mode"
-    )
-    return [Notice(Kind.EVALUATION_BELOW_TRAINING, message)]
 
 
 def disagrees(learners: Sequence[LastEpisodes], result: EvaluationResult, rollout_length: int) -> bool:

@@ -23,6 +23,7 @@ from torch import Tensor
 from gala.errors import GalaError, RunError, describe_exception
 from gala.spec import RunSpec
 from gala_worker.environments.creation import connections
+from gala_worker.environments.creation.registry import list_indices
 from gala_worker.evaluation.choice import Traits, choose_evaluation
 from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult
 from gala_worker.evaluation.evaluators import CPU, Evaluator, evaluation_modes, make_evaluator
@@ -42,7 +43,10 @@ FREE_SECONDS: Final = 30.0
 
 def describe_occupied(spec: RunSpec) -> str:
     """Return the reason and the remedy if evaluations could drive a server of this learner's training; else ""."""
-    if spec.evaluation.servers is not None or not (used := connections.list_servers()):
+    used = list(connections.list_servers()) if spec.evaluation.servers is None else []
+    if used and list_indices(spec.environment) == {"simulator_index"}:  # evaluations get other ones, for own ports
+        used = [server for server in used if not server.startswith(connections.THIS_MACHINE)]
+    if not used:
         return ""
     return (
         f"periodic evaluations could drive the training's server {min(used)}; set spec.evaluation.servers to the "

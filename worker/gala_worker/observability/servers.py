@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from gala.formats.notices import Kind, Notice
 from gala.support.safe_json import text
+from gala_worker.environments.creation.connections import THIS_MACHINE
 
 EVENT: Final = "server"
 
@@ -28,9 +29,7 @@ def describe_shared(server: str) -> str:
 def check_learners(learners: Iterable[Iterable[Mapping[str, Any]]]) -> list[Notice]:
     """Return the notice if the events of two learners name one server on another machine."""
     used = ({text(event, "address") for event in events if event.get("event") == EVENT} for events in learners)
-    users = Counter(
-        server for servers in used for server in servers if not server.startswith(("127.", "::1:", "'", "b'"))
-    )
+    users = Counter(server for servers in used for server in servers if not server.startswith(THIS_MACHINE))
     return [
         Notice(Kind.SHARED_SERVER, describe_shared(server)) for server, number in users.most_common(1) if number > 1
     ]

@@ -13,7 +13,6 @@ import logging
 import math
 import operator
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -33,7 +32,7 @@ from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import StateDependentGaussian
 from gala_worker.model.transitions import Outcomes, Transitions, select_transitions
 from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
-from gala_worker.rollout.records import Recording, Rollout, Segment
+from gala_worker.rollout.records import Recording, Rollout, Segment, find_cut_steps
 from gala_worker.rollout.rewards import RewardNormalisation
 from gala_worker.rollout.suspicion import MAX_ENTRIES, Steps, Suspicion
 from gala_worker.system import time_shares
@@ -156,7 +155,8 @@ class Collector:
         """The positions, in a flattened array [T, B], of the segment's steps that simulators have failed to make."""
         self.suspicion: Suspicion | None = None
         """None until a simulator has failed in a step, and with gSDE, whose noise cannot be drawn again."""
-        self._total_steps = 0
+        self.trace: float | None = None
+        """If it is set, whole rollouts leave out `find_cut_steps`."""
 
     @property
     def observations(self) -> Tensor:
@@ -187,6 +187,8 @@ class Collector:
     def collect(self) -> Rollout:
         """Run T steps in every simulator, and return the transitions with their values."""
         self._settle()
+        if self.trace is not None and isinstance(self._simulators, PooledSimulators):
+            self._simulators.rollout_length = self._shape[0]
         try:
             rollout = self._collect(self._shape[0] * self._shape[1], None).rollout
         finally:
@@ -205,6 +207,8 @@ class Collector:
                 by returning True.
             independent: step each of the simulators, which must be in worker processes, at its own pace.
         """
+        if isinstance(self._simulators, PooledSimulators):
+            self._simulators.rollout_length = 0
         if independent != (self._pool is not None):
             self._settle()
             self._pool = self._simulators if independent else None  # type: ignore[assignment]
@@ -232,7 +236,7 @@ class Collector:
             elif meanwhile(len(step.valid), steps):
                 rows = 0
             time_shares.switch(time_shares.ACTING)
-        segment = self._end_segment(lengths, observations, first_state)
+        segment = self._end_segment(lengths, observations, first_state, is_whole=meanwhile is None)
         self._lengths = None if meanwhile is None else lengths
         time_shares.switch(time_shares.OTHER)
         return segment
@@ -240,7 +244,7 @@ class Collector:
     def _begin_segment(self, *, is_whole: bool) -> npt.NDArray[np.intp]:
         """Put the actions that are under way into the first row, or choose the first ones. Return the zero lengths."""
         self._rewards, self._flags = np.zeros(self._shape, np.float32), np.zeros((3, *self._shape), np.bool_)
-        self._suspects, self._shared_ends = np.zeros(self._shape, np.bool_), 0
+        self._failures, self._shared_ends = np.zeros((2, *self._shape), np.bool_), 0
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
         self._idle: Transition | None = None
         self._update_statistics()
@@ -284,7 +288,7 @@ class Collector:
         flags[0, t, rows], flags[1, t, rows], flags[2, t, rows] = step.terminated, step.truncated, step.valid
         if step.lost is not None:
             self._lost.append((t * self._shape[1] + self._columns[rows])[step.lost])
-            self._suspects[t, rows] = step.suspects
+            self._failures[0, t, rows], self._failures[1, t, rows] = step.cut, step.suspects
         last = step.last_observations
         if self._copies_last:
             ended = np.flatnonzero(step.terminated | step.truncated).tolist()
@@ -350,7 +354,9 @@ class Collector:
             nobody = np.zeros_like(step.starts)
             self._idle = Transition(step.observations, np.zeros_like(step.rewards), nobody, nobody, nobody, ~nobody)
 
-    def _end_segment(self, lengths: npt.NDArray[np.intp], last: Any, first_state: Tensor | None) -> Segment:
+    def _end_segment(
+        self, lengths: npt.NDArray[np.intp], last: Any, first_state: Tensor | None, *, is_whole: bool
+    ) -> Segment:
         """Return the stored steps. `last` are the observations that were received last."""
         longest = int(lengths.max())
         stored = {name: buffer[: longest + 1] for name, buffer in self._buffers.items()}
@@ -383,15 +389,15 @@ class Collector:
             lost, self._lost = self._upload(np.concatenate(self._lost)), []
             rewards.view(-1).index_copy_(0, lost, values.detach().flatten()[lost].to(rewards.dtype))
         terminated, truncated, valid = map(self._upload, flags)
+        cut, suspects = self._failures[:, :longest]
+        if is_whole and self.trace is not None and cut.any():
+            valid = self._upload(flags[2] & ~find_cut_steps(cut, ended, self.trace))
         num_steps, self._is_first = int(np.count_nonzero(flags[2])), False
-        self._total_steps += num_steps
         scale = None if self._clip_rewards else self._normalise_rewards.scale if self._normalise_rewards else 1.0
         parts = actions, values, rewards, terminated, truncated, valid
         self._last = Rollout(self._cache, *parts, num_steps, recording, reward_scale=scale)
-        if isinstance(self._simulators, PooledSimulators):
-            self._last = replace(self._last, survival=1 - self._simulators.cut_rows / max(1, self._total_steps))
-            self._judge_failures(stored, flags[2], self._suspects[:longest])
-        return Segment(self._last, lengths, ended)
+        self._judge_failures(stored, flags[2], suspects)
+        return Segment(self._last, lengths, ended, cut if cut.any() else None)
 
     def _judge_failures(self, stored: dict[str, Any], valid: Flags, failed: Flags) -> None:
         if self.suspicion is None and failed.any() and not isinstance(self._policy.actions, StateDependentGaussian):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -12,9 +12,6 @@ from torch import Tensor
 from gala_worker.environments.base import Flags
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.transitions import Outcomes
-
-MAX_WEIGHT: Final = 16.0
-"""The largest weight of a TD error that makes up for episodes which were cut off."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,19 +65,6 @@ class Rollout:
     """bool [T, B], the steps on which PPO measures its KL; None for all. A rolling window leaves out old ones."""
     replayed: Tensor | None = None
     """bool [T, B], the valid steps and the earlier ones that only a memory replays; None without those."""
-    survival: float = 1.0
-    """The probability that no failure cuts an episode off in one step."""
-
-    def correct_lambda(self, gae_lambda: float | None, discount: float) -> float | None:
-        """Return `gaeLambda / survival`, within `MAX_WEIGHT`. None stands for 1.
-
-        A reward that is k steps away is seen with the probability survival^k, so its weight is divided by that.
-        Failures would otherwise favour early rewards.
-        """
-        if self.survival == 1 or not discount:
-            return gae_lambda
-        most: float = MAX_WEIGHT ** (1 / len(self.rewards)) / discount
-        return min((1.0 if gae_lambda is None else gae_lambda) / max(self.survival, 0.5), most)
 
 
 class Segment(NamedTuple):
@@ -93,3 +77,16 @@ class Segment(NamedTuple):
     """[B], the steps of each simulator."""
     ended: Flags
     """[S, B], the ends of episodes, on the host."""
+    cut: Flags | None = None
+    """[S, B], those of them that are due to a failure, if there are any."""
+
+
+def find_cut_steps(cut: Flags, ended: Flags, trace: float) -> Flags:
+    """Return the steps [S, B] for which a reward after the `cut` of their episode would have had over half its weight.
+
+    Learning from them would favour early rewards. `trace` is `discount` x `gaeLambda`.
+    """
+    rows = np.arange(len(cut))[:, None]
+    ends = np.minimum.accumulate(np.where(ended, rows, len(cut) - 1)[::-1])[::-1]
+    found: Flags = np.take_along_axis(cut, ends, 0) & (trace ** (ends - rows) > 0.5)
+    return found

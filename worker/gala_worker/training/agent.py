@@ -19,6 +19,7 @@ from torch import Tensor
 
 from gala import names
 from gala.algorithms import ALGORITHMS
+from gala.errors import SimulatorError
 from gala.formats.conventions import UNWRAPPED, widen
 from gala.plan import LearnerPlan, RunPlan, training_index, training_seed
 from gala.spec import RunSpec
@@ -97,6 +98,11 @@ def _make_training_simulators(spec: RunSpec, me: LearnerPlan, threads: int, watc
     if environment.num_processes and not is_native_atari(environment):
         options |= {"on_wait": watch.on_wait, "on_restart": watch.on_restart} if watch else {}
         return PooledSimulators(environment, choose_limits(spec), import_seed=seed, **options)
+    if choose_limits(spec).penalty is not None and not debugging.is_active():
+        raise SimulatorError(
+            "spec.supervision.failurePenalty: needs single simulators in worker processes; set "
+            "spec.environment.processes or, for a batch, remove it, and end a failed episode in step()"
+        )
     return make_simulators(environment, num, threads=threads, **options)
 
 
@@ -310,6 +316,8 @@ class Agent:
             copies_last=self.traits.is_native_atari and _shows_transitions(self._spec),
             between_steps=between_steps,
         )
+        if ALGORITHMS[self._spec.algorithm].update in ("PPO", "A2C"):
+            collector.trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
         if isinstance(algorithm, Gala) and algorithm.replay and hyper.hindsight:
             algorithm.replay.hindsight = Hindsight(self._acting, self._simulators, algorithm.replay.buffer, clips=clips)
         elif self._checks_model:

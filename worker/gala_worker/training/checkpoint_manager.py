@@ -22,7 +22,6 @@ from gala import names
 from gala.errors import CheckpointError, GalaError, RunError, SupersededError, UsageError
 from gala.formats import complaints
 from gala.formats.conventions import widens
-from gala.formats.notices import Kind
 from gala.formats.worker_status import Score
 from gala.plan import RunPlan
 from gala.spec.evaluation import DEFAULT_EVALUATION_SHARE
@@ -32,7 +31,6 @@ from gala_worker.checkpointing.declared import start_from
 from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.model_file import export_model, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
-from gala_worker.evaluation import agreement
 from gala_worker.evaluation.background import BackgroundEvaluator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
 from gala_worker.model.flat import FlatState
@@ -50,8 +48,6 @@ DISK_FULL_SECONDS: Final = 600.0
 FIRST_EVALUATION_SECONDS: Final = 20.0
 """Building a pretrained network for an evaluation may outlast a short run, which would then have no best model."""
 RETRY_SECONDS: Final = 5.0
-MAX_SNAPSHOTS: Final = 64
-"""The evaluations that may become due while one runs, and it can still be compared with the training."""
 
 
 class CheckpointManager:
@@ -107,8 +103,6 @@ class CheckpointManager:
             directory=directory,
         )
         self._evaluator = self._make_evaluator(plan.spec)
-        self._last_episodes: dict[int, agreement.LastEpisodes | None] = {}
-        """The training's, by the steps of the snapshots that are being evaluated."""
 
     def load_latest(self) -> checkpoint.LearnerCheckpoint | None:
         """Return this rank's newest readable checkpoint, if any."""
@@ -344,8 +338,6 @@ class CheckpointManager:
         share = self._plan.spec.evaluation.max_time_share or DEFAULT_EVALUATION_SHARE
         if self._evaluator.is_within_share(share):
             self._is_evaluation_due = False
-            last = None if self._telemetry.is_task_changed else self._telemetry.window.by_simulator.summarise()
-            self._last_episodes = dict([*self._last_episodes.items(), (steps, last)][-MAX_SNAPSHOTS:])
             self._evaluator.submit(self._flat.gather(), global_steps=steps)
         else:
             notify(
@@ -378,8 +370,6 @@ class CheckpointManager:
         self._metrics.evaluation(result, global_steps=global_steps)
         for topic, problem in result.describe_problems().items():
             notify(f"at {global_steps:,} steps, {problem}", topic=topic)
-        for notice in agreement.check_periodic_score(self._plan.spec, self._last_episodes.get(global_steps), result):
-            notify(f"at {global_steps:,} steps, {notice.message}", Kind(notice.kind))
         self._telemetry.evaluation = {
             "globalSteps": global_steps,
             "mode": result.mode,

@@ -123,16 +123,3 @@ def _mounts_claim_as_output(spec: RunSpec) -> bool:
     pod = spec.worker.pod_template.spec
     claims = {volume.name for volume in pod.volumes if volume.keeps_files}
     return any(m.name in claims and m.mount_path.rstrip("/") == names.OUTPUT_MOUNT for m in pod.volume_mounts)
-
-
-def describe_bias(spec: RunSpec) -> str:
-    """Return a clause on what episodes that failures cut off teach, with remedies; "" if returns have one step."""
-    mode, simulators = choose_mode(spec, Traits.guess(spec)).mode, spec.environment.simulators
-    remedies = {
-        f"set spec.environment.processes to {simulators}": spec.environment.num_processes < simulators,
-        # A restart also shifts the later episodes against whole rollouts, whose ends then cut them.
-        "set spec.environment.independent to true": mode.update == "rollouts" and mode.could_be_independent,
-    }
-    remedy = " and ".join(text for text, helps in remedies.items() if helps) or "make the failures rarer"
-    text = f"; losing late rewards can teach the policy to prefer earlier ones, so if the task has them, {remedy}"
-    return "" if mode.update == "replay" else text

@@ -50,7 +50,7 @@ def compute_targets(rollout: Rollout, discount: float, gae_lambda: float | None)
     rewards, values, terminated = rollout.rewards.numpy(), rollout.values.numpy(), rollout.terminated.numpy()
     ended = terminated | rollout.truncated.numpy()
     baseline, bootstrap = values[:-1], np.where(terminated, 0.0, discount * values[1:])
-    if (gae_lambda := rollout.correct_lambda(gae_lambda, discount)) is None:
+    if gae_lambda is None:
         ended[-1] = True
         returns = _accumulate(rewards + np.where(ended, bootstrap, 0.0), ended, discount)
         return returns, returns - baseline

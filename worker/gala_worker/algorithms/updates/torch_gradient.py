@@ -140,8 +140,7 @@ class TorchGradient:
         return Terms(*torch.stack(rows).mean(0).unbind())
 
     def _compute_targets(self, rollout: Rollout, values: Tensor) -> Targets:
-        ends = rollout.terminated, rollout.truncated
-        gae_lambda = rollout.correct_lambda(self._hyper.gae_lambda, self._hyper.discount)
+        ends, gae_lambda = (rollout.terminated, rollout.truncated), self._hyper.gae_lambda
         return compute_targets(rollout.rewards, values, *ends, discount=self._hyper.discount, gae_lambda=gae_lambda)
 
     def _weigh(self, rollout: Rollout, targets: Targets) -> Targets:

@@ -24,6 +24,7 @@ from gala_worker.algorithms.updates.shares import Shares
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.transitions import Outcomes
 from gala_worker.rollout import Recording, Rollout, Segment
+from gala_worker.rollout.records import find_cut_steps
 
 MIN_SEGMENTS: Final = 4
 """A rollout has a segment for each epoch, but at least this many, because new steps wait for the end of theirs."""
@@ -94,7 +95,8 @@ class Window:
         """A step's weight, and the mean steps of a simulator when its action was chosen."""
         self._ready_at = np.zeros(self._capacity * num_simulators, np.intp)
         """The `end` of the first view that learns from a step, from which its age counts."""
-        self._ended = np.zeros(self._capacity * num_simulators, np.bool_)
+        self._ended, self._cut = np.zeros((2, self._capacity * num_simulators), np.bool_)
+        self._trace = hyper.discount * (1.0 if hyper.gae_lambda is None else hyper.gae_lambda)
         self._raw_rewards = np.zeros(self._capacity * num_simulators, np.float32)
         self._last_observations: dict[int, npt.NDArray[Any]] = {}
         self._keeps_outcomes = hyper.auxiliary_coefficient is not None
@@ -158,6 +160,7 @@ class Window:
             for buffer, part in zip(self._buffers[which], parts[which], strict=True):
                 buffer.index_copy_(0, targets, part.flatten(0, 1).index_select(0, sources))
         self._ended[at] = segment.ended[t, columns]
+        self._cut[at] = segment.cut is not None and segment.cut[t, columns]
         self._weights[at] = self._shares.weigh(lengths, segment.ended)[t, columns]
         self._acted_at[self._locate(steps + 1, columns)] = self._end.mean()
         self._end = self._end + lengths
@@ -200,6 +203,8 @@ class Window:
         )
         steps, at = steps[:-1], at[:-1]
         is_held = steps >= views.start
+        if (cut := self._cut[at]).any():
+            valid = valid & self._upload(~find_cut_steps(cut, self._ended[at], self._trace))
         # Old steps have waited a rollout longer than in lockstep. No learning rate could keep their KL low.
         is_recent = self._end.mean() - self._acted_at[at] <= views.end - steps + self._length
         is_recent &= (steps >= views.ready - self._length) | ~is_held

@@ -23,6 +23,8 @@ from gala.errors import FAILED_CONNECTION, GalaError
 
 HTTPS_PORT: Final = 443
 """Its servers, such as a model hub, are made for many clients."""
+THIS_MACHINE: Final = ("127.", "::1:", "'", "b'")
+"""The beginnings of the names of its servers and socket files."""
 FIRST_FREE_PORT: Final = 32768
 """From here on, ports are those that the system hands out to a server that asks for any."""
 

@@ -74,8 +74,6 @@ class _Member:
     saved: dict[int, FinishedStep] = field(default_factory=dict)
     """By row, the steps that it had finished at its failure."""
     cut_episodes: int = 0
-    suspects: range = range(0)
-    """The rows in whose step it may have failed."""
 
 
 class PooledSimulators:
@@ -123,8 +121,11 @@ class PooledSimulators:
         self._episodes: list[Episode] = []
         self._memory: heap.Arena | None = None
         self._members: list[_Member] = []
-        self.cut_rows = 0
-        """The episodes that failures have cut off, each agent's apart."""
+        self.rollout_length = 0
+        """If it is set, and episodes of one length fill it, a restarted process waits to be in phase with them again.
+        The end of every rollout would otherwise part an episode from its late rewards."""
+        self._steps, self._lengths = 0, set[int]()
+        """The steps in lockstep since the reset, and the episodes' lengths, of which two are enough."""
         self.uneven_seconds = 0.0
         """The time for which, within `step`, the average process has waited for the slowest."""
         try:
@@ -183,7 +184,9 @@ class PooledSimulators:
             member.saved = {}
         self._flags[:], self._totals = _LOST, np.zeros((2, self.num_simulators))
         """With a penalty, the returns and the steps [2, B] of the episodes in progress."""
-        self._finished, self._idle = [], self._members
+        self._cut, self._suspects = np.zeros((2, self.num_simulators), np.bool_)
+        """Those of the next `Transition`."""
+        self._finished, self._idle, self._steps = [], self._members, 0
         return np.concatenate([_get_first_rows(member) for member in self._members])
 
     def _share_memory(self, rows: Observations) -> None:
@@ -201,6 +204,7 @@ class PooledSimulators:
 
     def step(self, actions: npt.NDArray[Any]) -> Transition:
         """Step all simulators, none of which may be stepping. See `Simulators.step`."""
+        self._steps += 1
         self.send(actions)
         return self.receive_all()
 
@@ -251,7 +255,7 @@ class PooledSimulators:
             raise error
         member.is_stepping, member.is_lost = False, process.is_lost
         member.details = None if process.is_lost else process.result
-        process.is_lost = process.is_lost and not process.is_ready
+        process.is_lost = process.is_lost and not (process.is_ready and self._is_in_phase())
         self._finished.append(member)
         if member.is_lost:
             before = self._observations[member.rows].copy()
@@ -261,6 +265,12 @@ class PooledSimulators:
         if member.details is not None:
             first = process.simulators[0]
             self._episodes += (replace(each, simulator=first + (each.simulator or 0)) for each in member.details[0])
+            if len(self._lengths) < 2:
+                self._lengths |= {each.steps + (not self._resets_at_once) for each in member.details[0]}
+
+    def _is_in_phase(self) -> bool:
+        period = max(self._lengths) if len(self._lengths) == 1 else 1
+        return not self.rollout_length or self.rollout_length % period != 0 or self._steps % period == 0
 
     def _assess_loss(self, member: _Member, is_in_step: bool) -> bool:
         """Keep the steps that a failed process has finished, and count the episodes that it cuts off.
@@ -282,13 +292,13 @@ class PooledSimulators:
         if is_in_step and not is_in_reset and row < len(starts) and (is_cut[row] or starts[row]):
             is_cut[row], num = self._penalty is None, len(starts) if self.is_batched else self._num_agents
             if self._penalty is None and num <= MAX_SUSPECTS:
-                member.suspects = range(row - row % num, row - row % num + num)
+                self._suspects[member.rows][row - row % num :][:num] = True
             if self._penalty is not None:
                 earned, steps = self._totals[:, member.rows.start + row].tolist()
                 episode = Episode(earned - self._penalty, int(steps) + 1, simulator=row, is_failed=True)
                 saved[row], is_penalised = FinishedStep(-self._penalty, True, False, None, True, episode), True
         member.cut_episodes = int(is_cut.reshape(-1, self._num_agents).any(1).sum())
-        self.cut_rows += int(is_cut.sum())
+        self._cut[member.rows] = is_cut
         return is_penalised
 
     def _write_saved(self, member: _Member, before: Observations) -> StepDetails:
@@ -323,10 +333,8 @@ class PooledSimulators:
         step = Transition(self._observations[rows], self._rewards[rows], *self._flags[:, rows])
         if any(each.is_lost for each in ready):
             step.lost = np.array([each.is_lost for each in ready for _ in _to_range(each.rows)]) & ~step.valid
-            own = [row - each.rows.start in each.suspects for each in ready for row in _to_range(each.rows)]
-            step.suspects = step.lost & np.array(own)
-            for each in ready:
-                each.suspects = range(0)
+            step.cut, step.suspects = self._cut[rows].copy(), step.lost & self._suspects[rows]
+            self._cut[rows] = self._suspects[rows] = False
         if self._penalty is not None:
             self._totals[:, rows] = np.where(step.starts, 0.0, self._totals[:, rows] + [step.rewards, step.valid])
         if details := [each.details for each in ready if each.details is not None and each.details.resets_at_once]:
