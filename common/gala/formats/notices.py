@@ -38,7 +38,6 @@ class Kind(enum.StrEnum):
     # The final score
     SAMPLED_IS_BETTER = "SampledScoreIsHigher"
     SCORE_DIFFERS = "ScoreDiffersFromTraining"
-    EVALUATION_BELOW_TRAINING = "EvaluationBelowTraining"
     DEPENDS_ON_BATCH = "NetworkDependsOnBatch"
     DEPENDS_ON_HASH_SEED = "EnvironmentDependsOnHashSeed"
     SUCCESS_AVOIDED = "SuccessAvoided"
@@ -72,9 +71,6 @@ class Kind(enum.StrEnum):
     SIMULATOR_CRASHED = "SimulatorCrashed"
     SIMULATOR_RAISED = "SimulatorRaised"
     SIMULATOR_HUNG = "SimulatorHung"
-    CUT_EPISODES_RISE = "CutEpisodesRise"
-    MANY_EPISODES_CUT = "ManyEpisodesCut"
-    ACTIONS_CAUSE_FAILURES = "ActionsCauseFailures"
     UNDECLARED_CALL = "UndeclaredCall"
     CALLS_AFTER_RESTART = "CallsAfterRestart"
     SHARED_SERVER = "SimulatorsShareServer"
