@@ -1,10 +1,12 @@
 """A diverged episode stays out of the observations' statistics, and a range that recurs enters them."""
 
+import gymnasium
 import numpy as np
 import pytest
 import torch
 
 from gala_worker.model.divergence import DivergenceFilter
+from replay_runs import VirtualRun
 
 
 def play(sizes, *, simulators=2, offset=0.0):
@@ -42,3 +44,39 @@ def test_sound_rows_flags_and_missing_readings_are_all_kept():
     rows[..., 1], rows[40, 3, 1], rows[20, 2, 2], rows[30, 1, 3], rows[0, :, 0] = 0, 1, np.inf, 1e20, np.nan
     divergence = DivergenceFilter()
     assert all(divergence.select(each, np.arange(8)).all() for each in rows)
+
+
+class Rig(gymnasium.Env):
+    """Its observations lie within 1 of 0, except in one episode of the first simulator."""
+
+    observation_space = gymnasium.spaces.Box(-np.inf, np.inf, (1,))
+    action_space = gymnasium.spaces.Box(-1, 1, (1,))
+    largest = 0.0
+
+    def __init__(self, dense_simulator_index, diverges):
+        self.episodes_left = diverges if dense_simulator_index == 0 else 0
+
+    def reset(self, *, seed=None, options=None):
+        super().reset(seed=seed)
+        self.steps, self.episodes_left = 0, self.episodes_left - 1
+        return np.float32(self.np_random.uniform(-1, 1, 1)), {}
+
+    def step(self, action):
+        self.steps += 1
+        size = 5.0**self.steps if self.episodes_left == 0 else 1.0
+        Rig.largest = max(Rig.largest, size)
+        return np.float32(size * self.np_random.uniform(-1, 1, 1)), 0.0, False, self.steps == 10, {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("diverges", [2, 12])
+@pytest.mark.parametrize("algorithm", ["GALA-SAC", "GALA-PPO", "GALA-A2C", "PPO"])
+def test_the_statistics_of_a_ring_outlive_a_diverged_episode(algorithm, diverges):
+    Rig.largest, hyper = 0.0, {"gradientStepsPerStep": 0.01} if algorithm == "GALA-SAC" else {"rolloutLength": 32}
+    environment = {"id": f"{__name__}:Rig", "simulators": 2, "kwargs": {"diverges": diverges}}
+    spec = {"algorithm": algorithm, "learners": 2, "totalSteps": 800, "environment": environment}
+    with VirtualRun(spec | {"hyperparameters": hyper}) as run:
+        run.train()
+        assert Rig.largest > 1e6
+        for learner in run.learners:
+            assert 0.2 < learner.agent._acting.policy.normalisation.variance.item() < 0.8  # 0.33 without the episode

@@ -30,6 +30,7 @@ from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActivationCache
 from gala_worker.model.distributions import StateDependentGaussian
+from gala_worker.model.divergence import DivergenceFilter
 from gala_worker.model.transitions import Outcomes, Transitions, select_transitions
 from gala_worker.rollout.actors import Actor, NumpyActor, TorchActor, to_device
 from gala_worker.rollout.records import Recording, Rollout, Segment, find_cut_steps
@@ -149,7 +150,9 @@ class Collector:
         """The simulators, while they step independently."""
         self._is_first = True
         self._last: Rollout | None = None
-        self._pending_vectors: Tensor | None = None
+        self._unobserved: tuple[Tensor, npt.NDArray[np.intp]] | None = None
+        """The vectors [N, D] that the statistics have yet to get, and the numbers of their episodes [N]."""
+        self._divergence, self._episodes = DivergenceFilter(), self._columns.copy()
         self._time_limits: list[_TimeLimit] = []
         self._lost: list[npt.NDArray[np.intp]] = []
         """The positions, in a flattened array [T, B], of the segment's steps that simulators have failed to make."""
@@ -228,7 +231,7 @@ class Collector:
             longest = longest + 1 if self._pool is None else int(lengths.max())
             rows -= len(step.valid)
             self._store_results(t, ready, step)
-            observations, steps = self._read_observations(step), int(np.count_nonzero(step.valid))
+            observations, steps = self._read_observations(step, ready), int(np.count_nonzero(step.valid))
             self._act(t + 1, ready, observations, step.starts, chooses=meanwhile is not None or longest < length)
             if meanwhile is None:
                 self.pending_steps += steps
@@ -301,7 +304,7 @@ class Collector:
             state = None if self._actor.state is None else self._actor.state[self._upload(self._columns[rows][cut])]
             self._time_limits.append(_TimeLimit((t * self._shape[1] + self._columns[rows])[cut], final, state))
 
-    def _read_observations(self, step: Transition) -> Any:
+    def _read_observations(self, step: Transition, rows: Rows = _ALL) -> Any:
         """Return a step's observations [K, ...] for the actor, with zeros for terminal vectors.
 
         No action depends on a terminal observation, so it may hold anything. The loss masks it, but NaN times a zero
@@ -312,7 +315,9 @@ class Collector:
             step.observations, over if self._has_vector and np.count_nonzero(over) else None
         )
         if self._is_first and self._statistics is not None:
-            self._statistics.update(self._select_vectors(observations, ~over))
+            self._episodes[rows] += step.starts
+            self._note_observations(observations, self._episodes[rows], ~over)
+            self._update_statistics()
         return observations
 
     def _act(self, t: Any, rows: Rows, observations: Any, starts: Flags, *, chooses: bool = True) -> None:
@@ -370,7 +375,9 @@ class Collector:
         if self._statistics is not None and not self._is_first:
             assert observations is not None
             rows = observations[1:].reshape(-1, *observations.shape[2:])
-            self._pending_vectors = self._select_vectors(rows, (present & (flags[0] <= starts[1:])).ravel())
+            episodes = self._episodes + (starts[1:] & present).cumsum(0)
+            self._note_observations(rows, episodes.ravel(), (present & (flags[0] <= starts[1:])).ravel())
+            self._episodes = episodes[-1]
         if self._records:
             parameters = self._upload(stored["parameters"][:-1])
             outcomes = Outcomes(self._rewards[:longest].copy(), self._last_observations)
@@ -429,16 +436,16 @@ class Collector:
             rewards = np.clip(rewards, *self._reward_range)
         return rewards if self._normalise_rewards is None else self._normalise_rewards(rewards, ended, valid, present)
 
-    def _select_vectors(self, observations: Any, counts: Flags) -> Tensor:
-        """Return the vectors of the observations [N, ...] that `counts` [N] selects for the statistics."""
+    def _note_observations(self, observations: Any, episodes: npt.NDArray[np.intp], counts: Flags) -> None:
+        """Keep the vectors of the observations [N, ...] that `counts` [N] selects for the statistics."""
         vectors = self._policy.extract_vector(torch.as_tensor(observations))
         assert vectors is not None
-        return vectors[self._upload(np.flatnonzero(counts))]
+        self._unobserved = vectors[self._upload(np.flatnonzero(counts))], episodes[counts]
 
     def _update_statistics(self) -> None:
-        if self._statistics is not None and self._pending_vectors is not None:
-            self._statistics.update(self._pending_vectors)
-            self._pending_vectors = None
+        if self._statistics is not None and self._unobserved is not None:
+            self._statistics.update(self._unobserved[0], self._divergence.select(*self._unobserved))
+            self._unobserved = None
 
     @torch.no_grad()
     def _bootstrap_time_limits(self, rewards: Tensor, values: Tensor) -> None:
