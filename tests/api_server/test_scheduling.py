@@ -65,6 +65,7 @@ def add_node(namespace, create_global):
 def create_run(namespace, name, *, scheduler=None, annotations=None, worker=None, **spec):
     template = {"metadata": {"annotations": annotations or {}}, "spec": {"schedulerName": scheduler or namespace.name}}
     spec |= {"environment": {"id": "CartPole-v1"}, "worker": {"gpus": 0, "podTemplate": template, **(worker or {})}}
+    spec["checkpoint"] = {"volume": {"ephemeral": True}}  # nothing provisions volumes here
     run = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": name}, "spec": spec}
     namespace.create(run).checked()
 

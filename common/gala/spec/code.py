@@ -78,7 +78,11 @@ class Code(Section):
         description="A pip requirements file, such as requirements.txt, inside path and relative to it; without path,"
         " to the folder of the GalaRun's file.",
     )
-    bundle: Bundle | None = Field(default=None, description="The packed files. `gala submit` writes this section.")
+    bundle: Bundle | None = Field(
+        default=None,
+        description="The packed files. `gala submit` writes this section.",
+        json_schema_extra={"x-kubernetes-map-type": "atomic"},  # an apply replaces what kubectl wrote
+    )
 
 
 def identify(code: Code | None) -> tuple[str, tuple[str, ...], str]:
