@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import guide
-from live_cluster import Namespace
+from live_cluster import Namespace, restricted_pod
 from local_cluster import api_port
 
 PROJECT = Path(__file__).parents[2]
@@ -27,6 +27,15 @@ install|upgrade) exec {helm} "$@" {values} ;;
 *) exec {helm} "$@" ;;
 esac
 """
+STRANGER = """
+import ssl, sys, urllib.error, urllib.request
+for scheme in ("http", "https"):
+    try:
+        urllib.request.urlopen(f"{scheme}://{sys.argv[1]}/live", context=ssl._create_unverified_context(), timeout=60)
+    except urllib.error.HTTPError as error:
+        print(error.code)
+"""
+"""Asks a learner for its files without a token, and prints the status of each refusal."""
 
 
 def blocks(document: str, language: str = "bash") -> list[str]:
@@ -121,8 +130,44 @@ def follow_guide(commands, environment, folder, cluster, is_whole):
         assert re.search(r"^arrived after \d+ steps$", output, re.MULTILINE)
 
 
-def follow_readme(block, environment, folder, namespace):
-    run_block(block, environment, folder)
+def interrupt(namespace):
+    """The README's run refuses a stranger, and resumes after a suspension and after the loss of its only pod."""
+
+    def wait_steps(least):
+        namespace.wait("galaruns", "cartpole", lambda run: run["status"].get("steps", 0) > least, what="more steps")
+        return namespace.status("cartpole")["steps"]
+
+    def wait_resumed(pod, least):
+        pod = namespace.wait_replaced("cartpole-0", pod["metadata"]["uid"])
+        start = namespace.start_event("cartpole-0")
+        assert (start["event"], start["globalSteps"] >= least) == ("resumed", True), start
+        return pod, start["globalSteps"]
+
+    namespace.wait_state("cartpole", "Running")
+    pod = namespace.get("pods", "cartpole-0")
+    command = ("python", "-c", STRANGER, f"{pod['status']['podIP']}:7071")
+    namespace.apply(restricted_pod("stranger", namespace.cluster.operator_image, *command))
+    namespace.wait("pods", "stranger", lambda found: found["status"]["phase"] in ("Succeeded", "Failed"))
+    assert namespace.kubectl("logs", "stranger").split() == ["401", "401"]
+
+    steps = wait_steps(0)
+    namespace.patch("cartpole", runPolicy={"suspend": True})
+    namespace.wait_state("cartpole", "Suspended")
+    assert not namespace.pods("cartpole")
+    namespace.patch("cartpole", runPolicy={"suspend": False})
+    pod, saved = wait_resumed(pod, steps)
+
+    namespace.kubectl("delete", "pods", "--selector=gala.dev/run=cartpole", "--grace-period=1", "--wait=false")
+    wait_resumed(pod, saved)
+    namespace.patch("cartpole", totalSteps=max(2000, saved))
+
+
+def follow_readme(block, environment, folder, namespace, is_whole):
+    submission, wait, rest = block.partition("kubectl wait")
+    run_block(submission, environment, folder)
+    if not is_whole:
+        interrupt(namespace)
+    run_block(wait + rest, environment, folder)
     assert namespace.status("cartpole")["state"] == "Succeeded"
     assert list(folder.glob("*/cartpole/final/model.safetensors"))
 
@@ -150,9 +195,12 @@ def test_the_manual_leads_from_an_empty_cluster_to_fetched_models(environment, n
 
     folder = guide.write_folder(tmp_path, edit)
     run_block(installation, environment, folder)
-    follow_readme(readme, environment, make_checkout(tmp_path / "readme", edit), namespace)
+    assert not [word for word in words if "security" in word]
+    endless = str if is_whole else lambda text: shrink(text).replace("totalSteps: 2000", "totalSteps: 100000000")
+    follow_readme(readme, environment, make_checkout(tmp_path / "readme", endless), namespace, is_whole)
     follow_guide(tutorial, environment, folder, namespace.cluster, is_whole)
     # The handbook applies the README's example. That run survives the guide's uninstallation and need not train again.
+    # The short one is edited by this, and `kubectl wait` must still return.
     handbook = blocks("docs/admin/operator.md")
     follow_handbook(handbook, environment, make_checkout(tmp_path / "handbook", edit), is_whole)
     namespace.wait_gone("cartpole")

@@ -49,7 +49,8 @@ class ClusterWithClaims(SimulatedCluster):
     def make_model(self, pod):
         if self.models.get(pod.claim, [None])[0] != pod.run_uid and not self.has_ended:
             self.models[pod.claim] = pod.run_uid, self.training
-        return ResultsProgress(pod_uid=pod.uid, state="ready", card={}, sha256=self.models.get(pod.claim, [None])[-1])
+        card, model = {"evaluation": {"greedy": {"meanReturn": 9.5}}}, self.models.get(pod.claim, [None])[-1]
+        return ResultsProgress(pod_uid=pod.uid, state="ready", card=card, sha256=model)
 
     def results(self):
         return super().results() and self.make_model(self.pods["pong-results"])
