@@ -3632,6 +3632,7 @@ spec:
                     - rule: '!(has(self.secretName) && has(self.configMapName))'
                       message: must be unset when secretName is set; remove it
                       fieldPath: .configMapName
+                    x-kubernetes-map-type: atomic
                     properties:
                       sha256:
                         description: SHA-256 of the bundle. A pod refuses a bundle with another hash.
