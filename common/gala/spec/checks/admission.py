@@ -111,7 +111,9 @@ def find_cluster_problems(run: GalaRun) -> list[Problem]:
     if run.spec.tracking is not None:
         found += _check_object_names("spec.tracking", secretName=run.spec.tracking.secret_name)
     if run.spec.code is not None and (kept := run.spec.code.bundle) is not None:
-        found += _check_object_names("spec.code.bundle", secretName=kept.secret_name, configMapName=kept.config_map_name)
+        found += _check_object_names(
+            "spec.code.bundle", secretName=kept.secret_name, configMapName=kept.config_map_name
+        )
     if (volume := run.spec.checkpoint.volume) is not None:
         path = "spec.checkpoint.volume"
         found += _check_object_names(path, claimName=volume.claim_name, storageClassName=volume.storage_class_name)
