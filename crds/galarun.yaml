@@ -3775,8 +3775,8 @@ spec:
                     maximum: 1000000
                   failurePenalty:
                     description: 'For engines that the agent can crash: a step in which a worker process fails ends its episode
-                      with minus this reward, in training and in evaluations. Unset = the episode is cut off, and counts in
-                      no score.'
+                      with minus this reward, in training and in evaluations. Batches and games refuse it. Unset = the episode
+                      is cut off, and the run stops if its actions turn out to cause failures.'
                     type: number
                     minimum: 0
                     maximum: 1000000000.0
@@ -3926,7 +3926,8 @@ spec:
                   servers:
                     description: Simulator servers that are reserved for periodic evaluations. Their dense_simulator_index
                       follows those of the training, and only one learner evaluates. 0 = only the final model is evaluated,
-                      on the training's servers. Unset = evaluations take the training's indices.
+                      on the training's servers. Unset = 0 if the training's simulators connect to a server; otherwise evaluations
+                      take the training's indices.
                     type: integer
                     minimum: 0
                     maximum: 1024
@@ -4752,8 +4753,8 @@ spec:
                     description: Mean return (raw score) of the policy that samples its actions.
                     type: number
                   checkedMeanReturn:
-                    description: meanReturn with the episodes that its actions made fail, which evaluation.minReturn checks
-                      too.
+                    description: 'Up to 0.8.0: meanReturn with the episodes that its actions made fail, which meanReturn now
+                      counts.'
                     type: number
                   successRate:
                     description: Share of the greedy policy's episodes that ended with is_success.
