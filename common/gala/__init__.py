@@ -10,9 +10,6 @@ The names below are imported on first use, so that `import gala` takes milliseco
 import importlib
 from typing import TYPE_CHECKING
 
-from gala.moves import MOVES as _MOVES
-from gala.support.deprecation import install as _install_old_names
-
 if TYPE_CHECKING:
     from gala.api.loading import Model, load
     from gala.api.runs import TrainingRun
@@ -33,8 +30,6 @@ _MODULES = {
     "submit": "gala.api.submitting",
     "train": "gala.api.training",
 }
-
-_install_old_names(_MOVES)
 
 if not TYPE_CHECKING:  # type checkers would accept any attribute
 

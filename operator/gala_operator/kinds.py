@@ -46,8 +46,6 @@ RESOURCES: Final = {
     "Event": Resource("", "v1", "events"),
     "Lease": Resource("coordination.k8s.io", "v1", "leases"),
 }
-OLD_DISRUPTION_BUDGET: Final = Resource("policy", "v1beta1", "poddisruptionbudgets")
-"""Unused: no supported server has it. Kept because the name is public."""
 UNHEALTHY_POLICY: Final = "unhealthyPodEvictionPolicy"
 """Field of a disruption budget that says whether unready pods may be evicted."""
 

@@ -1,6 +1,8 @@
 """Runs stored by the releases after f04ae67 open, evaluate to the same scores, and train on under their settings."""
 
+import importlib
 import json
+import pickle
 import shutil
 import sys
 import tempfile
@@ -32,6 +34,7 @@ RUNS = {
     "517683ff": ("defaults", "crashed"),
     "8664c22d": ("apart", "encoder"),
     "0b7c6418": ("replay", "memory"),
+    "04fa3e3d": ("unnamed", "batches", "heater"),
 }
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
 STOPPED = ("f0dba93f", "window")
@@ -123,9 +126,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     # The run in the storage has no local folder, and so is restored first.
     storage = {"storage": {"uri": f"file://{run.parent}"}} if name == "stored" else {}
     # The user's own file leaves out the defaults that the stored one spells out.
-    file = (
-        Path(shutil.copy(HERE / f"runs-{release}/defaults.yaml", ".")) if name == "defaults" else run / "galarun.yaml"
-    )
+    own = HERE / f"runs-{release}/{name}.yaml"
+    file = Path(shutil.copy(own, ".")) if own.exists() else run / "galarun.yaml"
 
     gala.train(file, total_steps=total_steps, progress=False, **storage)
 
@@ -137,7 +139,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     assert (new_card["uid"], new_card["schema"]) == (card["uid"], card["schema"])
     assert new_card["globalSteps"] >= total_steps
     assert new_card["evaluation"].keys() == {"greedy", "sampled"}
-    assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
+    for field in ("algorithm", "learners", "environment", "policy", "hyperparameters"):
+        assert read_json(run / "plan.json")["spec"][field] == plan["spec"][field]
     # The names of the tensors show the optimiser and the rule of the momentum.
     latest = load_checkpoint(run, card["schema"])
     assert latest.global_steps > card["globalSteps"]
@@ -162,6 +165,8 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
             assert last["bufferSteps"] == last["steps"] + last.get("repeatedSteps", 0) >= 608
             assert not last.get("lostSteps")
         assert "ExperienceLost" not in new_card["noticeKinds"]
+    if name == "heater":
+        assert read_run(run).learners[0].train[-1]["bufferSteps"] >= total_steps
     if name == "encoder":  # its constructor gives zeros
         assert load_file(run / "learner-0/final/model.safetensors")[BACKBONE].any()
     if name == "frozen":
@@ -219,7 +224,7 @@ def test_the_stored_faults_of_a_simulator_a_learner_and_the_run_are_read(run):
 
 
 @pytest.mark.parametrize(("release", "name"), [("517683ff", "crashed")])
-@pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore:the model takes the raw observations")
+@pytest.mark.filterwarnings("ignore:the model takes the raw observations")
 def test_a_pickled_policy_acts_like_its_model(release, run):
     from brittle import Pole
 
@@ -227,6 +232,20 @@ def test_a_pickled_policy_acts_like_its_model(release, run):
     found, expected = (each(torch.ones(1, 6)) for each in (pickled, gala.load(run, Pole()).policy))
     torch.testing.assert_close(found[:2], expected[:2])
     assert pickled.actions.to_space(torch.tensor([1])).tolist() == [1]
+
+
+@pytest.mark.parametrize(
+    ("release", "name"), [("517683ff", "crashed"), ("0b7c6418", "memory"), ("04fa3e3d", "unnamed")]
+)
+@pytest.mark.filterwarnings("ignore:the model takes the raw observations")
+def test_a_whole_pickled_model_acts_like_the_stored_one(release, run):
+    pickled = pickle.loads((HERE / f"runs-{release}/model.pkl").read_bytes())
+    env = importlib.import_module("brittle").Pole() if release == "517683ff" else gymnasium.make("CartPole-v1")
+    env.observation_space.seed(0)
+    stored, observations = gala.load(run, env), [env.observation_space.sample() for _ in range(20)]
+    found, expected = ([int(model.predict(each)[0]) for each in observations] for model in (pickled, stored))
+    assert found == expected
+    torch.testing.assert_close(pickled.policy.state_dict(), stored.policy.state_dict())
 
 
 @pytest.mark.parametrize(("release", "name"), [("8664c22d", "encoder")])

@@ -165,7 +165,7 @@ def test_the_files_that_contributors_are_sent_to_exist(document: str) -> None:
 
 
 @pytest.mark.parametrize("document", [document for document in DOCUMENTS if document not in WITH_HISTORY])
-def test_the_python_names_in_a_page_exist_and_are_not_deprecated(document: str) -> None:
+def test_the_python_names_in_a_page_exist(document: str) -> None:
     for name in set(re.findall(r"`(gala(?:_worker|_operator)?\.[\w.]+\w)`", (ROOT / document).read_text())):
         if name not in {"gala.dev", "gala.wire.v1"}:  # the API group and the protobuf package
             pkgutil.resolve_name(name)  # warnings are errors
@@ -187,8 +187,8 @@ def supported_names() -> list[str]:
 
 
 @pytest.mark.parametrize("name", supported_names())
-def test_a_supported_name_imports_without_a_deprecation_warning(name: str) -> None:
-    assert pkgutil.resolve_name(name) is not None  # warnings are errors
+def test_a_supported_name_can_be_imported(name: str) -> None:
+    assert pkgutil.resolve_name(name) is not None
 
 
 def test_the_examples_import_only_supported_names() -> None:

@@ -1,6 +1,7 @@
 """One actor-learner: simulators, policy, local updates, and gossip with its neighbours."""
 
-from gala.support.deprecation import install as _install_old_names
-from gala_worker.moves import MOVES as _MOVES
+import sys
 
-_install_old_names(_MOVES)
+from gala_worker.pickled_modules import MovedModules
+
+sys.meta_path.append(MovedModules())

@@ -113,8 +113,6 @@ class RunSnapshot:
     """The steps of all learners together."""
     total_steps: int
     wall_seconds: float
-    unit: str = "steps"
-    """Unused; it is a released name."""
     note: str = ""
     """The launcher's current activity, if it is not training."""
     hint: str = "Ctrl-C stops the run and prints how to resume it"

@@ -24,7 +24,7 @@ ENV_MARK: Final = "GALA_PROCESS_MARK"
 """A random value that a worker's descendants inherit, and by which they are found once it has exited."""
 CONTAINMENT: Final = "with spec.environment.processes, a simulator that fails is restarted alone"
 LOG_TAIL: Final = 16_384
-"""The number of bytes at the end of a log that `last_line` and `has_said` search."""
+"""The number of bytes at the end of a log that `last_line` searches."""
 
 
 class GuardedProcess(ABC):
@@ -108,10 +108,6 @@ class GuardedProcess(ABC):
     def log_tail(self) -> str:
         """Return the last `LOG_TAIL` bytes of this process's log."""
         return self._tail()
-
-    def has_said(self, words: str) -> bool:
-        """Return whether `words` occur near the end of the log. Unused; it is a released name."""
-        return words in self._tail()
 
     @abstractmethod
     def _tail(self) -> str:

@@ -105,11 +105,6 @@ class RunView:
         return bool(mapping(self.spec, "trainer"))
 
     @property
-    def unit(self) -> str:
-        """The unit of `totalSteps`. Unused; it is a released name."""
-        return "steps"
-
-    @property
     def state(self) -> str:
         """The state that the operator reports; `Pending` until it has reported one."""
         return self.recorded.state or "Pending"

@@ -307,11 +307,6 @@ class RunSpec(Section):
         return is_divided or self.hyperparameters.is_derived("rollout_length")
 
     @property
-    def unit(self) -> str:
-        """The unit of `total_steps`. Unused; it is a released name."""
-        return "steps"
-
-    @property
     def evaluation_environment(self) -> Environment:
         """The environment of evaluations: `environment` with `evaluation.kwargs` laid over its own."""
         return self.environment.model_copy(update={"kwargs": self.environment.kwargs | (self.evaluation.kwargs or {})})

@@ -108,8 +108,7 @@ class TestProcesses:
         """An environment may print dots, or leave a server behind that keeps printing."""
         worker = self.run(tmp_path, "print(end='....'); print('farewell'); print('a tick')")
         worker.wait()
-        assert worker.has_said("farewell")
-        assert not worker.has_said("welcome")
+        assert "farewell" in worker.log_tail()
 
     def test_only_orphans_of_this_run_are_killed(self, tmp_path: Path) -> None:
         code = "import os, time; print(os.environ['GALA_OUTPUT_DIR'], flush=True); time.sleep(600)"

@@ -2,7 +2,6 @@
 
 import copy
 import dataclasses
-import importlib
 
 import pytest
 
@@ -154,19 +153,3 @@ def test_a_field_of_the_wrong_type_counts_as_absent(scene, has_ended):
         damaged = run.decide()
         forget(run, key)
         assert damaged == run.decide(), key
-
-
-@pytest.mark.filterwarnings("ignore:.* is deprecated; use :DeprecationWarning")
-def test_the_released_functions_take_and_return_json(scene):
-    conditions, status, situation, transitions, results, times = (
-        importlib.import_module(f"gala_operator.{name}")
-        for name in ("conditions", "status", "situation", "transitions", "results", "times")
-    )
-    run = refused_results_pod(scene)
-    assert conditions.of(run.status, "Accepted") == run.condition("Accepted")
-    assert (conditions.is_true(run.status, "Accepted"), conditions.reason(run.status, "Accepted")) == (True, "Valid")
-    assert (conditions.refusal(run.status), results.size(run.status)) == (MINIMUM, (False, False))
-    assert (status.has_ended(run.status), status.readiness(1, 2)) == (False, {"readyLearners": 1, "ready": "1/2"})
-    assert situation.entries(run.status) == {0: run.entry(0)}
-    assert times.past(run.status, "startTime", run.now) == run.at(0)
-    assert [event.reason for event in transitions.events({}, run.status)] == ["Accepted", "RingFormed", "Finishing"]

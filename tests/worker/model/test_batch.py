@@ -12,7 +12,7 @@ from torch import Tensor
 
 from gala.spec import Policy
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
-from gala_worker.model.batch import forward_batch, unroll_recurrent
+from gala_worker.model.batch import forward_batch
 from gala_worker.model.flat import FlatState
 from images_and_vectors import BOTH, observe
 
@@ -103,8 +103,6 @@ def test_the_state_matters_only_until_an_episode_starts() -> None:
     zero, one = (forward_batch(policy, observations, starts, state).values for state in states)
     assert not torch.isclose(zero[:2], one[:2]).any()
     assert torch.equal(zero[2:], one[2:])
-    features = policy.trunk(policy.prepare(observations.flatten(0, 1))).unflatten(0, starts.shape)
-    assert torch.equal(unroll_recurrent(policy, features, starts, states[1]).values, one)
 
 
 def test_the_observation_statistics_are_left_alone() -> None:

@@ -56,9 +56,3 @@ def forward_batch(
     return split_steps(
         policy.run(policy.prepare_inputs(observations.flatten(0, 1)), state, starts, compute_type), shape
     )
-
-
-def unroll_recurrent(policy: ActorCritic, features: Tensor, starts: Tensor | None, state: Tensor | None) -> Replay:
-    """Run the memory and the heads over features [T, B, H]. Unused; it is a released name."""
-    starts = features.new_zeros(features.shape[:2], dtype=torch.bool) if starts is None else starts
-    return split_steps(policy.apply_heads(features.flatten(0, 1), None, state, starts), starts.shape)

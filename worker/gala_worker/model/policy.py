@@ -347,12 +347,6 @@ class ActorCritic(nn.Module):
             outputs.append(output)
         return torch.cat(outputs), state
 
-    def advance_state(self, features: Tensor, state: Tensor | None, starts: Tensor | None) -> Tensor:
-        """Return the memory's state [B, S] after one step with features [B, F]. Unused; it is a released name."""
-        _, state = self._apply_memory(features, state, starts, None)
-        assert state is not None
-        return state
-
     def compute_action_parameters(self, features: Tensor) -> Tensor:
         """Return the action-distribution parameters [..., A'] for the actor's features [..., H].
 
