@@ -39,6 +39,8 @@ RUNS = {
 CASES = [(release, name) for release in RUNS for name in RUNS[release]]
 STOPPED = ("f0dba93f", "window")
 SMOKE = ("387e7f80", "stored")
+ADDED = {"optimizer.advantage_scales"}
+"""The state that PPO and A2C measure anew if a checkpoint lacks it."""
 BACKBONE = "trunk.body.0.2.weight"
 each_run = pytest.mark.parametrize(("release", "name"), CASES)
 
@@ -144,7 +146,7 @@ def test_the_run_trains_on_from_its_checkpoint(run, release, name):
     # The names of the tensors show the optimiser and the rule of the momentum.
     latest = load_checkpoint(run, card["schema"])
     assert latest.global_steps > card["globalSteps"]
-    assert latest.tensors.keys() == tensors.keys()
+    assert latest.tensors.keys() - ADDED == tensors.keys()
     if name == "outer":
         assert latest.tensors["optimizer.outer_rule"].equal(tensors["optimizer.outer_rule"])
         # The callback counts its starts in its state. A learner that starts late may make no further update.
@@ -207,7 +209,7 @@ def test_a_stopped_ring_resumes_with_its_rolling_window_and_is_extended(run):
     assert first_event["event"] in ("resumed", "joined")
     assert first_event["globalSteps"] >= before.global_steps
     assert read_json(run / "plan.json")["spec"]["hyperparameters"] == plan["spec"]["hyperparameters"]
-    assert load_checkpoint(run, schema).tensors.keys() == before.tensors.keys() >= {"optimizer.rolling_window"}
+    assert load_checkpoint(run, schema).tensors.keys() - ADDED == before.tensors.keys() >= {"optimizer.rolling_window"}
 
 
 @pytest.mark.parametrize(("release", "name"), [("517683ff", "crashed")])
@@ -238,6 +240,7 @@ def test_a_pickled_policy_acts_like_its_model(release, run):
     ("release", "name"), [("517683ff", "crashed"), ("0b7c6418", "memory"), ("04fa3e3d", "unnamed")]
 )
 @pytest.mark.filterwarnings("ignore:the model takes the raw observations")
+@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="cloudpickle needs its Python version")
 def test_a_whole_pickled_model_acts_like_the_stored_one(release, run):
     pickled = pickle.loads((HERE / f"runs-{release}/model.pkl").read_bytes())
     env = importlib.import_module("brittle").Pole() if release == "517683ff" else gymnasium.make("CartPole-v1")

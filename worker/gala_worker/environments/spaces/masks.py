@@ -64,6 +64,11 @@ class MaskChecker:
         self._forces_on = False
         """Whether 1 is known to mean "on", as in Gymnasium. In masks that never have a 2, it can only mean "legal"."""
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Derive the attributes anew if a pickled model of an earlier release has others."""
+        rebuilt = vars(MaskChecker(state["_id"], state["_space"]))
+        vars(self).update(state if state.keys() == rebuilt.keys() else rebuilt)
+
     def check_space(self, space: gymnasium.Space[Any]) -> None:
         """Raise SimulatorError unless `space`, that of the observations' mask entry, can hold a mask."""
         self.convert_entry(space, create_empty_array(space, 1))
