@@ -73,7 +73,7 @@ def test_the_summary_reports_a_learner_that_never_mixed(
 def test_a_non_finite_score_is_shown_as_unknown(machine: Machine) -> None:
     (machine.folder / "fake-flaws").touch()
     machine.script("all", "finish")
-    text = machine.wait_for_exit(machine.gala(), 0)
+    text = machine.wait_for_exit(machine.gala(), 1)
     assert "greedy policy   mean return unknown: the environment returned non-finite rewards\n" in text
 
 
