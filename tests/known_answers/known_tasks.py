@@ -198,6 +198,28 @@ class Gamble(Task):
         return (-2000 if self.happens(0.04) else 1) if choice else -0.5
 
 
+class LongOdds(Task):
+    """Choice 1 earns 1, but one time in 500 it costs 2,000, so most minibatches lack the loss. Choice 0 earns 0."""
+
+    answers, length = (Answer([0, 0], 0),), 1
+    usual, rare, odds = 1, -2000, 500
+
+    def play(self, choice):
+        return choice * (self.rare if self.happens(1 / self.odds) else self.usual)
+
+
+class LongerOdds(LongOdds):
+    """Many whole rollouts lack this loss."""
+
+    rare, odds = -4000, 1000
+
+
+class Lottery(LongOdds):
+    """Choice 1 costs 0.01, and its rare win of 20 is worth that."""
+
+    answers, usual, rare = (Answer([0, 0], 1),), -0.01, 20
+
+
 class FailurePenalty(Task):
     """It pays 1 for the choice that it shows. In one step in eight it shows a danger, where choice 1 costs 20,000."""
 

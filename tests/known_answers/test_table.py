@@ -151,11 +151,6 @@ TOLD = {
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue", "Marker")}
 IMPOSSIBLE |= {("FarGoal", column): "Only GALA-SAC has hindsight." for column in COLUMNS if column != "gala-sac"}
-IMPOSSIBLE |= {
-    cell: "A limit of PPO and A2C, which fail most of these cells: docs/reference/algorithms.md."
-    for cell in itertools.product(("Gamble", "FailurePenalty"), COLUMNS)
-    if cell[1] != "gala-sac"
-}
 
 
 def merge(earlier, changes, spec=None):
@@ -323,6 +318,16 @@ def test_the_way_to_a_goal_is_learned_across_crashes_and_a_resume_and_not_withou
         check_cell("FarGoal", "gala-sac", tune(hindsight=False))
     spec = merge(make_spec("FarGoal", "gala-sac"), COLUMNS["restarted"] | {"learners": 2})
     assert min(train(spec, tmp_path / "resumed", resumes=True)) >= LEAST_PROBABILITY
+
+
+@pytest.mark.slow
+@pytest.mark.learning
+@pytest.mark.usefixtures("check_cell")
+@pytest.mark.parametrize(("task", "continuous"), [("LongOdds", False), ("Lottery", False), ("LongerOdds", True)])
+def test_default_settings_weigh_a_rare_outcome_in_full(task, continuous, tmp_path):
+    environment = {"id": f"known_tasks:{task}", "kwargs": {"continuous": continuous}}
+    spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": 1, "totalSteps": 50_000, "seed": 1}
+    assert min(train(spec, tmp_path, resumes=False)) >= LEAST_PROBABILITY
 
 
 def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():

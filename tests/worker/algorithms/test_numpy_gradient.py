@@ -61,6 +61,13 @@ def test_the_form_for_large_batches_equals_torch_too(actions: str, seed: int, mo
     test_rollouts_gradients_and_updates_equal_those_of_torch("PPO", actions, seed)
 
 
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("algorithm", ["A2C", "PPO"])
+def test_the_update_for_rare_rewards_equals_torch_too(algorithm: str, seed: int, monkeypatch: Any) -> None:
+    monkeypatch.setattr("gala_worker.algorithms.updates.scales.USUAL_PEAK", 0.25)  # most advantages are then outliers
+    test_rollouts_gradients_and_updates_equal_those_of_torch(algorithm, "continuous", seed)
+
+
 @pytest.mark.parametrize("algorithm", ["A2C", "PPO"])
 def test_the_fast_path_makes_no_use_of_autograd(algorithm: str, monkeypatch: pytest.MonkeyPatch) -> None:
     fast, plain = make_twins(algorithm, "discrete", 0)

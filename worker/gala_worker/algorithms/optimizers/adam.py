@@ -55,6 +55,8 @@ class Adam:
             STEPS: self._steps,
         }
         self._arrays = small_arrays(self._parameters, self._average, self._square_average, self._scratch)
+        self.memory = 1.0
+        """The factor on the span of the second moment, which is 1,000 steps."""
         self._norms: list[float] = []
         self._queued_norms: list[Tensor] = []
 
@@ -80,9 +82,8 @@ class Adam:
         self._steps.add_(1)
         steps = int(self._steps)
         self._average.mul_(AVERAGE_DECAY).add_(gradient, alpha=(1.0 - AVERAGE_DECAY) * clip)
-        self._square_average.mul_(SQUARE_AVERAGE_DECAY).addcmul_(
-            gradient, gradient, value=(1.0 - SQUARE_AVERAGE_DECAY) * clip * clip
-        )
+        decay, gain = self._weigh_squares(steps)
+        self._square_average.mul_(decay).addcmul_(gradient, gradient, value=gain * clip * clip)
         correction = (1.0 - SQUARE_AVERAGE_DECAY**steps) ** 0.5
         rate = learning_rate / (1.0 - AVERAGE_DECAY**steps)
         update = square_root(self._square_average, out=self._scratch).div_(correction).add_(self._epsilon)
@@ -92,6 +93,14 @@ class Adam:
         torch.div(self._average, update, out=update)
         self._parameters.add_(update, alpha=-rate)
         return Step(norm, rate * float(torch.linalg.vector_norm(update)))
+
+    def _weigh_squares(self, steps: int) -> tuple[float, float]:
+        """Return the weights of the second moment and of the new square. Both keep the usual bias correction right."""
+        if self.memory == 1 or steps == 1:
+            return SQUARE_AVERAGE_DECAY, 1.0 - SQUARE_AVERAGE_DECAY
+        before, correction = (1.0 - SQUARE_AVERAGE_DECAY**count for count in (steps - 1, steps))
+        gain = max((1.0 - SQUARE_AVERAGE_DECAY) / self.memory, correction / steps)
+        return (correction - gain) / before, gain
 
     @np.errstate(all="ignore")
     def _step_in_numpy(self, gradient: Array, learning_rate: float, max_gradient_norm: float, measures: bool) -> Step:
@@ -103,8 +112,9 @@ class Adam:
         clip = min(1.0, max_gradient_norm / (norm + _NORM_EPSILON))
         counter = self._steps.numpy()
         counter[()] = steps = int(counter) + 1
-        scratch *= (1.0 - SQUARE_AVERAGE_DECAY) * clip * clip
-        square_average *= SQUARE_AVERAGE_DECAY
+        decay, gain = self._weigh_squares(steps)
+        scratch *= gain * clip * clip
+        square_average *= decay
         square_average += scratch
         average *= AVERAGE_DECAY
         average += np.multiply(gradient, (1.0 - AVERAGE_DECAY) * clip, out=scratch)
@@ -146,7 +156,8 @@ class Adam:
         made = is_finite.to(torch.float32)
         steps.add_(made)
         self._average.lerp_(clipped, made * (1.0 - AVERAGE_DECAY))
-        self._square_average.lerp_(clipped.square_(), made * (1.0 - SQUARE_AVERAGE_DECAY))
+        decay, gain = self._weigh_squares(int(self._steps) + len(self._queued_norms) + 1)
+        self._square_average.lerp_(clipped.square_().mul_(gain / (1.0 - decay)), made * (1.0 - decay))
         correction = (1.0 - SQUARE_AVERAGE_DECAY**steps).sqrt()
         rate = learning_rate / (1.0 - AVERAGE_DECAY**steps)
         update = torch.sqrt(self._square_average, out=self._scratch).div_(correction).add_(self._epsilon)

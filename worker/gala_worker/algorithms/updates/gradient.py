@@ -22,6 +22,8 @@ class Objective(NamedTuple):
     """The number that is subtracted from them; None for each minibatch's mean."""
     outlier: float = math.inf
     """The clip range of a larger advantage, before normalisation, is wider in proportion to it."""
+    kl_coefficient: float = 0.0
+    """The weight in the loss of the KL from the policy that acted."""
 
 
 class Terms(NamedTuple):

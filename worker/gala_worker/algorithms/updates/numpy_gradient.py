@@ -137,6 +137,7 @@ class NumpyGradient:
         scale: float | None = None,
         centre: float | None = None,
         outlier: float = math.inf,
+        kl_coefficient: float = 0.0,
     ) -> Terms:
         """Differentiate on the valid transitions `chosen`: PPO's loss with a `clip_range`, and otherwise A2C's."""
         mlp, hyper, count = self._mlp, self._hyper, len(chosen)
@@ -151,6 +152,7 @@ class NumpyGradient:
         parameters = mlp.to_parameters(activations[-1], masks)
         log_prob, entropy, backward = mlp.distribution.evaluate(parameters, transitions.actions.take(chosen, 0))
         advantages = transitions.advantages.take(chosen)
+        penalty = 0.0
         if clip_range is None:
             objective, by_log_prob, kl, clip_fraction = log_prob * advantages, advantages, 0.0, 0.0
         else:
@@ -163,11 +165,13 @@ class NumpyGradient:
             ratio = np.exp(log_ratio)
             clipped = np.minimum(np.maximum(ratio, 1.0 - ranges), 1.0 + ranges)
             divergences = ratio - 1.0 - log_ratio
+            penalty = kl_coefficient * _sum(divergences) / count
             if transitions.recent is not None:
                 divergences = divergences[transitions.recent.take(chosen)]
             kl, clip_fraction = _sum(divergences) / max(1, len(divergences)), np.count_nonzero(clipped != ratio) / count
             unclipped, objective = ratio * advantages, clipped * advantages
             by_log_prob = unclipped * (unclipped <= objective)  # a product, so that NaN reaches the gradient
+            by_log_prob -= kl_coefficient * (ratio - 1.0)
             np.minimum(unclipped, objective, out=objective)
         gradient = backward(-weight * by_log_prob, -weight * entropy_coefficient)
         if masks is not None:
@@ -186,7 +190,7 @@ class NumpyGradient:
         mlp.critic.backward(activations, slope * errors, self._of_critic)
 
         policy, value, mean_entropy = -_sum(objective) / count, _sum(np.square(errors)) / count, _sum(entropy) / count
-        total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy
+        total = policy + hyper.value_coefficient * value - entropy_coefficient * mean_entropy + penalty
         return Terms(total * count * weight, policy, value, mean_entropy, kl, clip_fraction, count)
 
 

@@ -30,7 +30,7 @@ from gala_worker.algorithms.updates.centre import MIN_EPISODES
 from gala_worker.algorithms.updates.gradient import Gradient, Objective, Terms
 from gala_worker.algorithms.updates.losses import A2CLoss, measure_divergence
 from gala_worker.algorithms.updates.numpy_gradient import NumpyGradient
-from gala_worker.algorithms.updates.scales import RunningScales
+from gala_worker.algorithms.updates.scales import RARE_EXCESS, RunningScales
 from gala_worker.algorithms.updates.torch_gradient import TorchGradient, replay
 from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
@@ -45,6 +45,9 @@ ADAPTIVE_RATES: Final = (1e-5, 1e-2)
 MAX_UPDATE_KL: Final = 2.0
 """The largest KL of an update with momentum, as a multiple of the target KL or else of the squared clip range. An
 update that moves every probability ratio to the edge of the clip range has a KL of half that square."""
+KL_PENALTY: Final = 0.01
+"""The KL's weight for each unit of `RunningScales.excess` above 1. The clip hardly restrains one large advantage among
+many small ones. With this penalty, the policy moves in proportion to their sum."""
 RESTART_GROWTH: Final = 10.0
 """Adam starts anew if one reward raises the rewards' divisor by this factor. Its moments, which stem from the small
 rewards alone, would slow the correction for many updates. Synchronous ranks keep theirs, which must stay equal."""
@@ -223,7 +226,8 @@ class PPO:
                 tensor.zero_()
         self._unit = self.scales.unit if self.scales.deviation else 0.0
         scale = self.scales.deviation or state.objective.advantage_scale
-        objective = state.objective._replace(advantage_scale=scale, outlier=self.scales.outlier)
+        penalty = KL_PENALTY * (self.scales.excess - 1) * (1.0 if hyper.normalize_advantages else scale or 0.0)
+        objective = state.objective._replace(advantage_scale=scale, outlier=self.scales.outlier, kl_coefficient=penalty)
         for chosen in minibatches:
             terms = self.gradient.differentiate(chosen, objective)
             state.terms.append(terms)
@@ -236,7 +240,7 @@ class PPO:
                     self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target, factor)
                 elif float(kl) > STOPPING_FACTOR * target:
                     return False
-            limit = excess * hyper.max_gradient_norm
+            limit, self.optimizer.memory = excess * hyper.max_gradient_norm, max(1.0, excess / RARE_EXCESS) ** 2
             self.optimizer.queue_step(self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=limit)
             state.is_on_policy = False
         return True

@@ -1,11 +1,12 @@
 """Running scales of the advantages, with which a rare large reward counts in full.
 
-The usual PPO and A2C bound a step's influence in three ways, and so follow the typical outcome instead of the mean:
+The usual PPO and A2C bound a step's influence in four ways, and so follow the typical outcome instead of the mean:
 
     the usual update                         here
     divides by a minibatch's deviation       divides by s, the deviation over the last `MEMORY_STEPS`
-    clips the gradient at maxGradientNorm    clips at maxGradientNorm * max(1, largest recent |A| / 4s)
-    clips the ratio at 1 +- clipRange        clips at 1 +- clipRange * max(1, |A| / 4s)
+    clips the gradient at maxGradientNorm    clips at maxGradientNorm * e,  e = max(1, largest recent |A| / 4s)
+    clips the ratio at 1 +- clipRange        clips at 1 +- clipRange * max(1, |A| / 4s), and adds (e - 1) KL / 100
+    Adam divides by the last 1,000 steps     by the last 1,000 * max(1, e / 4)^2
 
 No reward that is clipped to [-1, 1] is large, so such runs keep the usual update.
 """
@@ -30,6 +31,9 @@ MEMORY_STEPS: Final = 32_768
 """The span of the running values. It holds several outcomes that come once in a few thousand steps."""
 USUAL_PEAK: Final = 4.0
 """About the largest of that many normally distributed advantages, in standard deviations."""
+RARE_EXCESS: Final = 4.0
+"""Above this e, Adam would remember so few large advantages that each inflates its own divisor. They are about
+(4e)^2 steps apart."""
 LEAST_WEIGHT: Final = 1e-20
 """The weight of a learner that has seen no reward."""
 
@@ -56,7 +60,7 @@ class RunningScales:
 
     @property
     def excess(self) -> float:
-        """The factor on `maxGradientNorm`."""
+        """e, the factor on `maxGradientNorm`."""
         return max(1.0, self._peak / self.outlier)
 
     def get_weight(self, *, normalised: bool) -> float:

@@ -112,6 +112,10 @@ class TorchGradient:
             reduction=hyper.loss_reduction,
         )
         total, auxiliary = loss.total, loss.total.new_zeros(())
+        if objective.kl_coefficient:
+            log_ratio = torch.where(valid, log_prob - behaviour_log_prob, 0.0)
+            count = valid.sum().clamp(min=1) if hyper.loss_reduction == "mean" else 1
+            total = total + objective.kl_coefficient * (log_ratio.expm1() - log_ratio).sum() / count
         if self._auxiliary is not None:
             positions = torch.arange(rollout.valid.numel(), device=chosen.device).view_as(rollout.valid)
             auxiliary = self._auxiliary.compute(rollout, select(positions).flatten())
