@@ -89,7 +89,8 @@ def ppo_loss(
 
     def clipped(log_prob: Tensor, advantages: Tensor) -> Tensor:
         ratio = torch.exp(log_prob - torch.where(valid, behaviour_log_prob.detach(), 0.0))
-        return torch.minimum(ratio * advantages, ratio.clamp(1.0 - clip_range, 1.0 + clip_range) * advantages)
+        low, high = torch.as_tensor(1.0 - clip_range), torch.as_tensor(1.0 + clip_range)
+        return torch.minimum(ratio * advantages, ratio.clamp(low, high) * advantages)
 
     return a2c_loss(
         log_prob,

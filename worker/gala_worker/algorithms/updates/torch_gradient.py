@@ -153,6 +153,7 @@ class TorchGradient:
             return targets
 
         def read_inputs() -> Array | None:
+            vectors: Tensor | None
             if rollout.recording is None:
                 vectors = rollout.cache.cached_inputs()[0]
             else:
