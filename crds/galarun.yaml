@@ -812,8 +812,8 @@ spec:
                     - mean
                     - sum
                   maxGradientNorm:
-                    description: 'The gradient''s 2-norm is clipped to this. Default: 0.5; GALA-SAC 100.0, A3C 40.0, IMPALA
-                      40.0.'
+                    description: 'The gradient''s 2-norm is clipped to this, or to a multiple where large rewards are rare.
+                      Default: 0.5; GALA-SAC 100.0, A3C 40.0, IMPALA 40.0.'
                     type: number
                     minimum: 0
                     maximum: 1000000
@@ -922,7 +922,7 @@ spec:
                       Unset = false.'
                     type: boolean
                   normalizeAdvantages:
-                    description: 'PPO: normalise each minibatch''s advantages to mean 0 and standard deviation 1.'
+                    description: 'PPO: centre the advantages, and divide them by their running standard deviation.'
                     type: boolean
                     default: true
                   adamEpsilon:

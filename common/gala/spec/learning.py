@@ -106,7 +106,9 @@ class Hyperparameters(Section):
         "loss_reduction", "mean", "Reduction of the loss over the steps of an update: mean or sum."
     )
     max_gradient_norm: Annotated[Number, Field(gt=0, le=1_000_000)] = algorithm_dependent_field(
-        "max_gradient_norm", 0.5, "The gradient's 2-norm is clipped to this."
+        "max_gradient_norm",
+        0.5,
+        "The gradient's 2-norm is clipped to this, or to a multiple where large rewards are rare.",
     )
     rms_prop_decay: Annotated[Number, Field(ge=0, lt=1)] = Field(
         default=0.99, description="Decay of RMSprop's running mean of squared gradients."
@@ -175,7 +177,7 @@ class Hyperparameters(Section):
         " Unset = false.",
     )
     normalize_advantages: Switch = Field(
-        default=True, description="PPO: normalise each minibatch's advantages to mean 0 and standard deviation 1."
+        default=True, description="PPO: centre the advantages, and divide them by their running standard deviation."
     )
     adam_epsilon: Annotated[Number, Field(gt=0, le=1)] = Field(
         default=1e-5, description="PPO, SAC: added to the square root in Adam's denominator."
