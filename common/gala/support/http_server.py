@@ -180,12 +180,12 @@ class HttpServer(ABC):
             self._abort(request.protocol)
             raise ConnectionResetError(f"client did not read {len(chunk):,} bytes in {WRITE_SECONDS:g} s") from error
 
-    def register_connection(self, connection: web.RequestHandler, transport: asyncio.Transport) -> None:
+    def register_connection(self, connection: web.RequestHandler, socket: asyncio.Transport) -> None:
         """Register a connection. Above the limit, evict the oldest one without a streaming response, else the oldest.
 
         The newest connections are exempt, so that a new client can send its request even if all others are streaming.
         """
-        self._sockets[connection] = transport
+        self._sockets[connection] = socket
         excess = len(self._sockets) - MAX_CONNECTIONS
         if excess > 0:
             older = list(self._sockets)[: -(MAX_CONNECTIONS // 4)]
