@@ -380,7 +380,11 @@ CASES = {
     "claim without a source": {"worker": {"resourceClaims": [{"name": "a"}]}},
     "claim without GPUs": {"worker": {"gpus": 0, "resourceClaims": [{"name": "a", "resourceClaimName": "b"}]}},
     "CPU role of an algorithm without roles": {"worker": {"cpuRoles": ["actor"]}},
-    "CPU role of another algorithm": {"algorithm": "IMPALA", "worker": {"cpuRoles": ["actor", "server"]}},
+    "CPU role of another algorithm": {
+        "learners": 2,
+        "algorithm": "IMPALA",
+        "worker": {"cpuRoles": ["actor", "server"]},
+    },
     "volume without a source": {"worker": {"podTemplate": {"spec": {"volumes": [{"name": "a"}]}}}},
     "volume with two sources": {
         "worker": {"podTemplate": {"spec": {"volumes": [{"name": "a", "emptyDir": {}, "secret": {"secretName": "a"}}]}}}
@@ -424,9 +428,6 @@ CASES = {
             }
         }
     },
-    "checkpoint volume without size or claim": {"checkpoint": {"volume": {}}},
-    "checkpoint volume with only a class": {"checkpoint": {"volume": {"storageClassName": "b"}}},
-    "ephemeral run": {"checkpoint": {"volume": {"ephemeral": True}}},
     "ephemeral run with a size": {"checkpoint": {"volume": {"ephemeral": True, "size": "1Gi"}}},
     "bundle in two places": {"code": {"bundle": {"sha256": "0" * 64, "secretName": "a", "configMapName": "a"}}},
     "checkpoint volume with size and claim": {"checkpoint": {"volume": {"size": "1Gi", "claimName": "a"}}},
@@ -560,7 +561,15 @@ def test_a_stored_run_can_be_scaled_and_given_other_credentials(namespace: ApiNa
 
 @pytest.mark.parametrize(("algorithm", "role"), [("IMPALA", "actor"), ("A3C", "server")])
 def test_an_algorithms_own_role_may_run_on_the_cpu(namespace: ApiNamespace, algorithm: str, role: str) -> None:
-    assert both(namespace, with_spec({"algorithm": algorithm, "worker": {"cpuRoles": [role]}})) == ([], [])
+    assert both(namespace, with_spec({"algorithm": algorithm, "learners": 2, "worker": {"cpuRoles": [role]}})) == (
+        [],
+        [],
+    )
+
+
+@pytest.mark.parametrize("volume", [{}, {"storageClassName": "fast"}, {"ephemeral": True}])
+def test_a_checkpoint_volume_needs_no_size(namespace: ApiNamespace, volume: dict[str, Any]) -> None:
+    assert both(namespace, with_spec({"checkpoint": {"volume": volume}})) == ([], [])
 
 
 KWARGS = {"a": 1, "none": None, "text": "", "number": 0.5, "list": [1, None, {"b": [True]}], "map": {"c": {"d": None}}}
