@@ -5,13 +5,10 @@ To add a row, write its task in `known_tasks.py` and name it in `ROWS`. To add a
 
 import itertools
 import random
-import re
-import threading
 import typing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest import mock
 
 import numpy as np
 import pytest
@@ -128,8 +125,6 @@ ADJUSTED = {
     **{("LateReward", column): scale_steps(2) for column in ("four", "four-independent", "one-batch", "resumed")},
     ("LateReward", "memory"): scale_steps(1.5),
     ("LateReward", "restarted"): scale_steps(2),
-    # The remedy of the notice that the rollouts cut the episodes; worker/algorithms/test_shared_batch.py checks it.
-    ("LateReward", "synchronous-one-batch"): {"environment": {"simulators": 1}},
     ("RarePenalty", "synchronous-one-batch"): scale_steps(2),
     # A reset takes one of A2C's steps, and a return ends with its rollout.
     **{(row, "gala-a2c"): tune(rolloutLength=33) for row in ("LateReward", "EarlyReward", "Undiscounted")},
@@ -144,10 +139,6 @@ ADJUSTED = {
     ("TaskByIndex", "four-whole-rollouts"): scale_steps(2),
 }
 """Further changes to single cells: settings that the algorithm needs or refuses, and more steps for a margin."""
-TOLD = {
-    ("Undiscounted", "synchronous-one-batch"): "cuts the episodes.*simulators to 1",
-}
-"""The cells that may learn another policy, with the notice that must say so."""
 IMPOSSIBLE = {("Masks", column): "A continuous action has no mask." for column in ("continuous", "gala-sac")}
 IMPOSSIBLE |= {(row, "gala-sac"): "GALA-SAC refuses memory." for row in ("Cue", "SlowCue", "Marker")}
 IMPOSSIBLE |= {("FarGoal", column): "Only GALA-SAC has hindsight." for column in COLUMNS if column != "gala-sac"}
@@ -173,7 +164,9 @@ def draw_sample():
     """Return few possible cells that have every row and every column."""
     cells = [cell for cell in itertools.product(ROWS, COLUMNS) if cell not in IMPOSSIBLE]
     random.Random(0).shuffle(cells)
-    sample = [(row, "one-batch") for row in ("LateReward", "EarlyReward", "Undiscounted")]  # the longer window
+    sample = [
+        (row, "one-batch") for row in ("LateReward", "EarlyReward", "Undiscounted")
+    ]  # rollouts that keep their length
     missing = {*ROWS, *COLUMNS}.difference(*sample)
     while missing.intersection(best := max(cells, key=lambda cell: len(missing.intersection(cell)))):
         sample.append(best)
@@ -216,26 +209,6 @@ def train(spec, folder, *, resumes):
         return [np.mean(known_tasks.decode(sample_actions(agent, each)) == each.best) for each in task.answers]
 
 
-def list_notices(spec, folder):
-    """Return the notices on restarts and on the batch in the first quarter of a run."""
-    from virtual_run import VirtualRun, agents
-
-    from gala_worker.system.notices import Channel
-    from gala_worker.training.checks.base import Training
-    from gala_worker.training.checks.batch_check import BatchCheck
-    from gala_worker.training.simulator_watch import SimulatorWatch
-
-    run = VirtualRun(spec)
-    watch = SimulatorWatch(mock.Mock(learner_dir=folder), run.plan, threading.Event())
-    watch.attach(mock.Mock(telemetry=mock.Mock(simulator_restarts=0)))
-    with Channel() as channel, mock.patch.object(agents, "Agent", partial(agents.Agent, watch=watch)), run:
-        _, algorithm, counters = run.learners[0]
-        check = BatchCheck(algorithm._collector)
-        run.train(spec["totalSteps"] / 4)
-        check.on_end(Training(run.plan, counters, algorithm, algorithm._collector), bool)
-        return [each.message for each in channel.pending]
-
-
 @torch.no_grad()
 def sample_actions(agent, answer):
     """Return so many of the environment's actions for one state that their shares are the probabilities, to 0.01."""
@@ -256,9 +229,6 @@ def check_cell(monkeypatch, tmp_path):
     monkeypatch.syspath_prepend(HERE.parents[1] / "benchmarks/shared")
 
     def check(row, column, changes=None):
-        if changes is None and (row, column) in TOLD:
-            assert any(re.search(TOLD[row, column], each) for each in list_notices(make_spec(row, column), tmp_path))
-            return
         probabilities = train(merge(make_spec(row, column), changes or {}), tmp_path, resumes=column == "resumed")
         assert min(probabilities) >= LEAST_PROBABILITY, f"the best choices have {np.round(probabilities, 2)}"
 
@@ -335,7 +305,7 @@ def test_default_settings_weigh_a_rare_outcome_in_full(task, continuous, tmp_pat
 
 def test_the_sample_has_every_row_and_column_and_every_note_names_a_cell():
     assert set(itertools.chain(*SAMPLE)) == {*ROWS, *COLUMNS}
-    assert {*ADJUSTED, *TOLD, *IMPOSSIBLE} <= set(itertools.product(ROWS, COLUMNS))
+    assert {*ADJUSTED, *IMPOSSIBLE} <= set(itertools.product(ROWS, COLUMNS))
 
 
 def test_every_algorithm_and_mode_has_either_a_column_or_a_reason():

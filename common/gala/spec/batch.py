@@ -23,6 +23,7 @@ class Seen(NamedTuple):
 
     has_dense_rewards: bool = False
     longest_episode: int = 0
+    """0 until an episode has ended or has outlasted one learner's rollout."""
     has_equal_episodes: bool = False
 
     def cuts_episodes(self, length: int) -> bool:
@@ -62,9 +63,8 @@ def derive_batch(
     length = shortest
     if seen is not None and shortest < horizon:
         may_lose_rewards = not seen.has_dense_rewards and hyper.trace**shortest > LEAST_CREDIT
-        # One whole rollout that is too short could already decide for an early reward.
-        is_due = seen.cuts_episodes(shortest) if seen.longest_episode else not has_window
-        if may_lose_rewards and is_due:
+        # The first update could already decide for an early reward.
+        if may_lose_rewards and (seen.cuts_episodes(shortest) or not seen.longest_episode):
             length = min(horizon, max(shortest, ALGORITHMS[spec.algorithm].defaults["rollout_length"]))
             while length < horizon and hyper.trace**length > LEAST_CREDIT:
                 length = min(horizon, 2 * length)

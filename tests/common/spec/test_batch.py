@@ -136,10 +136,14 @@ def test_an_older_worker_refuses_the_plan():
 
 def test_the_warning_about_few_updates_counts_the_runs_batch_and_names_the_field():
     assert not spec.list_warnings(parse(total=20_480))
-    for run, updates in ((parse(total=8000), 4), (parse(total=20_480, stepsPerUpdate=None, rolloutLength=128), 3)):
-        [warning] = spec.list_warnings(run)
+    for fields, updates, remedy in (
+        ({"total": 8000}, 4, FIELD),
+        ({"total": 8000} | UNSET, 4, "rolloutLength"),
+        ({"total": 20_480, "stepsPerUpdate": None, "rolloutLength": 128}, 3, "totalSimulators"),
+    ):
+        [warning] = spec.list_warnings(parse(**fields))
         assert f"{updates} updates" in warning
-        assert FIELD in warning
+        assert remedy in warning
 
 
 def test_the_memory_estimate_has_the_learners_longest_rollout():

@@ -34,6 +34,7 @@ class BatchWatch:
         self._lengths.update(np.minimum((totals - began[:-1])[ended & valid], self._horizon).tolist())
         self._ages = totals[-1] - began[-1]
         longest = max([min(int(self._ages.max()), self._horizon), *self._lengths])
+        longest *= bool(self._lengths) or longest == self._horizon
         is_dense = self._judge(rewards[valid])
         if (seen := Seen(is_dense, longest, self._lengths == {longest})) != self.seen:
             self.seen = seen

@@ -67,8 +67,6 @@ class Counters:
     """The steps that its replay buffer lacks, with those of the ranks that have left it theirs. Not in checkpoints."""
     repeated: int = 0
     """With a replay buffer: the steps that it has made besides `steps`, which a kill has turned back. Likewise."""
-    has_short_credit: bool = False
-    """Whether this process has resumed a rolling window from a checkpoint of 0.6.0 or earlier. Not in checkpoints."""
 
     def adopt_steps(self, steps: int) -> None:
         """Continue from the step count that other ranks recorded for this rank before its restart."""

@@ -334,8 +334,8 @@ class Agent:
     def make_checks(self, algorithm: Algorithm, collector: Collector, counters: Counters) -> Iterator[Check]:
         """Yield the checks of the network and the simulators. Only the first rank that acts checks the stored model."""
         yield NetworkChecks(self._acting.policy, self.flat, collector, self._fresh if self._checks_model else None)
-        if algorithm.mode.batch is not None or counters.has_short_credit:
-            yield BatchCheck(collector)
+        if algorithm.mode.batch is not None:
+            yield BatchCheck()
         if collector.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
         if self._checks_model:

@@ -61,13 +61,11 @@ def _describe_few_updates(spec: RunSpec) -> str:
     fewer = "spec.learners, " if spec.learners > 1 and not traits.server_role else ""
     remedy = f"lower {fewer}spec.environment.simulators or spec.hyperparameters.rolloutLength"
     if batch:
-        is_shortest = batch.rollout_length == MIN_DERIVED_ROLLOUT
-        remedy = (
-            f"lower {FIELD}"
-            + f" together with {fewer and 'spec.learners or '}spec.environment.simulators" * is_shortest
-        )
+        is_set = hyper.steps_per_update and hyper.is_derived("rollout_length")
+        remedy = f"lower {FIELD if is_set else 'spec.hyperparameters.rolloutLength'}"
+        remedy += " together with the number of simulators" * (batch.rollout_length <= MIN_DERIVED_ROLLOUT)
     elif fewer and traits.update == "PPO":
-        remedy += f"; {FIELD} in its place keeps the updates when learners are added"
+        remedy += "; with totalSimulators in place of simulators, more learners keep the updates"
     return (
         f"spec.totalSteps: {spec.total_steps:,} steps leave each learner {updates} update{'s' * (updates > 1)}, too few"
         f" for most tasks; raise it to {least * size:,} or more, or {remedy}"

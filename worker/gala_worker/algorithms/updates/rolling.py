@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
@@ -149,11 +149,20 @@ class RollingUpdate:
         self._is_spoiled = False
         """Whether the window and the present segment are of no use: non-finite, or from parameters since replaced."""
 
-    def update(self, ring: Ring, progress: float, *, independent: bool, measure_update: bool = False) -> Update:
+    def update(
+        self,
+        ring: Ring,
+        progress: float,
+        *,
+        independent: bool,
+        measure_update: bool = False,
+        is_outdated: Callable[[], bool] = bool,
+    ) -> Update:
         """Run one rollout, and learn and exchange meanwhile. A non-finite gradient ends it after the present segment.
 
         The result is that of `PPO.update`. `progress`, the fraction of the run's `totalSteps`, drives the schedules.
-        The simulators run in lockstep unless they are `independent`. The update also ends with the run.
+        The simulators run in lockstep unless they are `independent`. The update also ends with the run, and once its
+        batch `is_outdated`.
         """
         ppo, hyper, collector = self._ppo, self._hyper, self._collector
         state = ppo.begin_update(progress, keep_parameters=measure_update)
@@ -165,7 +174,9 @@ class RollingUpdate:
         if hyper.learning_rate_schedule != "adaptive":
             ppo.learning_rate *= self._factor
         tally = self._tally = _Tally(max(0, self._tally.rows - self._size))
-        while not (state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state))):
+        while not (
+            state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state) or is_outdated())
+        ):
             self._rows_left, learn = self._window.next_rows, partial(self._learn, state, ring)
             segment = collector.collect_segment(self._rows_left, learn, independent=independent)
             time_shares.switch(time_shares.LEARNING)

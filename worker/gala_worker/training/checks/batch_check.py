@@ -18,9 +18,6 @@ MIN_ACTING_SHARE: Final = 0.7
 class BatchCheck(Check):
     """Compares the steps that a learner collects with those for which its batch has room."""
 
-    def __init__(self, collector: object = None) -> None:
-        """The algorithm's `batch_watch` counts the collector's steps."""
-
     def on_update(self, training: Training, update: UpdateResult | None) -> None:
         algorithm = training.algorithm
         if (batch := algorithm.mode.batch) is None or (watch := algorithm.batch_watch) is None or not watch.valid:
