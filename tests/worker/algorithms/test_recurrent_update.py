@@ -87,10 +87,8 @@ class OracleSimulator:
             self.history.insert(0, OracleStep(observation, is_first, action, log_prob, advantage + value, advantage))
 
 
-def loss_of(oracles: list[OracleSimulator], net: dict[str, Tensor], *, normalise_by: list[OracleSimulator]) -> Tensor:
+def loss_of(oracles: list[OracleSimulator], net: dict[str, Tensor], mean: float, deviation: float) -> Tensor:
     """Return PPO's loss, which has A2C's gradient while the policy equals the behaviour policy."""
-    advantages = torch.tensor([float(step.advantage) for oracle in normalise_by for step in oracle.history])
-    mean, deviation = (advantages.mean(), advantages.std(correction=0)) if normalise_by else (0.0, 1.0)
     losses = []
     for oracle in oracles:
         state = oracle.state_before
@@ -156,19 +154,23 @@ def test_updates_are_those_of_one_episode_after_another(make: Make, algorithm: s
     )
     oracles = [OracleSimulator(SEED + i) for i in range(B)]
     order = torch.Generator().manual_seed(SEED)
-    start = flat.vector.clone()
+    start, variances, steps = flat.vector.clone(), [], []
     for _ in range(4):
         rollout = collector.collect()
         learner.update(rollout, 0.0)
         for oracle, actions in zip(oracles, rollout.actions.T.tolist(), strict=True):
             oracle.play(net, actions)
         assert rollout.num_steps == sum(len(oracle.history) for oracle in oracles)
-        batches = [torch.arange(B)]
+        batches, scale = [torch.arange(B)], (0.0, 1.0)
         if is_ppo:
+            advantages = np.array([float(step.advantage) for oracle in oracles for step in oracle.history])
+            variances.append(advantages.var(ddof=1))
+            steps.append(len(advantages))
+            scale = advantages.mean(), np.average(variances, weights=steps) ** 0.5
             batches = [part for _ in range(2) for part in torch.randperm(B, generator=order).tensor_split(2)]
         for batch in batches:
             optimizer.zero_grad()
-            loss_of([oracles[i] for i in batch], net, normalise_by=oracles if is_ppo else []).backward()
+            loss_of([oracles[i] for i in batch], net, *scale).backward()
             torch.nn.utils.clip_grad_norm_(net.values(), hyper.max_gradient_norm)
             optimizer.step()
         expected = torch.cat([tensor.detach().flatten() for tensor in net.values()]).float()
