@@ -73,6 +73,8 @@ class UpdateState:
     objective: Objective
     before: Tensor | None
     """The parameters [P] at its start, if the change is needed."""
+    least_limit: float = 0.0
+    """No gradient is clipped to less than this norm."""
     is_on_policy: bool = True
     """Whether the present parameters are those that acted, so that a minibatch's KL is only rounding."""
     has_old_steps: bool = False
@@ -240,7 +242,8 @@ class PPO:
                     self.learning_rate = adapt_learning_rate(self.learning_rate, float(kl), target, factor)
                 elif float(kl) > STOPPING_FACTOR * target:
                     return False
-            limit, self.optimizer.memory = excess * hyper.max_gradient_norm, max(1.0, excess / RARE_EXCESS) ** 2
+            limit = max(excess * hyper.max_gradient_norm, state.least_limit)
+            self.optimizer.memory = max(1.0, excess / RARE_EXCESS) ** 2
             self.optimizer.queue_step(self._flat.gradient, learning_rate=self.learning_rate, max_gradient_norm=limit)
             state.is_on_policy = False
         return True

@@ -17,6 +17,8 @@ from __future__ import annotations
 
 import itertools
 import math
+import statistics
+from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
@@ -54,6 +56,10 @@ ADAPTATIONS_PER_UPDATE: Final = 2
 rate only within about an update, so faster changes would swing between the rate's bounds."""
 MIN_RARE_LENGTH: Final = 32
 """A window judges rewards as for a rollout of at least this length. In less, dense ones seem rare."""
+OUTLIER_RATIO: Final = 4.0
+NORM_UPDATES: Final = 20
+"""Where a minibatch may hold one scene, gradients are clipped only above `OUTLIER_RATIO` times their mean norm in this
+many updates. The clip would otherwise give all scenes one weight, whatever the size of their rewards."""
 
 
 class Ring(Protocol):
@@ -139,6 +145,8 @@ class RollingUpdate:
         """The latest raw rewards, while rare ones would change the window and have not yet done so."""
         parts = 1 if ppo.policy.memory is None else hyperparameters.minibatches
         self._centre = RunningCentre(self._size, hyperparameters.trace, parts)
+        self._norms: deque[float] = deque(maxlen=NORM_UPDATES)
+        """The mean gradient norms of the last updates."""
         self._loaded: Contents | None = None
         self._minibatches: Iterator[Tensor] = iter(())
         self._unearned_steps, self._rows_left = 0.0, 0
@@ -167,6 +175,8 @@ class RollingUpdate:
         ppo, hyper, collector = self._ppo, self._hyper, self._collector
         state = ppo.begin_update(progress, keep_parameters=measure_update)
         state.is_on_policy = False
+        if self._norms and (independent or self._centre.centre is not None):
+            state.least_limit = OUTLIER_RATIO * statistics.fmean(self._norms)
         state.adaptation_factor = ADAPTATION_FACTOR ** (ADAPTATIONS_PER_UPDATE / (hyper.epochs * hyper.minibatches))
         correction = max(1.0, self._factor / self._nominal)
         self._nominal = min(self._nominal, ring.num_contributors)
@@ -187,6 +197,8 @@ class RollingUpdate:
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, measure_update=measure_update)
+        if not update.is_skipped:
+            self._norms.append(update.step.gradient_norm)
         limit = hyper.clip_range**2 if hyper.target_kl is None else hyper.target_kl
         kl = float(update.details["approxKl"])
         self._nominal = choose_nominal_factor(ring.num_contributors, min(tally.mixes, tally.made_steps))
