@@ -204,8 +204,9 @@ class Hyperparameters(Section):
     )
     drop_stale_steps: Switch | None = Field(
         default=None,
-        description="GALA-SAC: leave out the stored steps that other code has made, or that are of another task or"
-        " other spaces. Their files stay. Unset = only those that a callback has made stale.",
+        description="GALA-SAC: stored steps that other code or other kwargs have made are left out, and their files"
+        " stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces, or whose code"
+        " is not recorded.",
     )
     hindsight: Switch | None = Field(
         default=None,
