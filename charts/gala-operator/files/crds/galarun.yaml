@@ -957,8 +957,9 @@ spec:
                     minimum: -10
                     maximum: 0.5
                   dropStaleSteps:
-                    description: 'GALA-SAC: leave out the stored steps that other code has made, or that are of another task
-                      or other spaces. Their files stay. Unset = only those that a callback has made stale.'
+                    description: 'GALA-SAC: stored steps that other code or other kwargs have made are left out, and their
+                      files stay. false keeps them, as after a harmless edit. true also leaves out those of other spaces,
+                      or whose code is not recorded.'
                     type: boolean
                   hindsight:
                     description: 'GALA-SAC: hindsight replay, for an environment with achieved_goal, desired_goal and compute_reward.
