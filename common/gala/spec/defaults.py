@@ -56,7 +56,9 @@ def choose_algorithm(spec: Mapping[str, Any]) -> str:
 
 def choose_learners(spec: Mapping[str, Any]) -> Any:
     """Return a spec's `learners`, which need not be valid, or else the default. An API server always fills in 1."""
-    default = 1 if ALGORITHMS.get(choose_algorithm(spec), UNKNOWN).server_role is None else 4
+    has_server = ALGORITHMS.get(choose_algorithm(spec), UNKNOWN).server_role is not None
+    asked = max(count(spec, "topology", "peers") or 1, count(spec, "runPolicy", "minLearners") or 1)
+    default = 4 if has_server or asked > 1 else 1
     return default if spec.get("learners") is None else spec["learners"]
 
 

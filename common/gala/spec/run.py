@@ -633,7 +633,8 @@ def parse(data: Mapping[str, Any], *, unknown: Literal["forbid", "ignore"] = "fo
     for path in ((), ("policy",), ("hyperparameters",), ("environment",)):
         section = getattr(spec, path[0]) if path else spec
         for name, value in section:
-            if safe_json.at(data, "spec", *path, to_camel(name)) is None and not isinstance(value, Section | None):
+            has_default = not (isinstance(value, Section | None) or type(section).model_fields[name].is_required())
+            if has_default and safe_json.at(data, "spec", *path, to_camel(name)) is None:
                 section.model_fields_set.discard(name)
     return run
 

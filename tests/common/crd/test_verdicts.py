@@ -132,6 +132,8 @@ def as_kubectl_sends(document: dict[str, Any]) -> dict[str, Any]:
 def both(namespace: ApiNamespace, document: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Return the API server's errors, and those of `gala validate` that the CRD is meant to find too."""
     server = errors(namespace.create(as_kubectl_sends(document), dry_run=True))
+    if isinstance(fields := document.get("spec"), dict) and fields.get("learners") is None:
+        document = {**document, "spec": fields | {"learners": 1}}  # an API server has only constant defaults
     try:
         found = spec.find_cluster_problems(spec.parse(document))
     except SpecError as error:
@@ -606,9 +608,9 @@ def test_an_environment_can_be_neither_added_nor_removed(namespace: ApiNamespace
     [
         pytest.param({"learners": 8}, id="learners"),
         pytest.param({"totalSteps": 50_000_000}, id="totalSteps"),
-        pytest.param({"topology": {"peers": 2}}, id="peers"),
+        pytest.param({"learners": 4, "topology": {"peers": 2}}, id="peers"),
         pytest.param({"runPolicy": {"suspend": True}}, id="suspend"),
-        pytest.param({"runPolicy": {"minLearners": 2}}, id="minLearners"),
+        pytest.param({"learners": 4, "runPolicy": {"minLearners": 2}}, id="minLearners"),
         pytest.param({"evaluation": {"minReturn": 18.5, "stopAtReturn": -3}}, id="minReturn"),
         pytest.param({"hyperparameters": {"rewardRange": {"min": -5, "max": 1.5}}}, id="rewardRange"),
         pytest.param({"worker": {"resources": {"limits": {"cpu": 4}}}}, id="resources"),

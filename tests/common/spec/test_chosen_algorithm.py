@@ -25,6 +25,12 @@ def test_a_run_has_one_learner_unless_its_algorithm_needs_a_server():
     assert [parse(algorithm=name).spec.learners for name in (None, "PPO", "A3C", "IMPALA")] == [1, 1, 4, 4]
 
 
+@pytest.mark.parametrize("fields", [{"topology": {"peers": 2}}, {"runPolicy": {"minLearners": 2}}])
+def test_a_document_that_needs_several_learners_gets_four_and_so_resumes_its_run(fields):
+    started = parse(environment=POLE, algorithm="GALA-A2C", learners=4, **fields).spec
+    assert keep_former_defaults(parse(environment=POLE, **fields), started).spec == started
+
+
 @pytest.mark.parametrize(
     ("environment", "policy", "expected"),
     [
@@ -48,6 +54,12 @@ def test_a_run_that_began_with_the_former_defaults_keeps_them_and_their_hyperpar
     started = parse(**given, **former).spec
     assert keep_former_defaults(parse(**given, totalSteps=7), started) == parse(**given, **former, totalSteps=7)
     assert keep_former_defaults(parse(**given, learners=1), started).spec.learners == 1
+
+
+def test_a_trainer_without_an_environment_keeps_its_four_learners():
+    document = {**with_spec(), "spec": {"algorithm": "GALA", "trainer": {"id": "mine:Trainer"}}}
+    started = spec.parse({**document, "spec": document["spec"] | {"learners": 4}}).spec
+    assert keep_former_defaults(spec.parse(document), started).spec == started
 
 
 def test_a_field_that_the_document_sets_is_not_replaced():

@@ -69,9 +69,9 @@ def keep_former_defaults(run: GalaRun, started: RunSpec) -> GalaRun:
 
 
 def keep_batch_of(spec: RunSpec, started: RunSpec) -> RunSpec:
-    """Return `keep_batch` for the run that has `started`. A spec with other simulators stays as it is."""
+    """Return `keep_batch` for the run that has `started`. A spec with another algorithm or other simulators stays."""
     began = started.environment
-    if began.batch_simulators != spec.environment.batch_simulators:
+    if (started.algorithm, began.batch_simulators) != (spec.algorithm, spec.environment.batch_simulators):
         return spec
     return keep_batch(spec, began.simulators, began.total_simulators, is_shared=started.derives_rollout)
 
