@@ -80,6 +80,15 @@ def test_a_doubtful_range_is_refused_with_both_choices(space):
         has_wide_range(space)
 
 
+@pytest.mark.parametrize("dtype", [np.int32, np.int64])
+def test_integers_may_be_declared_without_a_limit(dtype):
+    endless = spaces.Box(0, np.inf, (2,), dtype)
+    for space in (endless, spaces.Dict(count=endless, gear=spaces.Discrete(2))):
+        assert not has_wide_range(adapt_actions("Test", space)[0])
+    with pytest.raises(SimulatorError, match="0 to 2000000 may be meant"):
+        has_wide_range(adapt_actions("Test", spaces.Dict(count=endless, size=box(0, 2e6, dtype)))[0])
+
+
 @pytest.mark.parametrize(("low", "high", "expected"), [(-1e6, 1e6, [-1e6, 0, 5e5]), (5, math.inf, [5, 5, 5])])
 def test_conventions_1_keep_their_scaling(low, high, expected):
     assert policy_for(box(low, high), 1).actions.to_environment(OUTPUTS).ravel().tolist() == expected

@@ -47,12 +47,14 @@ def has_wide_range(space: spaces.Space[Any]) -> bool:
         return False
     low, high = space.low, space.high
     is_scaled = find_scaled_actions(low, high, WIDE)
-    if (is_doubtful := np.isfinite(low) & np.isfinite(high) & ~is_scaled).any():
+    if (is_doubtful := space.bounded_below & space.bounded_above & ~is_scaled).any():
         raise SimulatorError(
             f"spec.environment: the action bounds {describe_bounds(low[is_doubtful], high[is_doubtful])} may be meant, "
-            'or stand for "no limit". To explore the whole range, add {id: RescaleAction, kwargs: {min_action: -1.0, '
-            "max_action: 1.0}} to spec.environment.wrappers. For no limit, with actions that start near 0, write "
-            "np.inf in the action_space or add {id: ClipAction}; GALA-SAC needs the bounds of the useful actions"
+            'or stand for "no limit". To explore the whole range, declare floats from -1 to 1 and scale them in '
+            "step(); if the action_space is one finite float Box, {id: RescaleAction, kwargs: {min_action: -1.0, "
+            "max_action: 1.0}} in spec.environment.wrappers does that. For no limit, with actions that start near 0, "
+            "write np.inf in the action_space; {id: ClipAction} does that for all dimensions of one Box. GALA-SAC "
+            "needs the bounds of the useful actions"
         )
     return bool((is_scaled & ~find_scaled_actions(low, high, CURRENT)).any())
 

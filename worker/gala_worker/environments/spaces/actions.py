@@ -112,8 +112,8 @@ def adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gym
     groups: list[Any] = [spaces.MultiDiscrete(sizes)] if (sizes := list_choice_sizes(space)) else []
     if switches := count_switches(space):
         groups.append(spaces.MultiBinary(switches))
-    if boxes := [(each.low, each.high) for each in flat if isinstance(each, spaces.Box)]:
-        groups.append(make_float_box(*map(np.concatenate, zip(*boxes, strict=True))))
+    if boxes := [each for each in flat if isinstance(each, spaces.Box)]:
+        groups.append(_join_boxes(boxes))
 
     def assemble(batch: npt.NDArray[Any], inner: Any = space, keys: Keys = ()) -> Any:
         if isinstance(inner, spaces.Dict):
@@ -125,6 +125,16 @@ def adapt_actions(environment_id: str, space: gymnasium.Space[Any]) -> tuple[gym
     joined: Any = MixedSpace(groups) if groups[1:] else groups[0]
     joined.original = space
     return joined, assemble
+
+
+def _join_boxes(boxes: Sequence[spaces.Box]) -> spaces.Box:
+    """Return one flat float32 Box. An integer bound that was declared infinite is finite, but still flagged."""
+    joined = make_float_box(
+        np.concatenate([box.low.ravel() for box in boxes]), np.concatenate([box.high.ravel() for box in boxes])
+    )
+    joined.bounded_below &= np.concatenate([box.bounded_below.ravel() for box in boxes])
+    joined.bounded_above &= np.concatenate([box.bounded_above.ravel() for box in boxes])
+    return joined
 
 
 def _read_columns(columns: slice, flat: Any, convert: Adapter) -> Adapter:
@@ -143,7 +153,7 @@ def _adapt_part(space: Any) -> tuple[gymnasium.Space[Any], Adapter]:
         switches = space.shape
         return spaces.MultiBinary(math.prod(switches)), lambda batch: batch.reshape(-1, *switches).astype(np.int8)
     low, high, dtype, shape = space.low, space.high, space.dtype, space.shape
-    flat = make_float_box(low.reshape(-1), high.reshape(-1))
+    flat = _join_boxes([space])
     if np.issubdtype(dtype, np.floating):
         return flat, lambda batch: np.clip(batch.reshape(-1, *shape), low, high).astype(dtype, copy=False)
     # A float cannot hold the largest 64-bit integers, and would round them up to values that overflow.
