@@ -13,8 +13,9 @@ from gymnasium import spaces
 from torch import Tensor
 
 from gala import names
-from gala.spec import Policy
-from gala_worker.checkpointing.model_file import load_model
+from gala.errors import UsageError
+from gala.spec import Policy, RunSpec, parse
+from gala_worker.checkpointing.model_file import load_model, load_pretrained, save_model
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.cache.sparse_trunk import SparseTrunk
@@ -23,6 +24,7 @@ from gala_worker.model.normalisation.images import ImageNormalisation, measure_s
 from gala_worker.system.hardware import processor
 from gala_worker.training import agent
 from images_and_vectors import BOTH, observe
+from run_documents import with_spec
 from worker_harness import WorkerHarness, over_after
 
 STEPS, BATCH = 3, 4
@@ -156,6 +158,21 @@ def test_checkpoints_and_pretrained_models_keep_the_statistics_that_they_were_tr
     write_plan(harness, seed=77, pretrained=str(final_model(harness, 0)))
     assert torch.equal(final_mean(harness, updates=2), mean)
     assert torch.equal(final_mean(harness, rank=1), mean)
+
+
+@pytest.mark.parametrize("was_normalised", [False, True])
+def test_a_pretrained_model_with_the_other_setting_is_told_its_own(tmp_path: Path, was_normalised: bool) -> None:
+    def build(normalises: bool) -> tuple[FlatState, RunSpec]:
+        run = parse(with_spec(policy={"normalizeImages": normalises})).spec
+        screen = spaces.Box(0, 255, (1, 36, 36), np.uint8)
+        policy = make_policy(screen, spaces.Discrete(2), run.policy, seed=1)
+        return FlatState(policy, policy.gossiped_buffers()), run
+
+    (trained, old), (flat, new) = build(was_normalised), build(not was_normalised)
+    path = save_model(tmp_path / names.MODEL_FILE, trained.tensors(), trained.schema.hash, old, {})
+    with pytest.raises(UsageError, match=f"set spec.policy.normalizeImages: {str(was_normalised).lower()}"):
+        load_pretrained(str(path), flat, spec=new)
+    load_pretrained(str(path), trained, spec=old)
 
 
 def test_a_stop_ends_the_random_play_and_leaves_no_checkpoint(

@@ -392,6 +392,12 @@ def load_pretrained(
                     f"{path} was trained by {algorithm}, whose network is not that of {spec.algorithm}; use the same "
                     "algorithm, or train without pretrained"
                 ) from None
+            was_normalised = safe_json.at(trained, "policy", "normalizeImages")
+            if spec is not None and was_normalised is (not spec.policy.normalize_images):
+                raise CheckpointError(
+                    f"{path} was trained {'with' if was_normalised else 'without'} normalised images; set "
+                    f"spec.policy.normalizeImages: {json.dumps(was_normalised)}"
+                ) from None
             model = load_model(Path(path), flat.schema, lambda: build(seed))
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:

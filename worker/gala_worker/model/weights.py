@@ -138,7 +138,8 @@ def _check_actor(loaded: set[str], flat: FlatState, own: Mapping[str, Tensor]) -
 def _check_statistics(loaded: set[str], own: Mapping[str, Tensor], policy: Policy) -> None:
     """Refuse to normalise the inputs of weights that may never have seen normalised ones."""
     if missing := [name for name in own if _IMAGE_STATISTICS.fullmatch(name) and name not in loaded]:
-        raise ValueError(f"lacks the image statistics {_list(missing, own)}; add them, or use a custom network")
+        other = "set spec.policy.normalizeImages: false" if policy.normalize_images else "use a custom network"
+        raise ValueError(f"lacks the image statistics {_list(missing, own)}; add them, or {other}")
     statistics = {_MEAN, _VARIANCE} & loaded
     if _MEAN in own and len(statistics) < 2 and (statistics or not policy.normalize_observations):
         raise ValueError(
