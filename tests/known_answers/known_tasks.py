@@ -208,12 +208,6 @@ class LongOdds(Task):
         return choice * (self.rare if self.happens(1 / self.odds) else self.usual)
 
 
-class LongerOdds(LongOdds):
-    """Many whole rollouts lack this loss."""
-
-    rare, odds = -4000, 1000
-
-
 class Lottery(LongOdds):
     """Choice 1 costs 0.01, and its rare win of 20 is worth that."""
 

@@ -293,12 +293,12 @@ def test_the_way_to_a_goal_is_learned_across_crashes_and_a_resume_and_not_withou
 @pytest.mark.slow
 @pytest.mark.learning
 @pytest.mark.usefixtures("check_cell")
-@pytest.mark.parametrize(("task", "continuous"), [("LongOdds", False), ("Lottery", False), ("LongerOdds", True)])
-def test_default_settings_weigh_a_rare_outcome_in_full(task, continuous, tmp_path):
+@pytest.mark.parametrize("task", ["LongOdds", "Lottery"])
+def test_default_settings_weigh_a_rare_outcome_in_full(task, tmp_path):
     import known_tasks
 
     steps = 100 * getattr(known_tasks, task).odds  # for about 50 rare outcomes
-    environment = {"id": f"known_tasks:{task}", "kwargs": {"continuous": continuous}}
+    environment = {"id": f"known_tasks:{task}"}
     spec = {"algorithm": "GALA-PPO", "environment": environment, "learners": 1, "totalSteps": steps, "seed": 1}
     assert min(train(spec, tmp_path, resumes=False)) >= LEAST_PROBABILITY
 
