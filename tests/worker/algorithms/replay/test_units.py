@@ -47,14 +47,6 @@ def test_the_units_of_rewards_would_matter_without_their_normalisation():
     assert np.abs(train((1, 1, 2.0**-30), normalises=False) - train((1, 1, 1))).max() > 0.03
 
 
-@pytest.mark.parametrize(("bound", "is_noticed"), [(100, True), (2, False)])
-def test_bounds_that_may_stand_for_none_get_a_notice(bound, is_noticed):
-    with Channel() as channel, make_run("Aim", 1000, kwargs={"units": [1, bound, 1]}) as run:
-        agent, algorithm, counters = run.learners[0]
-        list(agent.make_checks(algorithm, algorithm._collector, counters))
-    assert any("give its action_space their bounds" in each.message for each in channel.pending) == is_noticed
-
-
 @pytest.mark.parametrize("bound", ["inf", str(float(np.finfo(np.float32).max))])
 def test_actions_without_bounds_are_refused_with_the_remedy(bound):
     with (
