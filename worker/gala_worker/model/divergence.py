@@ -23,6 +23,8 @@ from gala_worker.model.policy import ActorCritic
 
 GROUPS: Final = 16
 FACTOR: Final = 5.0
+FEW_ROWS: Final = 8
+"""Among n fewer rows a sound one is often that far out by chance, so the factor is (FEW_ROWS / n)^3 times larger."""
 FORGOTTEN_AFTER: Final = 64
 """The rise of the episodes' numbers after which the top peaks are forgotten, so that rare divergences never add up."""
 
@@ -33,7 +35,7 @@ class DivergenceFilter:
     def __init__(self) -> None:
         self._state: tuple[Tensor, Tensor] | None = None
         """c [D], and the peaks [`GROUPS`, D]."""
-        self._groups, self._period = set[int](), 0
+        self._groups, self._period, self._rows = set[int](), 0, 0
 
     def observe(
         self, policy: ActorCritic, observations: Tensor, episodes: npt.NDArray[Any], valid: Tensor | None = None
@@ -62,4 +64,6 @@ class DivergenceFilter:
         if (period := int(episodes.max()) // FORGOTTEN_AFTER) > self._period:
             self._period = period
             peaks.clamp_(max=usual)
-        return ((distances <= FACTOR * usual) | (usual == 0)).all(1)
+        self._rows += len(vectors)
+        factor = FACTOR * max(1.0, FEW_ROWS / self._rows) ** 3
+        return ((distances <= factor * usual) | (usual == 0)).all(1)
