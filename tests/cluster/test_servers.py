@@ -53,7 +53,7 @@ def test_a_sidecar_with_its_own_user_that_exhausts_its_memory_is_named(namespace
     assert namespace.kubectl("exec", "leak-0", "--", "stat", "-c", "%u", "/tmp/lock").strip() == "1000"
 
 
-def test_the_final_evaluation_leaves_out_a_server_that_is_gone(namespace, make_run):
+def test_the_final_evaluation_names_a_server_that_is_gone(namespace, make_run):
     service = {"clusterIP": "None", "selector": {"app": "sim"}}
     namespace.apply({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "sim"}, "spec": service})
     for name in ("sim-0", "sim-1"):
@@ -63,5 +63,6 @@ def test_the_final_evaluation_leaves_out_a_server_that_is_gone(namespace, make_r
     namespace.apply(make_run("gone", "connect", learners=2))
     namespace.wait_condition("gone", "RingFormed", "Formed")
     namespace.delete("pod", "sim-1")
-    [status] = namespace.finish("gone")
-    assert ("meanReturn" in status["finalModel"], "TasksLeftOut" in status["noticeKinds"]) == (True, True)
+    namespace.wait_condition("gone", "Failed", "NoScore")
+    model = namespace.wait("galaruns", "gone", lambda run: "finalModel" in run["status"])["status"]["finalModel"]
+    assert ("meanReturn" in model, "dense_simulator_index 1;" in model["evaluationError"]) == (False, True)

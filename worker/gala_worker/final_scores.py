@@ -97,15 +97,14 @@ class FinalScores:
                 shared = filter(result.servers.get, result.servers)
                 self._notices += (Notice(Kind.SHARED_SERVER, servers.describe_shared(server)) for server in shared)
                 self._save()
-        if not any(result.left_out for result in results.values()):  # scores on other tasks cannot be compared
-            sampled = results.get("sampled")
-            ended = sampled and sampled.without_crashes()  # as the training's episodes
-            self._notices += agreement.check_final_score(self._run_dir, self._plan, card["averaged"], ended)
-            self._notices += agreement.check_modes(results.get("greedy"), sampled)
+        sampled = results.get("sampled")
+        ended = sampled and sampled.without_crashes()  # as the training's episodes
+        self._notices += agreement.check_final_score(self._run_dir, self._plan, card["averaged"], ended)
+        self._notices += agreement.check_modes(results.get("greedy"), sampled)
         if best is not None and "greedy" in results:
             # The best of many noisy scores is biased upwards, so compare on the final model's episodes.
             result, final = self._score(process, BEST, "greedy", best.tensors), results["greedy"]
-            if result and result.left_out.keys() == final.left_out.keys() and result.mean_return > final.mean_return:
+            if result and result.mean_return > final.mean_return:
                 card["best"] = {**best.record, "evaluation": result.document()}
 
     def _score(

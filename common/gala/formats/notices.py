@@ -41,7 +41,6 @@ class Kind(enum.StrEnum):
     DEPENDS_ON_BATCH = "NetworkDependsOnBatch"
     DEPENDS_ON_HASH_SEED = "EnvironmentDependsOnHashSeed"
     SUCCESS_AVOIDED = "SuccessAvoided"
-    TASKS_LEFT_OUT = "TasksLeftOut"
     EVALUATION_IN_TURN = "EvaluationInTurn"
     EVALUATION_COSTS_MORE = "EvaluationCostsMoreThanTraining"
     WORSE_THAN_CONTROLLER = "WorseThanController"

@@ -145,8 +145,32 @@ def test_an_evaluation_plays_the_task_of_every_simulator_equally_often(monkeypat
     with Player(make_spec({"id": f"mine:{name}", "simulators": 2, "kwargs": kwargs}, **fields), 10) as player:
         result = player.evaluate(mode="sampled", seed=0)
     assert len(result.returns) >= 10
-    assert sorted(result.returns) == sorted([*indices] * (len(result.returns) // len(indices)))
+    expected = sorted([*indices] * (len(result.returns) // len(indices)))
+    assert sorted(result.without_crashes().returns) == expected
+    if kwargs:  # the crash takes the place of one episode of its task
+        expected[expected.index(kwargs["fails"])] = 0
+    assert sorted(result.returns) == sorted(expected)
     assert len(result.failures) == len(kwargs)
+
+
+class Bumpy(Gauge):
+    """Pays 10, but four of five episodes of the index 1 crash."""
+
+    def __init__(self, dense_simulator_index):
+        self.index = dense_simulator_index
+
+    def step(self, action):
+        Track.failed.append(self.index)
+        if self.index and Track.failed.count(self.index) % 5:
+            raise RuntimeError("off the track")
+        return self.observe(), 10.0, True, False, {}
+
+
+def test_a_task_that_crashes_often_weighs_no_more_than_the_others(monkeypatch):
+    monkeypatch.setattr(Track, "failed", [])
+    with Player(make_spec({"id": "mine:Bumpy", "simulators": 2}, learners=1), 10) as player:
+        result = player.evaluate(mode="greedy", seed=0)
+    assert (len(result.failures), result.crashed_episodes, result.mean_return) == (20, 4, (10 + 2) / 2)
 
 
 def test_evaluation_kwargs_may_choose_one_task():

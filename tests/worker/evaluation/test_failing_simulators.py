@@ -26,7 +26,7 @@ def test_each_task_has_its_own_seed_and_one_that_has_worked_is_waited_for(tmp_pa
     monkeypatch.setattr(readiness, "MAX_DELAY_SECONDS", 0.0)
     kwargs = {"file": str(failures := tmp_path / "failures")}
     result = play(3, {"id": "restarting:Rebooting", "simulators": 3, "processes": processes, "kwargs": kwargs})
-    assert (len(set(result.without_crashes().returns)), result.left_out, failures.read_text()) == (3, {}, 13 * "x")
+    assert (len(set(result.without_crashes().returns)), failures.read_text()) == (3, 13 * "x")
 
 
 def test_episodes_that_the_policy_crashes_count_unless_chance_explains_them():

@@ -95,7 +95,7 @@ def test_the_comparison_blames_a_higher_risk_for_each_step_but_not_longer_episod
         step = next((step for step in range(lengths[is_model]) if chance.random() < hazards[is_model]), None)
         failures = [] if step is None else [FailedEpisode(seed, "dropped", steps=step)]
         failed.extend(failures)
-        return SimpleNamespace(left_out={}, failures=failures, episode_steps=[lengths[is_model]])
+        return SimpleNamespace(failures=failures, episode_steps=[lengths[is_model]])
 
     assert [_does_model_fail_more(play, seed) for seed in range(3)] == [is_guilty] * 3
     assert failed

@@ -110,16 +110,18 @@ def test_the_model_and_the_card_are_written_when_no_episode_succeeds(tmp_path, m
     )
 
 
-def test_the_card_and_the_command_name_a_task_whose_server_is_gone(tmp_path, monkeypatch, capsys):
+def test_there_is_no_score_until_a_task_whose_server_is_gone_is_back(tmp_path, monkeypatch, capsys):
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "support/environments")
     monkeypatch.setattr(scheduler, "ABSENT_SECONDS", 0.0)
     ended_run(tmp_path, {"id": "fragile:Tracks", "simulators": 2, "processes": 1, "kwargs": {"folder": str(tmp_path)}})
     (tmp_path / "late-1").write_text("always")
     card = finalize.finalize(tmp_path)
-    assert [each["episodes"] for each in card["evaluation"].values()] == [2, 2]
-    assert "dense_simulator_index 1;" in dict(read_notices(card))["TasksLeftOut"]
-    assert evaluate.main([str(tmp_path)]) == 0
+    assert card["evaluation"] == {}
+    assert "dense_simulator_index 1;" in card[worker_status.EVALUATION_ERROR]
+    assert evaluate.main([str(tmp_path)]) == 1
     assert "dense_simulator_index 1;" in capsys.readouterr().err
+    (tmp_path / "late-1").unlink()
+    assert [each["episodes"] for each in finalize.finalize(tmp_path)["evaluation"].values()] == [4, 4]
 
 
 def test_the_model_is_written_before_the_evaluation_begins(tmp_path):

@@ -1,4 +1,4 @@
-"""Evaluations play in turn unless their instances are apart, keep to their servers, and do without lost ones."""
+"""Evaluations play in turn unless their instances are apart, keep to their servers, and name lost ones."""
 
 import threading
 from pathlib import Path
@@ -10,6 +10,7 @@ from gala.spec import RunSpec
 from gala_worker.environments.check import check_run
 from gala_worker.evaluation import episodes, scheduler
 from gala_worker.evaluation.evaluators import make_evaluator
+from gala_worker.evaluation.outcomes import EvaluationFailed
 from gala_worker.evaluation.scheduler import Context
 
 pytestmark = pytest.mark.slow
@@ -72,18 +73,16 @@ def test_tasks_whose_servers_are_gone_are_named_and_waited_for_once(
 ):
     monkeypatch.setattr(scheduler, "ABSENT_SECONDS", 0.1)
     spec = describe("Tracks", processes, folder=str(tmp_path))
-    whole = score(describe("Tracks", None, folder=str(tmp_path)), 6)[1].returns
     for task in (0, 4):
         (tmp_path / f"{fault}-{task}").write_text("always")
     with make_evaluator(spec, 6, context=Context(is_periodic, waits_for_servers=True)) as player:
-        first = player.evaluate(mode="sampled", seed=7)
+        with pytest.raises(EvaluationFailed, match="dense_simulator_index 0, 4;"):
+            player.evaluate(mode="sampled", seed=7)
         monkeypatch.setattr(scheduler.readiness, "pause", lambda *_: pytest.fail("it waits again"))
         monkeypatch.setattr(scheduler, "ABSENT_SECONDS", 1000.0)
         (tmp_path / f"{fault}-0").unlink()
-        second = player.evaluate(mode="sampled", seed=7)
-    assert first.returns == (*whole[1:4], whole[5])
-    assert "dense_simulator_index 0, 4;" in first.describe_problems()["TasksLeftOut"]
-    assert list(second.left_out) == ([4] if is_periodic else [0, 4])
+        with pytest.raises(EvaluationFailed, match=f"dense_simulator_index {'4' if is_periodic else '0, 4'};"):
+            player.evaluate(mode="sampled", seed=7)
 
 
 @pytest.mark.parametrize("processes", [None, 3])

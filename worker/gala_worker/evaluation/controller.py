@@ -34,7 +34,7 @@ def compare(
         pairs = [(own[key], other[key]) for key in own if key in other]
         finite = [pair for pair in pairs if math.isfinite(pair[0] - pair[1])]
         found |= comparison.compare_returns(finite) if finite else {}
-        first, second = (dict(zip(each.episode_ids, each.episode_starts, strict=False)) for each in (model, controller))
+        first, second = ({it.id: it.start for it in each.played} for each in (model, controller))
         if different := sum(len({first[key], second.get(key)} - {None}) > 1 for key in first):
             found[comparison.DIFFERENT_STARTS] = different
         # The episodes that fail may be the hard ones, so the others are no fair sample.

@@ -23,12 +23,19 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
-from gala_worker.environments.creation import connections, readiness
+from gala_worker.environments.creation import connections
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.batch_dependence import BatchCheck, act_singly
 from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
-from gala_worker.evaluation.outcomes import EpisodeId, FailedEpisode, Outcome, PlayedEpisode, summarise_info
+from gala_worker.evaluation.outcomes import (
+    EpisodeId,
+    FailedEpisode,
+    Outcome,
+    PlayedEpisode,
+    select_counted,
+    summarise_info,
+)
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
 from gala_worker.system.user_code.seeding import derive_action_seed
@@ -45,7 +52,6 @@ MAX_EPISODE_STEPS: Final = 27_000
 ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
 CHANCE_ERRORS: Final = 3.0
 MAX_LISTED_FAILURES: Final = 10
-MAX_LISTED_TASKS: Final = 32
 SLOW_SECONDS: Final = 60.0
 """The time of an evaluation in turn above which a notice names the faster way."""
 MAX_LISTED_RETURNS: Final = 10_000
@@ -69,8 +75,8 @@ class EvaluationResult:
     episode_steps: tuple[int, ...]
     """The length of each episode; empty if a custom trainer produced the scores."""
     episode_ids: tuple[EpisodeId, ...] = field(default=(), compare=False)
-    episode_starts: tuple[int | None, ...] = field(default=(), compare=False)
-    """Each episode's `PlayedEpisode.start`."""
+    played: tuple[PlayedEpisode, ...] = field(default=(), compare=False, repr=False)
+    """The episodes that ended, whether they count or not."""
     info_summary: Mapping[str, Any] = field(default_factory=dict, hash=False)
     """`successRate` and `info`, where the environment reports them; see `outcomes.summarise_info`."""
     failures: tuple[FailedEpisode, ...] = ()
@@ -88,8 +94,6 @@ class EvaluationResult:
     """`BatchCheck.problem`."""
     blindness: str = ""
     """The result of `BlindnessCheck.run`."""
-    left_out: Mapping[int, str] = field(default_factory=dict, hash=False)
-    """The tasks that have not played all their episodes, each with its last error."""
     seconds_in_turn: float = field(default=0.0, compare=False)
     """The time that it took, if `spec.evaluation.parallel` could have shortened it."""
     servers: Mapping[str, bool] = field(default_factory=connections.list_servers, compare=False)
@@ -97,21 +101,21 @@ class EvaluationResult:
     @classmethod
     def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
         """Return the result of these episodes."""
-        played = [outcome for outcome in outcomes if isinstance(outcome, PlayedEpisode)]
-        failures = tuple(each for each in outcomes if isinstance(each, FailedEpisode) and not each.is_scored)
-        returns = [each.episode.return_ for each in played]
-        crashed = [each for each in failures if each.earned is not None]
-        worst = min(returns, default=0.0)
+        counted = select_counted(outcomes)
+        played = [each for each in counted if isinstance(each, PlayedEpisode)]
+        crashed = [each for each in counted if isinstance(each, FailedEpisode)]
+        ended = tuple(each for each in outcomes if isinstance(each, PlayedEpisode))
+        worst = min((each.episode.return_ for each in ended), default=0.0)
         return cls(
             environment_id=environment_id,
             mode=mode,
-            returns=(*returns, *(min(each.earned or 0.0, worst) for each in crashed)),
+            returns=(*(each.episode.return_ for each in played), *(min(each.earned or 0.0, worst) for each in crashed)),
             episode_steps=(*(each.episode.steps for each in played), *(each.steps or 0 for each in crashed)),
             episode_ids=(*(each.id for each in played), *(each.id or EpisodeId(None, each.seed) for each in crashed)),
-            episode_starts=tuple(each.start for each in played),
+            played=ended,
             info_summary=summarise_info((each.episode for each in played), len(crashed)),
             crashed_episodes=len(crashed),
-            failures=failures,
+            failures=tuple(each for each in outcomes if isinstance(each, FailedEpisode) and not each.is_scored),
             cut_episodes=sum(each.is_cut for each in played),
             penalised_episodes=sum(each.episode.is_failed for each in played),
             stuck_episodes=sum(each.is_stuck for each in played),
@@ -119,9 +123,11 @@ class EvaluationResult:
 
     def without_crashes(self) -> EvaluationResult:
         """Return the result of the episodes that ended."""
-        end = -self.crashed_episodes or None
-        steps, ids = self.episode_steps[:end], self.episode_ids[:end]
-        return replace(self, returns=self.returns[:end], episode_steps=steps, episode_ids=ids, crashed_episodes=0)
+        if not self.crashed_episodes:
+            return self
+        ended = self.from_outcomes(self.environment_id, self.mode, self.played)
+        fields = {name: getattr(ended, name) for name in ("returns", "episode_steps", "episode_ids", "cut_episodes")}
+        return replace(self, **fields, crashed_episodes=0)
 
     def excuse_crashes(self, chance_rate: float | None) -> EvaluationResult:
         """Return `without_crashes` if this rate of failures per step, which no policy can avoid, explains them."""
@@ -183,20 +189,13 @@ class EvaluationResult:
             problems["blind network"] = self.blindness
         if self.batch_problem:
             problems[Kind.DEPENDS_ON_BATCH] = self.batch_problem
-        if tasks := list(map(str, self.left_out)):
-            more = f" and {len(tasks) - MAX_LISTED_TASKS:,} more" if len(tasks) > MAX_LISTED_TASKS else ""
-            problems[Kind.TASKS_LEFT_OUT] = (
-                f"the score lacks episodes of tasks with dense_simulator_index {', '.join(tasks[:MAX_LISTED_TASKS])}"
-                f"{more}; check their simulators, or raise {readiness.FIELD} for a late server; the error was: "
-                f"{next(filter(None, self.left_out.values()), 'a timeout')}"
-            )
         if self.seconds_in_turn > SLOW_SECONDS:
             problems[Kind.EVALUATION_IN_TURN] = (
                 f"the {self.mode} evaluation took {self.seconds_in_turn:,.0f} s in one simulator; if instances share "
                 "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
             )
         if self.failures:
-            first, ended = self.failures[0], len(self.returns) - self.crashed_episodes
+            first, ended = self.failures[0], len(self.played)
             score = f"the score is that of the other {ended:,}"
             if self.crashed_episodes:
                 score = f"the score counts {self.crashed_episodes:,} of them, at most as the worst of the others"

@@ -38,7 +38,15 @@ from gala_worker.evaluation.episodes import (
     evaluate,
     make_evaluation_policy,
 )
-from gala_worker.evaluation.outcomes import Attempt, EpisodeId, FailedEpisode, Outcome, PlayedEpisode, require_score
+from gala_worker.evaluation.outcomes import (
+    Attempt,
+    EpisodeId,
+    FailedEpisode,
+    Outcome,
+    PlayedEpisode,
+    require_score,
+    require_tasks,
+)
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
 from gala_worker.evaluation.scheduler import Context, Job, Scheduler
 from gala_worker.evaluation.slots import LocalSlot, Slot, derive_seed, is_batched, make_remote_slots
@@ -187,7 +195,7 @@ class Player(Evaluator):
             on_outcome: called with every attempt and failure, and with each episode of a single simulator.
             on_episode: called with every episode when it ends. One that is played again has the same `id`.
         Raises:
-            EvaluationFailed: no episode has succeeded.
+            EvaluationFailed: no episode has succeeded, or a task lacks some.
             EvaluationInterrupted: `stop` was set.
         """
         play = partial(self._play, mode, seed, stop, on_progress, on_episode)
@@ -269,7 +277,7 @@ class Player(Evaluator):
                     raise _Endless
 
             job.last_id = EpisodeId(job.task, seed)
-            on_outcome(Attempt(seed, job.index))
+            on_outcome(Attempt(seed, job.index, job.task))
             if batch is None:
                 simulators: Simulators = slot.open(job.task, simulator_seed=seed if self._recreates else None)
             else:
@@ -305,9 +313,10 @@ class Player(Evaluator):
             left_out = {job.task: job.error for job in jobs if job.task is not None and job.missing}
         outcomes = [outcome for job in jobs for outcome in job.outcomes]
         require_score(outcomes or [FailedEpisode(job.seed, job.error, False) for job in jobs])
+        require_tasks(left_out)
         result = EvaluationResult.from_outcomes(environment_id, mode, outcomes)
-        seconds = time.monotonic() - began if self._could_be_parallel and not (left_out or result.failures) else 0.0
-        return replace(result, scene_problem=self._local.scene_problem, left_out=left_out, seconds_in_turn=seconds)
+        seconds = time.monotonic() - began if self._could_be_parallel and not result.failures else 0.0
+        return replace(result, scene_problem=self._local.scene_problem, seconds_in_turn=seconds)
 
     def _list_jobs(self, seed: int) -> list[Job]:
         episodes, tasks = self._episodes, self._tasks

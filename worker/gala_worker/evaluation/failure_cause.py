@@ -91,8 +91,6 @@ def do_actions_cause_failures(
                 continue
             # Each of the two follows a failure, so a server that fails every so many steps treats them alike.
             again, control = play(True, seed), play(False, seed)
-            if control.left_out:
-                break
             if _find_failed_steps(again) != failed:
                 return _does_model_fail_more(play, seed)
             passed = failed.keys() - {failure.job for failure in control.failures}
@@ -110,8 +108,7 @@ def _does_model_fail_more(play: Callable[[bool, int], EvaluationResult], first_s
     failures: list[tuple[bool, int]] = []
     for episode in range(MAX_COMPARED_EPISODES):
         is_model = coin.random() < 0.5
-        if (result := play(is_model, first_seed + (episode + 1) * MAX_PARALLEL_EPISODES)).left_out:
-            break
+        result = play(is_model, first_seed + (episode + 1) * MAX_PARALLEL_EPISODES)
         failed = _find_failed_steps(result)
         for job, steps in enumerate(result.episode_steps):
             reached.update((is_model, step) for step in range(failed[job] + 1 if job in failed else steps))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from gala.errors import GalaError, RunError, describe_exception
@@ -12,6 +12,7 @@ from gala.support.safe_json import number
 from gala_worker.environments import Episode
 
 MAX_ERROR_LENGTH = 400
+MAX_LISTED_TASKS = 16
 
 
 class EpisodeId(NamedTuple):
@@ -61,6 +62,7 @@ class Attempt(NamedTuple):
 
     seed: int
     job: int
+    task: int | None = None
 
 
 Outcome = PlayedEpisode | FailedEpisode
@@ -89,6 +91,30 @@ def require_score(outcomes: Sequence[Outcome]) -> None:
             f"all {len(failures)} evaluation episodes failed, the last with {failures[-1].error}",
             any(failure.has_stepped for failure in failures),
         )
+
+
+def require_tasks(errors: Mapping[int, str]) -> None:
+    """Raise `EvaluationFailed` if there are tasks that have not played all their episodes, each with its last error."""
+    if tasks := list(map(str, errors)):
+        more = f" and {len(tasks) - MAX_LISTED_TASKS:,} more" if len(tasks) > MAX_LISTED_TASKS else ""
+        raise EvaluationFailed(
+            f"episodes are missing for dense_simulator_index {', '.join(tasks[:MAX_LISTED_TASKS])}{more}; check "
+            "these simulators, or raise spec.supervision.startTimeoutSeconds for a late server; the error was: "
+            f"{next(filter(None, errors.values()), 'a timeout')}"
+        )
+
+
+def select_counted(outcomes: Sequence[Outcome]) -> list[Outcome]:
+    """Return the episodes that ended or crashed. A task's crash displaces its last one, so all tasks weigh the same."""
+    places = Counter(each.id.task for each in outcomes if isinstance(each, PlayedEpisode))
+    counted = []
+    for each in outcomes:
+        if isinstance(each, PlayedEpisode) or (each.earned is not None and not each.is_scored):
+            task = each.id.task if each.id else None
+            places[task] -= 1
+            if task is None or places[task] >= 0:
+                counted.append(each)
+    return counted
 
 
 def summarise_info(episodes: Iterable[Episode], interrupted: int = 0) -> dict[str, Any]:

@@ -35,12 +35,14 @@ from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationRes
 from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
 from gala_worker.evaluation.outcomes import (
     Attempt,
+    EpisodeId,
     EvaluationFailed,
     FailedEpisode,
     Outcome,
     PlayedEpisode,
     describe_error,
     require_score,
+    require_tasks,
 )
 from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
 from gala_worker.evaluation.retries import Failure, Streak, choose_retry
@@ -183,9 +185,11 @@ class EvaluationProcess:
                 if self._spec.trainer is not None:
                     raise
                 log.warning("the evaluation episode with seed %d failed: %s", attempt.seed, error)
-                outcomes.append(FailedEpisode(attempt.seed, str(error), job=attempt.job, earned=0.0))
+                failed = FailedEpisode(attempt.seed, str(error), job=attempt.job, earned=0.0)
+                outcomes.append(failed._replace(id=EpisodeId(attempt.task, attempt.seed)))
                 _, streak, is_over = choose_retry(Failure("death"), streak)
         require_score(outcomes)
+        require_tasks({} if attempt.task is None else {attempt.task: failed.error})
         return EvaluationResult.from_outcomes(self._spec.environment.id, mode, outcomes)
 
     def close(self, timeout_seconds: float = CLOSE_SECONDS) -> None:

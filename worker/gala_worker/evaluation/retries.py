@@ -55,7 +55,7 @@ class Retry(NamedTuple):
     wait      the job is repeated once nothing else is left to play; no failure is recorded
     penalise  the episode counts with the penalty, and the job continues from another seed
     reseed    the failure is recorded, and the job continues from another seed
-    skip      the failure is recorded, and the task is left out
+    skip      the failure is recorded, and the task is given up
     """
     streak: Streak
     drops_slot: bool = False

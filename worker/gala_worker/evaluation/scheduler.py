@@ -158,7 +158,7 @@ class Scheduler:
         failed = sum(isinstance(each, FailedEpisode) for job in jobs for each in job.outcomes)
         first, num = jobs[0].seed + RETRY_SEED_OFFSET + max(1, failed), len(self._slots)
         states = [_SlotState(slot, itertools.count(first + n, num)) for n, slot in enumerate(self._slots)]
-        for job in jobs:  # so that the scores of the final evaluation cover the same tasks
+        for job in jobs:  # the final evaluation has waited for them before
             if job.task in self._lost and self._has_tasks and not self._context.is_periodic:
                 job.is_skipped, job.error = True, self._lost[job.task]
         before, since, attempts = None, 0.0, 0
