@@ -46,6 +46,8 @@ FAILED_CONNECTION: Final = "after a failed connection"
 """The start of the note on a simulator's exception that a late or lost server may have caused."""
 ONE_PER_PROCESS: Final = "if a process can hold only one such simulator, set spec.environment.processes"
 """The start of the note on the exception of a simulator that shares its process, and fails at its start."""
+NEW_RUN: Final = "start a new run with"
+"""The start of the remedy for a failure that a resume would repeat."""
 DEBUG_REMEDY: Final = "to stop there, use gala run --debug or gala.train(debug=True)"
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from gala import names, scores
 from gala.algorithms import ALGORITHMS
 from gala.display.table import format_duration
-from gala.errors import describe_installation
+from gala.errors import NEW_RUN, describe_installation
 from gala.formats import comparison, host_records, model_card, worker_status
 from gala.formats.ring_split import name_learners
 from gala.formats.simulator_restarts import RestartTally
@@ -258,7 +258,7 @@ def check_min_return(directory: RunDirectory, min_return: float | None, resume_c
     card = json_file(directory.card_file)
     if (score := number(card, "evaluation", "greedy", "meanReturn")) is None:
         why = describe_missing_score(card) or "the final model is saved, but has no score: its return is not finite"
-        return f"{why.rstrip('.')}; {resume_command} tries again"
+        return why if NEW_RUN in why else f"{why.rstrip('.')}; {resume_command} tries again"
     if min_return is None or score >= min_return:
         return None
     return (

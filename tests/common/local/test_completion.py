@@ -9,8 +9,10 @@ import sys
 import pytest
 
 from gala import TrainingRun, local
-from gala.errors import RunError, UsageError
+from gala.errors import NEW_RUN, RunError, UsageError
 from gala.plan import RunPlan
+from gala.run_folder.rundir import RunDirectory
+from gala.run_folder.summaries import check_min_return
 from local_machine import FAKE_GALA, Machine, alive
 from local_run import a_run
 
@@ -277,3 +279,13 @@ def test_a_run_whose_lock_is_removed_ends_with_a_checkpoint(machine: Machine) ->
     (machine.run / "launcher.lock").unlink()
     assert "launcher.lock is gone" in machine.wait_for_exit(launcher, 1)
     assert [len(machine.events(rank, "stopped")) for rank in (0, 1)] == [1, 1]
+
+
+@pytest.mark.parametrize(("cause", "is_retried"), [("the simulator has crashed", True), (f"{NEW_RUN} less", False)])
+def test_a_failure_that_needs_a_new_run_advises_no_resume(tmp_path, cause, is_retried):
+    directory = RunDirectory(tmp_path)
+    directory.card_file.parent.mkdir()
+    directory.card_file.write_text(json.dumps({"evaluationError": cause}))
+    message = check_min_return(directory, None, "gala run")
+    assert cause in message
+    assert ("tries again" in message) == is_retried

@@ -12,6 +12,7 @@ from typing import Final
 import torch
 from torch import Tensor, nn
 
+from gala.errors import NEW_RUN
 from gala_worker.model import ActorCritic
 from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.networks.network import Mlp, Nature32, SmallCnn
@@ -60,7 +61,7 @@ class BlindnessCheck:
         is_plain = any(isinstance(layer, Nature32) and layer.normalisation is None for layer in self._layers)
         return (
             f"the network's first layer has died: all its ReLUs are zero for {len(seen) - sum(seen.values())} of "
-            f"{len(seen)} different observations, so the model acts blindly; start a new run with "
+            f"{len(seen)} different observations, so the model acts blindly; {NEW_RUN} "
             f"{'spec.policy.normalizeImages: true, or ' * is_plain}a lower spec.hyperparameters.learningRate"
         )
 
