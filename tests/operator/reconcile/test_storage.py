@@ -174,7 +174,7 @@ def test_a_host_stores_the_model_and_is_released_with_the_others(scene):
     answer("storing")
     assert idle(run.step(after=3600))
     assert run.status["results"] == {"host": "pong-0", "storing": True}
-    answer("ready", uri=MODEL)
+    answer("ready", uri=MODEL, card={"evaluation": {"greedy": {"meanReturn": 9.5}}})
     run.step()
     actions = run.step(after=1)
     assert (run.status["state"], len(actions.release), made(actions)) == ("Succeeded", 3, [])
