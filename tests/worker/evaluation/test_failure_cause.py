@@ -60,6 +60,14 @@ def test_the_training_clears_the_actions_or_leads_to_the_experiment(first, last,
     assert (evidence.is_suspicious, evidence.chance_rate) == expected
 
 
+@pytest.mark.parametrize(("early", "peak", "is_suspicious"), [(60, 0.5, False), (60, 1.5, True), (25, 0.5, True)])
+def test_a_policy_that_soon_takes_only_harmful_actions_is_not_cleared(early, peak, is_suspicious):
+    """Only the first hundredth of the training has tried the harmless ones. Later, 60 of 2,000 steps fail."""
+    failures = ({"restarts": early + 60 * n, "logOdds": -3.0 if n else peak} for n in range(100))
+    evidence = Evidence([[{"steps": 2000 * n, "simulatorFailures": each} for n, each in enumerate(failures, 1)]] * 2)
+    assert (evidence.is_suspicious, evidence.chance_rate is None) == (is_suspicious, is_suspicious)
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize("cause", ["action", "action and chance", "seed", "chance", "age", "period"])
 def test_only_failures_that_other_actions_avoid_are_the_models(cause, tmp_path, monkeypatch):

@@ -31,7 +31,9 @@ from gala_worker.evaluation.progress import ProgressCallback
 
 SUSPECTED, CLEARED = math.log(5), math.log(0.4)
 """The sum of the learners' `RestartTally.log_odds` that leads to the experiment, and the mean that clears a policy."""
-BEGINNINGS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
+ONCE_SUSPECTED: Final = math.log(10)
+"""The same sum at any earlier time. It falls again once the policy has stopped trying the harmless actions."""
+BEGINNINGS: Final = tuple(2.0**-power for power in range(1, 13))
 """The parts of the training whose failures per step are compared with the rest."""
 MIN_RISE, MIN_RISE_ERRORS = 1.25, 2.5
 PROOFS: Final = 6
@@ -49,16 +51,25 @@ class Evidence:
     """What the learners' `train` records, oldest first, say about their simulators' failures."""
 
     def __init__(self, learners: Sequence[Sequence[Mapping[str, Any]]]) -> None:
-        self._histories = [
-            [(0, 0), *((count(record, "steps") or 0, RestartTally.read(record).restarts) for record in records)]
-            for records in learners
-        ]
-        self._steps, self._failures = (sum(each[-1][field] for each in self._histories) for field in (0, 1))
-        odds = [tally.log_odds for each in learners if each and (tally := RestartTally.read(each[-1])).restarts]
-        self.is_suspicious = sum(odds) >= SUSPECTED or any(map(self._has_risen, BEGINNINGS))
+        self._histories = [[(0, 0, 0.0), *map(_read_point, records)] for records in learners]
+        ends = [each[-1] for each in self._histories]
+        self._steps, self._failures = sum(end[0] for end in ends), sum(end[1] for end in ends)
+        odds = [log_odds for _, failures, log_odds in ends if failures]
+        self.is_suspicious = (
+            sum(odds) >= SUSPECTED or self._find_peak() >= ONCE_SUSPECTED or any(map(self._has_risen, BEGINNINGS))
+        )
         is_cleared = not self.is_suspicious and sum(odds) < CLEARED * len(odds)
         self.chance_rate = self._failures / max(1, self._steps) if is_cleared else None
         """The failures per step, if they are shown to have nothing to do with the actions."""
+
+    def _find_peak(self) -> float:
+        """Return the highest sum of the learners' log odds, each after the same part of its steps."""
+        changes = sorted(
+            (after[0] / max(1, each[-1][0]), after[2] - before[2])
+            for each in self._histories
+            for before, after in itertools.pairwise(each)
+        )
+        return max(itertools.accumulate(change for _, change in changes), default=0.0)
 
     def _has_risen(self, part: float) -> bool:
         early = [each[bisect.bisect_left(each, (part * each[-1][0],), hi=len(each) - 1)] for each in self._histories]
@@ -66,6 +77,11 @@ class Evidence:
         if not 0 < share < 1 or (self._failures - failures) * share <= MIN_RISE * failures * (1 - share):
             return False
         return share * self._failures - failures >= MIN_RISE_ERRORS * math.sqrt(self._failures * share * (1 - share))
+
+
+def _read_point(record: Mapping[str, Any]) -> tuple[int, int, float]:
+    tally = RestartTally.read(record)
+    return count(record, "steps") or 0, tally.restarts, tally.log_odds
 
 
 def do_actions_cause_failures(
