@@ -272,3 +272,15 @@ def test_a_server_counts_after_one_request_but_not_if_it_is_the_simulators_own(m
                 socket.create_connection(("127.0.0.1", port)).close()
         own.communicate(b"\n")
     assert connections.list_servers() == {f"127.0.0.1:{ports[0]}": False}
+
+
+def test_a_server_that_a_module_connects_to_at_its_import_is_the_trainings(stack, tmp_path, monkeypatch):
+    _, port = listen(stack)
+    (tmp_path / "early_client.py").write_text(
+        f"import socket\nsocket.create_connection(('127.0.0.1', {port})).close()\nclass World: ...\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(connections, "_servers", {})
+    stack.callback(sys.modules.pop, "early_client")
+    registry.check_id("early_client:World")
+    assert connections.list_servers() == {f"127.0.0.1:{port}": False}

@@ -116,6 +116,18 @@ class ConnectionWatch:
         private = _list_private_ports() if reached else set()
         add_servers({it: it in others for it in reached if it in others or it.rpartition(":")[2] not in private})
 
+    @contextmanager
+    def watch_import(self) -> Iterator[None]:
+        """Record the servers of a module that makes its client as it is imported."""
+        _observe_sockets()
+        _watches[self] = threading.current_thread(), []
+        try:
+            yield
+        finally:
+            del _watches[self]
+        private = _list_private_ports() if self._reached else set()
+        add_servers({it: False for it in self._reached if it.rpartition(":")[2] not in private})
+
 
 def _list_private_ports() -> set[str]:
     """Return the free ports on which this process's children listen. Another simulator would start its own server."""

@@ -15,6 +15,7 @@ from gymnasium.vector import VectorEnv
 
 from gala.errors import SimulatorError
 from gala_worker.environments.atari import atari_ids
+from gala_worker.environments.creation.connections import ConnectionWatch
 from gala_worker.system.user_code import fork_safety
 from gala_worker.system.user_code.user_modules import import_object, import_user_module
 
@@ -93,7 +94,8 @@ def _creates_batches(creator: Callable[..., Any]) -> bool:
 
 def _import_module(environment_id: str) -> ModuleType:
     try:
-        return import_user_module(FIELD, environment_id)
+        with ConnectionWatch().watch_import():
+            return import_user_module(FIELD, environment_id)
     except SimulatorError as error:
         cause = error.__cause__
         if isinstance(cause, ModuleNotFoundError) and cause.name == "gym" and not environment_id.startswith("gym:"):
