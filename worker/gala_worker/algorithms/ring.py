@@ -42,6 +42,8 @@ class Ring:
         self.last_mixing: Mixing | None = None
         """The result of the last `exchange`."""
         self._pacer = ExchangePacer()
+        self._has_mixed = False
+        """Whether it has mixed since its last offer."""
         self._fetch: CatchUp | None = None
         self._next_fetch = 0
         """The number of mixes from which a neighbour's state may be fetched again."""
@@ -111,8 +113,10 @@ class Ring:
         self.last_mixing = None
         if counters.updates % spec.gossip.every_updates or (spec.learners == 1 and self._peer.mode.is_interleaved):
             return None
-        time_shares.switch(time_shares.GOSSIP)
         is_affordable = is_due or self._pacer.is_due(spec.learners)
+        if self._has_mixed and not (is_affordable or self._fetch):
+            return None  # more mixing would use up the time for offers, and cut the ring here
+        time_shares.switch(time_shares.GOSSIP)
         self._exchanges += is_affordable
         with self._fetch.exchanging() if self._fetch else nullcontext(), self._pacer.charging():
             own_steps = self.progress.history.total
@@ -124,6 +128,7 @@ class Ring:
                 is_affordable=is_affordable,
                 give_up=self._should_give_up,
             )
+        self._has_mixed = mixing is not None and not is_affordable
         if self._fetch and self._fetch.finish():
             self._fetch = None
         if mixing is not None:
