@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from gala.algorithms import ALGORITHMS
-from gala.formats.mode import Mixing, Mode
+from gala.formats.mode import Batch, Mixing, Mode
 from gala.spec.batch import Seen, derive_batch, describe_unmet_batch
 from gala.spec.defaults import names_atari_game, trains_on_images
 from gala.spec.run import RunSpec
 
 MIN_WINDOW_LENGTH: Final = 4
 """A shorter window would get new steps too rarely to differ from a whole rollout."""
-MAX_MEMORY_GAIN: Final = 4.0
-"""Learners with memory that share a batch multiply their rate by the root of their number, up to this, as outer
-momentum does with whole rollouts. They have few minibatches, so without it the window would learn more slowly."""
+MAX_GAIN: Final = 4.0
+"""Learners whose windows share a batch multiply their rate by the root of their number, up to this, as outer momentum
+does with whole rollouts. They step from parameters that lack the others' last steps, and would learn more slowly."""
+MAX_GAINED_RATE: Final = 1e-3
+"""Without a memory, which has few minibatches, the gain ends at this rate. Beyond it the KL limits a ring."""
 _DIAGNOSTICS: Final = "diagnostics.everyUpdates"
 
 
@@ -88,9 +91,8 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
 
     rows = traits.rows or environment.simulators
     batch = derive_batch(spec, rows, traits.seen, has_window=rolls, replays_memory=rolls and not traits.sees_images)
-    if batch and rolls and spec.policy.chosen_memory and not traits.sees_images:
-        sharing = max(1.0, spec.hyperparameters.minibatches / (batch.minibatches * batch.rate_weight))
-        batch = batch._replace(rate_weight=batch.rate_weight * min(min(sharing, spec.learners) ** 0.5, MAX_MEMORY_GAIN))
+    if batch and rolls and not traits.sees_images:
+        batch = batch._replace(rate_weight=batch.rate_weight * _choose_gain(spec, batch))
     unmet_batch = describe_unmet_batch(spec, rows)
 
     is_ppo_ring, can_roll = is_ring and algorithm.update == "PPO", not obstacles and not rolls
@@ -146,6 +148,13 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         reasons=_select(reasons),
     )
     return Decision(mode, marks, _select(warnings))
+
+
+def _choose_gain(spec: RunSpec, batch: Batch) -> float:
+    hyper = spec.hyperparameters
+    sharing = min(spec.learners, hyper.minibatches / (batch.minibatches * batch.rate_weight))
+    most = MAX_GAIN if spec.policy.chosen_memory else min(MAX_GAIN, MAX_GAINED_RATE / hyper.learning_rate)
+    return max(1.0, min(math.sqrt(sharing), most))
 
 
 def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:

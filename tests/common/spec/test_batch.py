@@ -20,7 +20,7 @@ UNSET = {"simulators": None, "stepsPerUpdate": None}
 def parse(learners=4, algorithm="GALA-PPO", simulators=16, total=10**7, environment=(), **hyper):
     fields = {"algorithm": algorithm, "learners": learners, "totalSteps": total}
     fields |= {"environment": {"id": "CartPole-v1", "simulators": simulators, **dict(environment)}}
-    fields |= {"hyperparameters": {"stepsPerUpdate": 2048} | hyper}
+    fields |= {"hyperparameters": {"stepsPerUpdate": 2048, "learningRate": 1e-3} | hyper}
     return spec.parse({"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "t"}, "spec": fields})
 
 
@@ -106,6 +106,20 @@ def test_other_learners_do_not_make_another_run_but_other_simulators_do():
     assert not spec.changed_immutable_fields(parse(2, **UNSET), parse(8, **UNSET))
     other = parse(2, **UNSET, environment={"totalSimulators": 32})
     assert spec.changed_immutable_fields(parse(2, **UNSET), keep_former_defaults(other, parse(2, **UNSET).spec))
+
+
+@pytest.mark.parametrize(
+    ("fields", "gain"),
+    [
+        ({"learners": 1}, 1),
+        ({"learners": 4}, 2),
+        ({"learners": 16}, 1e-3 / 3e-4),
+        ({"learningRate": 3e-3}, 1),
+        ({"algorithm": "PPO"}, 1),
+    ],
+)
+def test_a_ring_that_shares_the_batch_raises_a_low_rate(fields, gain):
+    assert find_mode(parse(**UNSET | {"learningRate": None} | fields)).batch.rate_weight == pytest.approx(gain)
 
 
 def test_the_mode_shows_the_derived_values():

@@ -90,7 +90,7 @@ def test_the_mode(fields, traits, began, expected, reason, warned):
 
 
 def test_learners_with_memory_that_share_a_batch_keep_the_gain_of_outer_momentum():
-    fields = {"learners": 4, **hyper(stepsPerUpdate=2048, minibatches=4)}
+    fields = {"learners": 4, **hyper(stepsPerUpdate=2048, minibatches=4, learningRate=1e-3)}
     plain, remembers = (make_run(fields | {"policy": {"recurrent": each}}).spec for each in (False, True))
     assert [choose_mode(each, Traits()).mode.batch.rate_weight for each in (plain, remembers)] == [1, 2]
     assert choose_mode(remembers, Traits(), OLD).mode.batch.rate_weight == 1

@@ -132,9 +132,9 @@ def test_so_does_a_ring_with_another_mixing_rule(make_run, mixing):
     assert measure_drift(make_run, 3, gossip={"mixing": mixing})[0] == pytest.approx(1, rel=0.1)
 
 
-def test_four_learners_that_share_one_minibatch_each_make_a_quarter_of_its_step(make_run):
+def test_four_learners_that_share_one_minibatch_each_make_a_quarter_of_its_step_at_twice_the_rate(make_run):
     hyper = {"stepsPerUpdate": 4 * LENGTH, "rolloutLength": None, "minibatches": 1, "discount": 0.5}
-    assert measure_drift(make_run, 4, hyper=hyper)[0] == pytest.approx(1 / 4, rel=0.1)
+    assert measure_drift(make_run, 4, hyper=hyper)[0] == pytest.approx(2 / 4, rel=0.1)
 
 
 def test_a_high_kl_takes_the_correction_back(make_run):
