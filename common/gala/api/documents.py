@@ -36,6 +36,8 @@ class Document:
     """Files for the run's folder, by name."""
     objects: Mapping[str, object]
     """The caller's classes and functions that these files hold copies of, by their names there."""
+    credentials: Sequence[Problem] = ()
+    """The credentials in the kwargs that these files hold, for which a new run is refused."""
 
 
 def build_document(
@@ -72,7 +74,8 @@ def build_document(
         elif file is None and not metadata.keys() & {"name", "generateName"}:
             data["metadata"] = {**metadata, "generateName": _build_name_prefix(data)}
     asked += tuple(override.partition("=")[0].strip() for override in overrides)
-    return Document(data=data, asked=asked, files=inherited or code.build_files(), objects=code.objects)
+    files = inherited or code.build_files()
+    return Document(data=data, asked=asked, files=files, objects=code.objects, credentials=code.credentials)
 
 
 def _convert_source(source: object, caller: str) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
 from gala.display.console import print_line
-from gala.errors import NotFoundError, RunError, UsageError, require_extra
+from gala.errors import NotFoundError, RunError, SpecError, UsageError, require_extra
 from gala.remote import code, fetch, logs, watch
 from gala.remote.client import RemoteCluster
 from gala.remote.submit import get_namespace, prepare_document, submit_run
@@ -204,6 +204,8 @@ def submit(
     _check_output("gala.submit", output)
     require_extra("cluster", "gala.submit")
     built = build_document(source, fields, name=name, overrides=overrides, caller="gala.submit")
+    if built.credentials:
+        raise SpecError(built.credentials)
     document = prepare_document(built.data)
     for warning in list_lost_settings(spec.parse(document).spec, built.files, in_cluster=True):
         warn(warning)

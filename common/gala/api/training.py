@@ -20,7 +20,15 @@ from gala.api.progress_callback import prepare_callback, warn
 from gala.api.runs import TrainingRun
 from gala.api.script_settings import list_lost_settings
 from gala.display.console import create_console, print_line
-from gala.errors import FinishedError, GalaError, RunError, UsageError, require_training, translate_read_errors
+from gala.errors import (
+    FinishedError,
+    GalaError,
+    RunError,
+    SpecError,
+    UsageError,
+    require_training,
+    translate_read_errors,
+)
 from gala.local.job_commands import JobCommand
 from gala.pickled import code_file
 from gala.processes.signals import is_submitits
@@ -91,6 +99,8 @@ def train(
         with translate_read_errors(directory.path):
             if force or not directory.has_results():  # a run that has trained with such values must remain resumable
                 spec.check_new_document(document.data)
+                if document.credentials:
+                    raise SpecError(document.credentials)
         if not generated_name:
             command.record(document.data, run, force=force)
     # `local.start` would pass the document to a live launcher and return at once.

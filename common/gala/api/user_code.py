@@ -19,11 +19,14 @@ from typing import Any, Final
 
 from gala.errors import Problem, SpecError, describe_exception
 from gala.pickled import code_file
+from gala.spec.credentials import find_credentials
 from gala.spec.parsing import loader
 from gala.spec.parsing.spellings import PythonSpelling
 
 _INSTANCE_MEMBERS: Final = ("observation_space", "state_dict", "on_start", "on_rollout", "on_update", "on_end")
 """Attributes that show an object to be an environment, a network, a trainer or a callback."""
+_MAX_ITEMS: Final = 256
+"""A longer collection in kwargs is data, not a setting."""
 
 
 class UserCode:
@@ -34,6 +37,8 @@ class UserCode:
         self._groups: dict[str, dict[str, object]] = {}
         self._modules: set[ModuleType] = set()
         """Modules that were loaded from a file outside `sys.path`, so their objects are pickled by value too."""
+        self.credentials: list[Problem] = []
+        """The credentials in the kwargs that are pickled, and so are missing from the document."""
 
     @property
     def is_pickled(self) -> bool:
@@ -110,6 +115,7 @@ class UserCode:
         kwargs = section.get("kwargs")
         if isinstance(kwargs, Mapping) and (bound := {k: v for k, v in kwargs.items() if not _is_json(v)}):
             target = functools.partial(target, **bound)
+            self.credentials += find_credentials({f"spec.{path}": {"kwargs": _select_settings(bound)}})
             result["kwargs"] = {k: v for k, v in kwargs.items() if k not in bound}
         group = path if path == "environment.controller" else re.split(r"[.\[]", path)[0]
         result[key] = _find_import_path(target) or self._add(group, name, target)
@@ -150,10 +156,19 @@ def _is_json(value: object, depth: int = 0) -> bool:
     if type(value) is dict:
         return all(type(key) is str and _is_json(item, depth + 1) for key, item in value.items())
     if type(value) is list:
-        return len(value) <= 256 and all(_is_json(item, depth + 1) for item in value)  # a longer one is data
+        return len(value) <= _MAX_ITEMS and all(_is_json(item, depth + 1) for item in value)
     if type(value) is float:
         return math.isfinite(value)
     return value is None or type(value) in (str, PythonSpelling, int, bool)
+
+
+def _select_settings(value: object, depth: int = 0) -> object:
+    """Return a copy with lists for tuples, and with None for data and for objects."""
+    if depth < 4 and isinstance(value, Mapping) and len(value) <= _MAX_ITEMS:
+        return {key: _select_settings(item, depth + 1) for key, item in value.items()}
+    if depth < 4 and isinstance(value, list | tuple) and len(value) <= _MAX_ITEMS:
+        return [_select_settings(item, depth + 1) for item in value]
+    return value if isinstance(value, str | int) else None
 
 
 def _resolve_registered(environment: Mapping[str, Any]) -> Mapping[str, Any]:

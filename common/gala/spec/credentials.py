@@ -17,7 +17,7 @@ from gala.errors import Problem
 HIDDEN: Final = "(not shown)"
 TOKENS: Final = re.compile(
     rb"-----BEGIN [A-Z ]*PRIVATE KEY-----(\s|\\n)+[A-Za-z0-9+/]{4}|client-key-data: *\S|\nkind: Secret\s"
-    rb"|AKIA(?<![A-Za-z0-9+/]AKIA)[A-Z2-7]{16}\b|gh[pousr]_[A-Za-z0-9]{36}\b|github_pat_\w{60}|hf_[A-Za-z]{34}\b"
+    rb"|AKIA(?<![A-Za-z0-9+/]AKIA)[A-Z2-7]{16}\b|gh[pousr]_[A-Za-z0-9]{36}\b|github_pat_\w{60}|hf_[A-Za-z0-9]{34}\b"
     rb"|glpat-[\w-]{20}|sk-(proj|ant)-[\w-]{40}|sk-[A-Za-z0-9]{48}\b|xox[bp]-\d{8,}-[\w-]{20}"
 )
 """Private keys, kubeconfigs, Secret manifests, and the tokens of well-known services."""
@@ -31,6 +31,7 @@ _RULES: Final = tuple(
         (r"token|secret|pwd", r"^(?![a-z]{,15}$)\w[\w+/=.~!@#$%&*-]{7,}$"),  # a game's token or secret word is none
         (r"auth|credentials?", r"^[^\s:]+:\S+$"),
         (r"(.*_)?(token|secret|auth|credential|signature)s?|sig", _RANDOM),
+        (r".*_(token|secret)", r"^(?=.*\d)(?=.*[a-z])[\w+/=.~-]{16,}$"),
         (r"(?!.*(public|cache)_key)(.*_)?key", rf"^[\w-]*({_RANDOM})[\w=-]*$"),
         (r".*", rf"://[^/\s:@]*:(?!\$\{{)[^/\s]+@|://[\w-]*({_RANDOM})[\w-]*@"),  # in a URL, before its host
         (r".*", r"\bbearer [\w.~+/-]{16}|\beyJ[\w-]{8,}\.eyJ"),  # a header, or a JSON Web Token

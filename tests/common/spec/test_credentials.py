@@ -1,10 +1,12 @@
 """A credential in `kwargs` is refused in a new run, and hidden in what a stored run publishes."""
 
+import functools
 import json
 from pathlib import Path
 
 import pytest
 
+import gala
 from gala import spec
 from gala.errors import SpecError
 from gala.report.comparison import flatten
@@ -35,6 +37,8 @@ def make_document(**fields):
         {"auth": ["me", "hunter"]},
         {"auth": "me:hunter"},
         {"anything": "hf_" + "x" * 34},
+        {"model": "hf_" + "x1" * 17},
+        {"sim_token": "qX3-vT9_bLm2-Zr8Kc_w4Ny"},
         {"client": {"headers": {"X-API-Key": "abc"}}},
         {"headers": [f"Authorization: Bearer {KEY}"]},
         {"servers": ["tcp://sim:1", "redis://:hunter@sim:2"]},
@@ -62,6 +66,7 @@ def test_a_credential_is_recognised(kwargs):
         {"api_key": None, "password": "", "access_key": "${SIM_KEY}", "api_key_variable": "SIM_KEY"},
         {"private_key": "/home/Me/.ssh/id", "credentials": "account.json", "token": "/run/secrets/token"},
         {"url": "http://sim:8000/a@b?key=position&max_tokens=5", "host": "ssh://robot@arm", "auth": "kerberos"},
+        {"mask_token": "<extra_id_0>", "stop_token": "end_of_the_conversation", "goal_token": "door_2"},
         {"revision": KEY, "cache_key": KEY, "public_key": KEY, "object_key": f"maps/{KEY}"},
     ],
     ids=lambda kwargs: next(iter(kwargs)),
@@ -102,6 +107,26 @@ def test_a_new_run_is_refused_and_a_stored_one_opens_and_hides_it(path, fields):
     assert spec.find_cluster_problems(run := spec.parse(document))
     assert KEY in json.dumps(stored := run.document()["spec"])
     assert KEY not in json.dumps([redact_secrets(stored), flatten(stored)])
+
+
+@pytest.mark.parametrize("start", [gala.train, functools.partial(gala.submit, kubeconfig="absent")])
+@pytest.mark.parametrize(
+    ("kwargs", "path"),
+    [({"auth": ("me", KEY)}, "auth[1]"), ({"config": {"api_key": KEY, "size": (8, 8)}}, "config.api_key")],
+)
+def test_a_credential_in_kwargs_that_are_pickled_is_refused_too(tmp_path, monkeypatch, start, kwargs, path):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(SpecError, match="must not hold a credential") as refusal:
+        start(environment={"id": dict, "kwargs": kwargs})
+    assert [problem.path for problem in refusal.value.problems] == [f"spec.environment.kwargs.{path}"]
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("fields", [{"kwargs": [PART["kwargs"]]}, {"kwargs": f"api_key={KEY}"}, {"wrappers": PART}])
+def test_the_error_of_a_misplaced_credential_does_not_quote_it(fields):
+    with pytest.raises(SpecError, match=r"must be a (mapping|list)") as refusal:
+        spec.parse(make_document(environment={"id": "sim:Sim", **fields}))
+    assert KEY[:8] not in str(refusal.value)
 
 
 def test_a_factor_of_an_experiment_is_refused_too():

@@ -19,6 +19,7 @@ from pydantic_core import ErrorDetails
 
 from gala.errors import MISSING, Problem
 from gala.spec.base import PATTERN_MESSAGES, Rule, Section, is_nullable
+from gala.spec.credentials import find_credentials
 from gala.spec.parsing.schema import Schema, at, plain
 from gala.spec.parsing.stable_baselines3 import suggest_setting
 from gala.support.arguments import spell_fields
@@ -132,6 +133,8 @@ def _translate_error(model: type[Section], data: Any, detail: ErrorDetails) -> I
     elif kind == "repeated":
         message = f"must not have two entries with the same {context['key']}"
         value = ", ".join(context["values"])
+    if kind in _TYPE_MESSAGES and not isinstance(value, int) and find_credentials({"kwargs": value}):
+        value = MISSING
     # pydantic appends [key] to the location of an invalid key.
     yield Problem(path=path.removesuffix(".[key]"), value=value, message=message, remedy=remedy)
 
