@@ -53,13 +53,14 @@ class Gala(GossipAlgorithm):
         if isinstance(learner, PPO) and self.mode.update == "window":  # likewise
             self._rolling = self._rolling or RollingUpdate(learner, learner.hyperparameters, self._collector)
             independent, batch = self.mode.stepping == "independent", self.mode.batch
-            return self._rolling.update(
+            rolled = self._rolling.update(
                 ring,
                 progress,
                 independent=independent,
                 measure_update=measure,
                 is_outdated=lambda: self.mode.batch != batch,
             )
+            return self.learn(counters, measure=measure) if rolled is None else rolled
         self._rolling = None
         if learner.momentum is not None:
             learner.momentum.prepare(self.plan.spec, counters.updates)

@@ -165,12 +165,12 @@ class RollingUpdate:
         independent: bool,
         measure_update: bool = False,
         is_outdated: Callable[[], bool] = bool,
-    ) -> Update:
+    ) -> Update | None:
         """Run one rollout, and learn and exchange meanwhile. A non-finite gradient ends it after the present segment.
 
         The result is that of `PPO.update`. `progress`, the fraction of the run's `totalSteps`, drives the schedules.
         The simulators run in lockstep unless they are `independent`. The update also ends with the run, and once its
-        batch `is_outdated`.
+        batch `is_outdated`. The result is None if that was before its first optimiser step.
         """
         ppo, hyper, collector = self._ppo, self._hyper, self._collector
         state = ppo.begin_update(progress, keep_parameters=measure_update)
@@ -184,9 +184,9 @@ class RollingUpdate:
         if hyper.learning_rate_schedule != "adaptive":
             ppo.learning_rate *= self._factor
         tally = self._tally = _Tally(max(0, self._tally.rows - self._size))
-        while not (
-            state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state) or is_outdated())
-        ):
+        while not (state.terms and (tally.rows >= self._size or ring.is_complete or self._has_failed(state))):
+            if is_outdated():
+                break
             self._rows_left, learn = self._window.next_rows, partial(self._learn, state, ring)
             segment = collector.collect_segment(self._rows_left, learn, independent=independent)
             time_shares.switch(time_shares.LEARNING)
@@ -195,6 +195,8 @@ class RollingUpdate:
             self._centre.add_segment(segment.lengths, segment.ended)
             self._judge_rewards()
             self._load(self._window.append(segment, may_wait=not ring.is_complete), independent=independent)
+        if not state.terms:
+            return None
         state.details |= {"explainedVariance": ppo.gradient.explain_variance(), "updateKl": state.terms[-1].kl}
         update = ppo.end_update(state, measure_update=measure_update)
         if not update.is_skipped:
