@@ -26,7 +26,7 @@ from gymnasium import wrappers
 
 import gala
 
-sys.path.append(str(Path(__file__).parents[1] / "simulators"))  # for `HELD_OUT` and `LATE_REWARD`
+sys.path.append(str(Path(__file__).parents[1] / "simulators"))  # for `HELD_OUT`
 
 
 DOOR_KEY: Final = "minigrid:MiniGrid-DoorKey-5x5-v0"
@@ -40,18 +40,10 @@ TASKS: Final = (
 )
 HELD_OUT: Final = ("InvertedPendulum-v5", "minatar_breakout:MinAtar-Breakout-v0")
 """Further tasks for `more_learners.py`, which had no part in any tuning. The second has images."""
-LATE_REWARD: Final = "late_reward:LateReward-v0"
 ROWS: Final = Path(__file__).parents[1] / "results/defaults.jsonl"
 STEPS: Final = 100_000
 STABLE_BASELINES3, RANDOM = "Stable-Baselines3", "random"
-ONE_BATCH: Final = {"stepsPerUpdate": 2048}
-"""The batch that one learner has by default."""
-SETTINGS: Final[dict[str, dict[str, Any]]] = {
-    "GALA-1": {"learners": 1},
-    "GALA-4": {"learners": 4},
-    "GALA-4, one batch": {"learners": 4, "hyperparameters": ONE_BATCH},
-}
-CONTENDERS: Final = (RANDOM, STABLE_BASELINES3, *SETTINGS)
+CONTENDERS: Final = (RANDOM, STABLE_BASELINES3, "GALA-1")
 TEST_SEEDS: Final = range(10_000, 10_030)
 
 Policy = Callable[[Any, bool], Any]
@@ -67,7 +59,7 @@ def make_environment(task: str, contender: str) -> gymnasium.Env[Any, Any]:
 
 
 def train(contender: str, task: str, seed: int, steps: int, env: gymnasium.Env[Any, Any]) -> Policy:
-    """Train with nothing but the task, the steps, the seed and the contender's `SETTINGS`."""
+    """Train with nothing but the task, the steps and the seed."""
     if contender == RANDOM:
         env.action_space.seed(seed)
         return lambda observation, greedy: env.action_space.sample()
@@ -85,7 +77,6 @@ def train(contender: str, task: str, seed: int, steps: int, env: gymnasium.Env[A
                 seed=seed,
                 output=folder,
                 progress=False,
-                **SETTINGS[contender],
             )
             model = gala.load(run.path, env)
     return lambda observation, greedy: model.predict(observation, deterministic=greedy)[0]
@@ -138,7 +129,7 @@ def main() -> None:
     """Make the missing runs, and print the tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rows", type=Path, default=ROWS)
-    parser.add_argument("--tasks", nargs="+", choices=(*TASKS, *HELD_OUT, LATE_REWARD), default=TASKS)
+    parser.add_argument("--tasks", nargs="+", choices=(*TASKS, *HELD_OUT), default=TASKS)
     parser.add_argument("--contenders", nargs="+", choices=CONTENDERS, default=CONTENDERS)
     parser.add_argument("--seeds", nargs="*", type=int, default=[1, 2, 3])
     parser.add_argument("--steps", type=int, default=STEPS)

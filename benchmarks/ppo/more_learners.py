@@ -3,7 +3,7 @@
     python benchmarks/ppo/more_learners.py [--rows FILE] [--tasks ...] [--algorithms ...] [--learners ...]
         [--seeds 1 2 3]
 
-All runs have the same file but for `learners`: the defaults, with one learner's batch as `stepsPerUpdate`. The goal is
+All runs have the same file but for `learners`: 16 simulators each, which share one learner's batch. The goal is
 nine tenths of the way from random actions to one learner's sampled score in `defaults.py`, whose requirements apply.
 Synchronous PPO is computed as one learner with all its simulators, which makes the same updates except that it
 normalises the advantages of all ranks together. Runs that have a row are skipped.
@@ -86,7 +86,7 @@ def build_spec(task: str, algorithm: str, learners: int, seed: int) -> dict[str,
         "learners": ring,
         "totalSteps": TOTAL_STEPS,
         "seed": seed,
-        "hyperparameters": defaults.ONE_BATCH,
+        "hyperparameters": {"stepsPerUpdate": 2048},
     }
 
 

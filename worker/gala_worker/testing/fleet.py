@@ -42,6 +42,7 @@ def small_plan(
         "kind": "GalaRun",
         "metadata": {"name": "fleet"},
         "spec": {
+            "algorithm": "GALA-A2C",
             "environment": {"id": "CartPole-v1"},
             "learners": learners,
             "topology": dict(topology or {}),
