@@ -329,8 +329,10 @@ class Mode(enum.Enum):
 class Limits:
     high: float = {high}
     pick: object = lambda: 0
+from {paths} import join
+WALLS, ROUTE = {{{wall}, ('a', 'b')}}, [left := [0], right := [1], {last}]
 def pay(action):
-    return sum({factor} * (each - SETTINGS.target) for each in action), CYCLE, RNG
+    return sum({factor} * (each - SETTINGS.target) for each in action), CYCLE, RNG, WALLS, ROUTE, join
 class Aim(dict):
     space, mode, weights = gymnasium.spaces.Box(0, {bound}), Mode({mode}), torch.full((2,), {weight})
     def step(self, action):
@@ -339,6 +341,8 @@ KWARGS = dict(shape={shape}, prices=pandas.DataFrame(dict(a=[1.0, {price}], b=['
 '''
 SOUND = dict(target=0.5, factor=4, high=1.0, bound=1, mode=1, weight=1, shape=(1,), price=2, gaps=(None, 1))
 EDITS = dict(target=-0.5, factor=5, high=2.0, bound=2, mode=2, weight=2, shape=(2,), price=3, gaps=(1, None))
+SOUND |= dict(wall=(1, 2), paths="posixpath", last="left")
+EDITS |= dict(wall=(2, 1), paths="ntpath", last="right")
 os.environ[code_file.ENV_CODE_FILE] = "code.pkl"
 for padding, edit in enumerate([{}, {}, *({key: value} for key, value in EDITS.items())]):
     exec(compile("\\n" * padding + CELL.format(**SOUND | edit), f"cell-{padding}", "exec"))
@@ -354,7 +358,7 @@ def test_a_scripts_class_is_told_by_its_code_its_globals_and_its_kwargs():
 
     first, moved, *edited = found = list_hashes("1")
     assert first == moved
-    assert len({first, *edited}) == 10
+    assert len({first, *edited}) == 13
     assert list_hashes("2") == found
 
 

@@ -38,26 +38,28 @@ class PickledHash:
         except Exception:  # a user's `__reduce__` can fail in any way; then only the very same file is unchanged
             self.text = hash_bytes(file.read_bytes()) if (file := code_file.find_file()) else ""
 
-    def _describe(self, value: Any, seen: dict[int, object]) -> Iterator[str]:
+    def _describe(self, value: Any, seen: dict[int, tuple[int, object]]) -> Iterator[str]:
         inner: list[object] = []
         match value:
             case str() | bytes() | int() | float():
                 yield repr(value)
             case np.ndarray() | np.generic() if value.dtype != object:
                 yield hash_bytes(value.tobytes()) + f"{value.dtype}{value.shape}" * self._is_whole
-            case _ if id(value) in seen and not isinstance(value, tuple | set | frozenset | None):
-                yield from ["again"] * self._is_whole
+            case _ if id(value) in seen:
+                yield from [f"number {seen[id(value)][0]} again"] * self._is_whole
             case set() | frozenset():
-                yield from sorted(text for each in value for text in self._describe(each, {}))
+                members = sorted([*self._describe(each, {})] for each in value)
+                yield from [repr(members)] if self._is_whole else sorted(text for each in members for text in each)
             case type() | FunctionType() if self._is_imported(value):
                 self.imports.add(value.__module__)
-                yield value.__name__
+                yield f"{value.__module__}.{value.__qualname__}" if self._is_whole else value.__name__
             case _ if self._is_whole:
                 inner = self._list_all_parts(value)
                 yield str(len(inner))
             case _:
                 inner = self._list_parts(value)
-        seen[id(value)] = value
+        if not isinstance(value, str | bytes | int | float | tuple | set | frozenset | None):
+            seen.setdefault(id(value), (len(seen), value))
         for each in inner:
             yield from self._describe(each, seen)
 
