@@ -143,3 +143,15 @@ def test_the_range_bounds_a_reward_beyond_float32(independent):
         (learner,) = list_learners(run)
         rewards = learner.sampler._limit(learner.buffer.steps.rewards)
     assert (len(rewards), rewards[2]) == (run.steps - 1, -2)
+
+
+@pytest.mark.slow
+def test_a_penalty_beyond_float32_teaches_the_same_as_the_bound_of_the_range():
+    def train(penalty, hyper):
+        kwargs = {"bad_rewards": {str(step): penalty for step in range(3, 40, 5)}}
+        with make_run("Aim", 160, hyper=hyper, kwargs=kwargs) as run:
+            run.train()
+            assert list_learners(run)[0].gradient_steps > 50
+            return run.average().tolist()
+
+    assert train(-1e40, {"rewardRange": {"min": -10, "max": 1}}) == train(-10, {})
