@@ -39,6 +39,23 @@ def test_a_new_range_enters_after_a_few_episodes(simulators):
     assert 25 <= (kept[:, 0].abs() > 11).sum() < 35
 
 
+def test_a_rare_load_enters_once_it_has_recurred():
+    kept = play([[1, 200 if episode % 45 == 44 else 1] for episode in range(600)])
+    assert (kept[:, 0].abs() > 11).sum() >= 6
+
+
+@pytest.mark.parametrize(("sound_steps", "largest"), [(1, 125), (100, 25)])
+def test_a_lone_first_episode_is_compared_with_its_beginning(sound_steps, largest):
+    sizes = [[*[1] * sound_steps, *5.0 ** np.arange(1, 11)]]
+    assert play(sizes, simulators=1)[:, 0].abs().max() <= largest
+
+
+def test_a_lone_endless_episode_may_accelerate():
+    divergence, times = DivergenceFilter(), torch.arange(300.0)
+    kept = [divergence.select(each.square().reshape(1, 1), np.zeros(1, int)).item() for each in times]
+    assert all(kept[16:])
+
+
 def test_sound_rows_flags_and_missing_readings_are_all_kept():
     rows = torch.randn(50, 8, 4, generator=torch.Generator().manual_seed(0))
     rows[..., 1], rows[40, 3, 1], rows[20, 2, 2], rows[30, 1, 3], rows[0, :, 0] = 0, 1, np.inf, 1e20, np.nan
@@ -80,3 +97,17 @@ def test_the_statistics_of_a_ring_outlive_a_diverged_episode(algorithm, diverges
         assert Rig.largest > 1e6
         for learner in run.learners:
             assert 0.2 < learner.agent._acting.policy.normalisation.variance.item() < 0.8  # 0.33 without the episode
+
+
+@pytest.mark.slow
+def test_stored_statistics_outlive_a_resume_whose_only_simulator_diverges_at_once(tmp_path):
+    Rig.largest = 0.0
+    for diverges, steps in (0, 300), (1, 340):
+        environment = {"id": f"{__name__}:Rig", "simulators": 1, "kwargs": {"diverges": diverges}}
+        spec = {"algorithm": "GALA-SAC", "learners": 1, "totalSteps": steps, "seed": 1, "environment": environment}
+        with VirtualRun(spec | {"hyperparameters": {"gradientStepsPerStep": 0.01}}, folder=tmp_path) as run:
+            run.train()
+            run.save()
+            variance = run.learners[0].agent._acting.policy.normalisation.variance.item()
+    assert Rig.largest > 1e6
+    assert variance < 1.5  # 0.33 without the episode, whose first readings cannot be told from sound ones

@@ -444,7 +444,8 @@ class Collector:
 
     def _update_statistics(self) -> None:
         if self._statistics is not None and self._unobserved is not None:
-            self._statistics.update(self._unobserved[0], self._divergence.select(*self._unobserved))
+            is_sound = self._divergence.select(*self._unobserved, self._statistics.moments)
+            self._statistics.update(self._unobserved[0], is_sound)
             self._unobserved = None
 
     @torch.no_grad()
