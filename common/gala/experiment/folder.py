@@ -58,7 +58,7 @@ class ExperimentFolder:
         return self.path / LOGS / f"{name}.txt"
 
     def write_definition(self, text: str) -> None:
-        is_private = may_hold_secrets(loader.parse(text, DEFINITION_FILE))
+        is_private = bool(text) and may_hold_secrets(loader.parse(text, DEFINITION_FILE))
         atomic.replace(self.path / DEFINITION_FILE, text.encode(), private=is_private)
 
     def write_index(self, index: Index) -> None:
