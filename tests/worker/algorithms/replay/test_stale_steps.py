@@ -241,6 +241,15 @@ def store_as_in_0_8_0():
         safetensors.numpy.save_file(steps._asdict(), path, metadata)
 
 
+def test_an_older_record_with_an_empty_file_is_whole():
+    assert not FILES["aim_parts/__init__.py"]
+    play(40)
+    store_as_in_0_8_0()
+    with start() as (_, learner, notices):
+        assert (len(learner.buffer), notices()) == (40, [])
+    assert count_kept(dropStaleSteps=True) == 40
+
+
 def test_steps_with_an_older_record_are_kept_until_the_next_edit():
     play(40, callbacks=[("Scale", -1)])
     store_as_in_0_8_0()

@@ -39,7 +39,8 @@ class StaleSteps:
 
     def _is_whole(self, record: Record) -> bool:
         """Return whether a record covers all that matters. Those of 0.7.0 and 0.8.0 may not."""
-        has_code = record.code is not None and hash_bytes(b"") not in record.code.values()
+        of_script = (text for name, text in (record.code or {}).items() if name.isidentifier())  # a file may be empty
+        has_code = record.code is not None and hash_bytes(b"") not in of_script
         return record.callbacks is not None or (has_code and not self._has_callbacks)
 
     def leaves_out(self, steps: int, record: Record, *, task: str, successor: Record | None = None) -> bool:
