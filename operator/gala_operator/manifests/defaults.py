@@ -55,8 +55,10 @@ def resolve_worker(worker: Worker, owner: RunObject, settings: OperatorSettings)
 
 
 def add_remedy(refusal: str) -> str:
-    """Return the API server's message, with the remedy if a policy demands metadata, or a quota refuses a claim."""
-    if re.match(r'persistentvolumeclaims "\S+-\d+" is forbidden: exceeded quota', refusal):
-        return f"{refusal}; free quota (ended runs keep their claims until they are deleted), {VOLUME_CHOICES}"
+    """Return the API server's message, with the remedy if a policy demands metadata, or a claim is refused."""
+    if found := re.match(r'persistentvolumeclaims "\S+-\d+" is forbidden: (exceeded quota)?', refusal):
+        free = "free quota (ended runs keep their claims until they are deleted), " if found[1] else ""
+        resize = "set spec.checkpoint.volume.size, " if re.search(r"storage(=| usage)", refusal) else ""
+        return f"{refusal}; {free}{resize}{VOLUME_CHOICES}"
     is_about_metadata = re.search(r"denied.*\b(label|annotation)", refusal, re.DOTALL)
     return f"{refusal}; spec.commonMetadata labels and annotates all objects of a run" if is_about_metadata else refusal

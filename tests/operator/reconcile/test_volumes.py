@@ -119,9 +119,18 @@ def test_only_empty_claims_make_way_for_another_choice(scene, volume, claim, is_
     assert [each.name for each in actions.delete_claims] == deleted(actions) == ["pong-0", "pong-1"] * is_replaced
 
 
-def test_a_quota_that_refuses_a_claim_is_reported_with_the_choices():
-    refusal = 'persistentvolumeclaims "pong-0" is forbidden: exceeded quota: team, requested: requests.storage=10Gi'
-    assert all(choice in add_remedy(refusal) for choice in CHOICES)
+@pytest.mark.parametrize(
+    ("cause", "helps"),
+    [
+        ("exceeded quota: team, requested: requests.storage=10Gi", (True, True)),
+        ("exceeded quota: team, requested: persistentvolumeclaims=1", (True, False)),
+        ("maximum storage usage per PersistentVolumeClaim is 5Gi, but request is 10Gi", (False, True)),
+    ],
+)
+def test_a_refused_claim_is_reported_with_the_choices(cause, helps):
+    message = add_remedy(f'persistentvolumeclaims "pong-0" is forbidden: {cause}')
+    assert all(choice in message for choice in CHOICES)
+    assert ("free quota" in message, "volume.size" in message) == helps
 
 
 @pytest.fixture
