@@ -401,6 +401,7 @@ class RunStatus(Record):
     success_rate: Number | None = field("Share of recent episodes that ended with is_success, over all learners.")
     disagreement: Number | None = field("Largest relative distance between a learner's parameters and a neighbour's.")
     algorithm: str | None = field("The algorithm: spec.algorithm, or the one that suits the task.")
+    simulators: Count32 | None = field("Each learner's simulators, if the learners share a batch. Scaling keeps them.")
     conventions: Count32 | None = field(
         "Version of the rules by which the environment's spaces become a network and actions. A run keeps the"
         " one that it started with; absent = 1.",

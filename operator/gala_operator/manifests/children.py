@@ -108,8 +108,8 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
         **conventions_annotation(plan),
         **protections_annotation(owner),
     }
-    if plan.spec.derives_rollout or plan.spec.environment.total_simulators:
-        annotations[ANNOTATION_SIMULATORS] = str(plan.spec.environment.simulators)
+    if simulators := count_kept_simulators(plan):
+        annotations[ANNOTATION_SIMULATORS] = str(simulators)
     if owner.recorded.claims_by_default:
         annotations[ANNOTATION_CLAIMS_BY_DEFAULT] = "true"
     data = {names.PLAN_FILE: text}
@@ -127,6 +127,12 @@ def build_plan_config_map(run: GalaRun, owner: RunObject, plan: RunPlan) -> Mani
             "data": data,
         }
     )
+
+
+def count_kept_simulators(plan: RunPlan) -> int | None:
+    """Return a learner's simulators if the learners share their batch or their simulators."""
+    environment = plan.spec.environment
+    return environment.simulators if plan.spec.derives_rollout or environment.total_simulators else None
 
 
 def build_network_policy(owner: RunObject, plan: RunPlan, settings: OperatorSettings) -> Manifest:

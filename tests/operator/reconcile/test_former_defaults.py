@@ -3,6 +3,8 @@
 import dataclasses
 import json
 
+import pytest
+
 from gala import names
 
 
@@ -54,10 +56,32 @@ def test_scaling_leaves_each_learner_its_simulators(scene):
     assert (spec["learners"], spec["environment"]["simulators"], spec["environment"]["totalSimulators"]) == (4, 8, 16)
 
 
+@pytest.mark.parametrize("suspend", [False, True])
+def test_a_scaled_run_keeps_its_simulators_when_its_plan_is_lost(scene, suspend):
+    run = scene(algorithm="PPO", environment={"id": "Hopper-v5"}, learners=1).start()
+    run.edit(learners=3)
+    before = applied_spec(run.step())
+    run.edit(runPolicy={"suspend": suspend})
+    run.step()
+    del run.children["ConfigMap/pong-plan"]
+    run.edit(runPolicy={})
+    assert applied_spec(run.step()) == before
+    assert before["environment"]["simulators"] == run.status["simulators"] == 16
+
+
+def test_a_run_that_is_scaled_before_its_start_divides_its_simulators_anew(scene):
+    run = scene(algorithm="PPO", environment={"id": "Hopper-v5"}, learners=1, runPolicy={"suspend": True})
+    run.step()
+    run.edit(learners=4, runPolicy={})
+    assert applied_spec(run.step())["environment"]["simulators"] == 4
+
+
 def test_the_learners_of_an_older_operators_run_each_keep_their_batch(scene):
     environment = {"id": "Hopper-v5", "simulators": 16}
     run = scene(algorithm="PPO", environment=environment, hyperparameters={"rolloutLength": 128}).start()
     run.edit(hyperparameters={})  # that operator made the same ConfigMap for such a document
     assert not run.step().apply
     run.edit(totalSteps=777)
+    assert applied_spec(run.step())["hyperparameters"]["rolloutLength"] == 128
+    del run.children["ConfigMap/pong-plan"]
     assert applied_spec(run.step())["hyperparameters"]["rolloutLength"] == 128

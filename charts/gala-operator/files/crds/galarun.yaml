@@ -4180,6 +4180,11 @@ spec:
               algorithm:
                 description: 'The algorithm: spec.algorithm, or the one that suits the task.'
                 type: string
+              simulators:
+                description: Each learner's simulators, if the learners share a batch. Scaling keeps them.
+                type: integer
+                minimum: 0
+                format: int32
               conventions:
                 description: Version of the rules by which the environment's spaces become a network and actions. A run keeps
                   the one that it started with; absent = 1.

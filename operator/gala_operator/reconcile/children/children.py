@@ -33,10 +33,11 @@ class ChildrenDiff:
 
 
 def keep_started_batch(run: RunObject, document: GalaRun, observed: Observed) -> GalaRun:
-    """Return the document with the simulators and the kind of batch that the plan's ConfigMap records, if it exists."""
-    if (child := find_plan_child(run, observed)) is None:
+    """Return the document with the simulators and the kind of batch that its ConfigMap records, or else its status."""
+    child, environment = find_plan_child(run, observed), document.spec.environment
+    if child is None and run.recorded.epoch is None:
         return document
-    environment, recorded = document.spec.environment, _parse_count(child.annotations.get(ANNOTATION_SIMULATORS))
+    recorded = _parse_count(child.annotations.get(ANNOTATION_SIMULATORS)) if child else run.recorded.simulators
     began = (recorded, environment.total_simulators) if recorded else (environment.batch_simulators, None)
     return document.model_copy(update={"spec": keep_batch(document.spec, *began, is_shared=bool(recorded))})
 

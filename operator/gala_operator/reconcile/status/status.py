@@ -26,6 +26,7 @@ from gala.formats.complaints import UNSAVED
 from gala.placement import pods
 from gala.placement.resources import describe_gpu_starvation
 from gala_operator import times
+from gala_operator.manifests.children import count_kept_simulators
 from gala_operator.observed import RunObject
 from gala_operator.reconcile import storage
 from gala_operator.reconcile.base import pod_diagnosis
@@ -153,6 +154,7 @@ def _build_common_fields(
     planned = RunStatus(
         algorithm=ctx.spec.algorithm,
         learners=asked,
+        simulators=count_kept_simulators(ctx.plan),
         conventions=None if version == conventions.ORIGINAL else version,
         original_uid=ctx.recorded.original_uid,
         claims_by_default=ctx.recorded.claims_by_default,
