@@ -44,7 +44,7 @@ class Run:
         self.model_file.write_bytes(self.model)
         credentials.provide(self.folder / ".tls")
         self.results = ResultsStatus(plan(spec.parse(document), uid=self.uid))
-        card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2}
+        card = {"globalSteps": 256, "averaged": [0, 1], "learners": 2, "evaluation": {"greedy": {"meanReturn": 9.5}}}
         self.results.mark_ready(card, hashlib.sha256(self.model).hexdigest(), Archive(self.folder))
 
     def start_pod(self, suffix):

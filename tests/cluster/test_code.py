@@ -82,6 +82,7 @@ def test_a_repository_trains_encrypted_and_is_evaluated_after_the_run_is_deleted
     deployed()
     project = commit_files(tmp_path / "project", MAZE_PROJECT | {"src/maze_rl/rules.py": SLOW_RULES})
     fields = {
+        "algorithm": "GALA-A2C",
         "environment": {"id": "maze_rl.env:Maze", "simulators": 8},
         "code": {"path": "."},
         "totalSteps": 10**9,
