@@ -33,11 +33,14 @@ class Bridge(gymnasium.Env):
             file.write(".")
             clock = file.tell()
         is_unlucky = self.np_random.random() < 0.15
+        if self.cause == "shift":
+            is_unlucky = self.np_random.random(1 + action)[-1] < 0.15
         by_chance = np.random.default_rng(clock).random() < 0.15
         if {
             "action and chance": by_chance and action == 1,
             "action": is_unlucky and action == 1,
             "seed": is_unlucky,
+            "shift": is_unlucky,
             "chance": by_chance,
             "age": self.age == 8,
             "period": clock % 11 == 0,
@@ -69,7 +72,7 @@ def test_a_policy_that_soon_takes_only_harmful_actions_is_not_cleared(early, pea
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("cause", ["action", "action and chance", "seed", "chance", "age", "period"])
+@pytest.mark.parametrize("cause", ["action", "action and chance", "seed", "shift", "chance", "age", "period"])
 def test_only_failures_that_other_actions_avoid_are_the_models(cause, tmp_path, monkeypatch):
     (tmp_path / "bridge.py").write_text(ENVIRONMENT)
     monkeypatch.syspath_prepend(tmp_path)

@@ -2,9 +2,9 @@
 
 A suspicion, or a rise of the failures per step, leads to an experiment with the final model. The latter alone shows
 nothing, since a server may get worse. An episode that has failed is played twice more from its seed. The model's
-actions are the cause if they fail at the same step again, while random actions get past that step. If a failure does
-not recur, the seed does not determine the simulator. The model and random actions then play in random order, and must
-differ in how often they fail at the same step of an episode.
+actions may be the cause if they fail at the same step again while random actions get past it, or if the failure does
+not recur. Neither is proof, since actions may only shift the simulator's random numbers. So the model and random
+actions then play in random order, and must differ in how often they fail at the same step of an episode.
 """
 
 from __future__ import annotations
@@ -111,7 +111,8 @@ def do_actions_cause_failures(
                 return _does_model_fail_more(play, seed)
             passed = failed.keys() - {failure.job for failure in control.failures}
             proofs += any(control.episode_steps[job] > failed[job] for job in passed)
-    return proofs == PROOFS
+        return proofs == PROOFS and _does_model_fail_more(play, seed)
+    return False
 
 
 def _does_model_fail_more(play: Callable[[bool, int], EvaluationResult], first_seed: int) -> bool:
