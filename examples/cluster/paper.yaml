@@ -17,6 +17,7 @@ spec:
   seed: 1
   precision: float32
   topology: {type: Ring, peers: 1}
+  policy: {normalizeImages: false}
   gossip:
     mixing: plain-average
   hyperparameters:

@@ -116,7 +116,8 @@ def test_ppo_on_images_has_momentum_only_if_a_weight_is_set(train):
 def test_ppo_that_began_without_momentum_resumes_without(train, tmp_path):
     earlier = train(**ppo(momentumWeight=0))
     resumed = train(resumes=earlier, **ppo())
-    assert is_same(resumed, earlier)
+    assert is_same(resumed, train(resumes=earlier, **ppo(momentumWeight=0)))
+    assert not is_same(resumed, train(resumes=earlier, **ppo(momentumWeight=1)))
     assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/1"
 
 
