@@ -115,7 +115,8 @@ class RunLifeCycle:
             self.answers[uid] += 1
             if rank is None:
                 state = "ready" if self.answers[uid] > 1 else "collecting"
-                results = parse_results_progress({"state": state, "card": {"globalSteps": 1000}}, pod_uid=uid)
+                card = {"globalSteps": 1000, "evaluation": {"greedy": {"meanReturn": 9.5}}}
+                results = parse_results_progress({"state": state, "card": card}, pod_uid=uid)
                 assert results is not None
                 self.world.cache.put_results(KEY, results)
                 continue
