@@ -18,7 +18,8 @@ from gala.spec import RunSpec
 from local_machine import Machine
 from local_run import a_run
 
-FINALIZE = "import pathlib, sys; f = pathlib.Path(sys.argv[1], 'final'); f.mkdir(); (f / 'card.json').touch()"
+CARD = '{"evaluation": {"greedy": {"meanReturn": 1}}}'
+FINALIZE = f"import os, sys; os.chdir(sys.argv[1]); os.mkdir('final'); open('final/card.json', 'w').write({CARD!r})"
 
 
 @pytest.mark.processes

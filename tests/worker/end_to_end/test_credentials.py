@@ -1,6 +1,8 @@
 """A run that an earlier release began with a credential in `kwargs` resumes, and publishes it nowhere."""
 
+import os
 import shutil
+import sys
 from unittest import mock
 
 import gymnasium
@@ -43,4 +45,5 @@ def test_a_stored_run_keeps_its_credential_in_private_files_only(tmp_path, monke
     assert sorted(file.name for file in holders) == ["galarun.yaml", "plan.json"]
     code = [folder / "code.pkl", *folder.glob("code/*.tar.gz")]
     assert {file.stat().st_mode & 0o777 for file in (*holders, *code)} == {0o600}
-    assert gala.load(folder).predict([0.0] * 4)[0] in (0, 1)
+    with mock.patch.dict(os.environ), mock.patch("sys.path", [*sys.path]):  # loading activates the run's code
+        assert gala.load(folder).predict([0.0] * 4)[0] in (0, 1)

@@ -35,6 +35,7 @@ def folder(tmp_path, monkeypatch):
 def run_script(*options, typed="", environment=None, **fields):
     """Run `gala run` on `research_script`, with `typed` as its input."""
     spec = {
+        "algorithm": "GALA-A2C",
         "environment": {"id": "research_script:Signs", "simulators": 2, **(environment or {})},
         "learners": 1,
         "totalSteps": 200,
@@ -106,7 +107,7 @@ def train(monkeypatch, on_step, **options):
     environment = {"id": f"{__name__}:Faulty", "simulators": 1}
     settings = {"name": "t", "total_steps": 10**9, "worker": {"gpus": 0}, "progress": False, "debug": True}
     monkeypatch.setattr("gala.api.training.list_lost_settings", lambda *arguments: [])  # `on_step` is one
-    return gala.train(environment=environment, **settings, **options)
+    return gala.train(environment=environment, algorithm="GALA-A2C", **settings, **options)
 
 
 @pytest.mark.parametrize(("fails_at", "error"), [(0, KeyError("map")), (50, FileNotFoundError("map"))])
