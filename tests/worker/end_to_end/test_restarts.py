@@ -42,7 +42,7 @@ def test_failures_by_chance_stand_beside_the_score_and_do_not_lower_it(live_run)
 
 def test_a_restarted_learners_simulator_gets_another_seed(live_run, tmp_path):
     environment = {"id": "restarting:Levels", "simulators": 1, "kwargs": {"file": str(seeds := tmp_path / "seeds")}}
-    document = lasting("levels", environment=environment, learners=1)
+    document = lasting("levels", algorithm="GALA-A2C", environment=environment, learners=1)
     document["spec"] |= {"runPolicy": {"backoffLimit": 1}, "evaluation": {"everySteps": 0}}
     assert live_run(document).process.wait(500) == 1
     assert len(set(seeds.read_text().split())) == 2
