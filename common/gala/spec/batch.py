@@ -69,7 +69,7 @@ def derive_batch(
             while length < horizon and hyper.trace**length > LEAST_CREDIT:
                 length = min(horizon, 2 * length)
         elif spec.policy.chosen_memory and not replays_memory and seen.cuts_episodes(shortest):
-            length = min(horizon, shortest * -(-seen.longest_episode // shortest))
+            length = min(horizon, shortest * -(-2 * seen.longest_episode // shortest))
     size = length * rows
     if not has_window:  # synchronous ranks need the same number, whatever their rewards
         count = min(count, shortest * rows // (MIN_MINIBATCH_STEPS if spec.learners > 1 else 1))
