@@ -82,7 +82,7 @@ def test_the_successor_of_a_dead_process_plays_other_episodes():
     with make_evaluator(spec, 6) as player:
         tensors = player.read_tensors()
     with closing(EvaluationProcess(spec, fork=can_fork())) as process:
-        result = process.evaluate(tensors, mode="greedy", seed=100)
+        result = process.evaluate(tensors, mode="greedy", seed=100).without_crashes()
     assert (len(set(result.returns)), len(result.failures)) == (6, 2)
 
 
