@@ -202,7 +202,7 @@ class TestFields:
     def test_a_run_without_an_algorithm_is_told_once(self, submit):
         unnamed = document()
         del unnamed["spec"]["algorithm"]
-        assert [submit(unnamed)[2].count("warning: spec.algorithm") for _ in range(2)] == [1, 0]
+        assert [submit(unnamed)[1].count("with algorithm GALA-") for _ in range(2)] == [1, 0]
 
     def test_a_volume_that_kubectl_has_set_causes_no_warning(self, submit, namespace):
         namespace.create(document()).checked()

@@ -26,6 +26,9 @@ def namespace(api_server, tmp_path_factory):
     assert "Traceback" not in log.read_text()
 
 
+EPHEMERAL = {"volume": {"ephemeral": True}}  # nothing provisions volumes here
+
+
 @pytest.fixture
 def create(namespace):
     """A function that creates an object outside the namespace. Other tests share the server, so it is removed again."""
@@ -57,6 +60,7 @@ def add_node(namespace, create):
 
 def build_run(name, **spec):
     spec = {"environment": {"id": "CartPole-v1"}, "learners": 2, **spec}
+    spec["checkpoint"] = EPHEMERAL
     return {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": name}, "spec": spec}
 
 
@@ -110,6 +114,7 @@ def test_the_documented_claim_gives_each_pod_a_gpu_of_its_own(namespace, create,
     here = f"{DRA}/namespaces/{namespace.name}"
     namespace.server.request("POST", f"{here}/resourceclaimtemplates", template).checked()
     run["spec"]["worker"] |= build_worker(namespace)
+    run["spec"]["checkpoint"] = EPHEMERAL
     with namespace.server.run_controllers("resourceclaim-controller"):
         namespace.create(run).checked()
         assert [wait_for_node(namespace, f"pong-{rank}") for rank in (0, 1)] == [node] * 2

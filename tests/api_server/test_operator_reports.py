@@ -135,7 +135,7 @@ def test_a_run_with_storage_and_a_shared_pod_reports_a_crash_an_outage_and_its_s
         api_namespace.start_pod("pole-results", ip=ip, ready=False)
         api_namespace.wait("galaruns", "pole", lambda run: run["status"].get("results", {}).get("storing"))
         model = "s3://runs/lab/pole/final/model.safetensors"
-        results |= {"state": "ready", "uri": model}
+        results |= {"state": "ready", "uri": model, "card": {"evaluation": {"greedy": {"meanReturn": 9.5}}}}
         wait_condition(api_namespace, "ModelAvailable", "Stored")
         status = api_namespace.get("galaruns", "pole")["status"]
         assert (status["state"], status["finalModel"]["uri"]) == ("Succeeded", model)
