@@ -545,7 +545,8 @@ class RunSpec(Section):
         if not (isinstance(name, str) and name in ALGORITHMS and (given is None or isinstance(given, Mapping))):
             return data
         if isinstance(environment := data.get("environment"), Mapping):
-            data["environment"] = {**environment, **divide_simulators(data)}
+            divided = {key: value for key, value in divide_simulators(data).items() if environment.get(key) is None}
+            data["environment"] = {**environment, **divided}
         defaults = {to_camel(key): value for key, value in choose_defaults(data).items()}
         explicit = {key: value for key, value in (given or {}).items() if key not in defaults or value is not None}
         return {**data, "hyperparameters": {**defaults, **explicit}}

@@ -312,7 +312,7 @@ CASES = {
         "hyperparameters": {"rolloutLength": 2, "minibatches": 3},
     },
     "an auxiliary loss without PPO": {"hyperparameters": {"auxiliaryCoefficient": 1}},
-    "experience without SAC": {"experience": [{"run": "runs/first"}]},
+    "experience without SAC": {"algorithm": "GALA-PPO", "experience": [{"run": "runs/first"}]},
     "experience of two kinds in one": {"algorithm": "GALA-SAC", "experience": [{"run": "a", "minari": "b-v0"}]},
     "SAC with an LSTM": {"algorithm": "GALA-SAC", "policy": {"memory": {"id": "lstm"}}},
     "SAC with memory": {"algorithm": "GALA-SAC", "policy": {"recurrent": True}},
@@ -654,7 +654,10 @@ def test_the_api_server_and_python_fill_in_the_same_defaults(namespace: ApiNames
     for name in document["hyperparameters"].keys() - served["spec"]["hyperparameters"].keys():
         assert SPEC["properties"]["hyperparameters"]["properties"][name].get("default") is None  # by the algorithm
         del document["hyperparameters"][name]
+    # These depend on the task.
+    del document["algorithm"], document["environment"]["simulators"], document["policy"]["normalizeImages"]
     assert document == served["spec"]
+    assert spec.parse(served).spec == spec.parse(MINIMAL).spec
 
 
 def test_wrappers_are_immutable_and_evaluation_kwargs_are_not(namespace: ApiNamespace) -> None:

@@ -37,7 +37,9 @@ def test_a_run_waits_for_its_servers_survives_their_crashes_and_evaluates_on_its
         world.open()
     run.until(lambda: run.status(0).get("simulatorRestarts"), "a simulator is restarted")
     assert run.process.wait(500) == 0, run.log.read_text()
-    assert run.card()["evaluation"]["greedy"]["meanReturn"] == LENGTH
+    greedy = run.card()["evaluation"]["greedy"]
+    crashed = greedy.get("crashedEpisodes", 0)  # the second world may also drop one of the final episodes
+    assert (crashed <= 1, greedy["returns"].count(LENGTH)) == (True, 8 - crashed)
     assert [world.most_clients for world in worlds] == [1, 1, 1]
     restart = run.events(0, "simulator-restart")[0]
     assert (restart["format"], restart["simulators"], restart["failure"]) == (8, [1], "outage")
