@@ -17,12 +17,14 @@ from running_fleet import use_window
 STEP = 0.1
 
 
-def start(periods, *, frequent=True, relays=True, is_due=True, elements=9, topology="Ring", sac=False, **gossip):
+def start(
+    periods, *, frequent=True, relays=True, is_due=True, elements=9, trained=None, topology="Ring", sac=False, **gossip
+):
     """Start learners that step every `periods[rank]` times `STEP`, until a test changes that."""
     plan = small_plan(learners=len(periods), topology={"type": topology}, gossip=gossip)
     if sac:
         plan = replace(plan, spec=plan.spec.model_copy(update={"algorithm": "GALA-SAC"}))
-    fleet = Fleet(plan, num_elements=elements)
+    fleet = Fleet(plan, num_elements=elements, num_parameters=trained)
     if frequent:
         use_window(fleet)
     fleet.connect()
@@ -91,6 +93,18 @@ def test_more_in_peers_do_not_average_the_training_away(topology, relay):
 def test_without_the_relay_a_waiting_learner_cuts_the_ring(frequent):
     assert measure([1, 1, 1000], frequent=frequent, relays=False)[1] < 1
     assert measure([1, 1, 1000], frequent=frequent)[1] > 30
+
+
+@pytest.mark.parametrize("may_differ", [False, True])
+def test_a_late_learners_statistics_reach_the_ring_if_its_data_may_differ(may_differ):
+    fleet = start([1, 1, 4], trained=2)
+    for learner in fleet.learners.values():
+        learner.peer.mode = replace(learner.peer.mode, boosts_late_steps=may_differ)
+    fast = fleet.learners[0].vector
+    fleet.network.advance(20 * STEP)
+    before = float(fast[2])
+    fleet.network.advance(80 * STEP)
+    assert (fast[2] - before > 1) == may_differ
 
 
 @pytest.mark.usefixtures("transfer_mode")

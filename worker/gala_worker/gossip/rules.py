@@ -379,7 +379,10 @@ class AverageRule(MixingRule):
             boost = LATE_BOOSTS[was_late] if self._state.mode.boosts_late_steps else 1
             messages, earlier = [held.buffer[trained], offered.buffer[trained]], [offered.buffer[trained], None]
             mix_(vector[trained], messages, earlier, [share, 1 - boost])
-            vector[rest].detach().copy_(held.buffer[rest])
+            if boost == 1:
+                vector[rest].detach().copy_(held.buffer[rest])
+            else:  # the ring's statistics would otherwise lack this learner's observations
+                average_(vector[rest], [held.buffer[rest]], [1 / boost])
             history.mix_retention(before, [(share, held), (-boost, offered)])
         return MessageWeight(share), False
 
