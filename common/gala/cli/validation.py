@@ -37,11 +37,6 @@ def report_files(paths: Sequence[str | Path], overrides: Sequence[str] = ()) -> 
     return exit_code
 
 
-def check_files(paths: Sequence[str | Path]) -> dict[str, SpecError | None]:
-    """Return each file's error, or None if it is valid, in the order given."""
-    return {path: result if isinstance(result, SpecError) else None for path, result in _check_all(paths).items()}
-
-
 def _check_all(paths: Sequence[str | Path], overrides: Sequence[str] = ()) -> dict[str, SpecError | list[str]]:
     """Return each file's error, or its warnings if it is valid."""
     read = {path: _read_runs(path, overrides) for path in dict.fromkeys(map(str, paths))}

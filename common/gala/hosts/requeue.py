@@ -29,7 +29,6 @@ from gala.support import atomic, slurm_commands
 MAX_IDLE_STARTS: Final = 5
 """The starts of a job in a row that may pass without a new checkpoint."""
 _LINE: Final = re.compile(r"(\d+) (running|stopped|ended) (\d+) (\d+) (.*)\n", re.DOTALL)
-_OLD_SCRIPT: Final = re.compile(r'if \[ \$code = 138 \].*\n\s*scontrol requeue "\$SLURM_JOB_ID"')
 
 
 @dataclass(kw_only=True, slots=True)
@@ -69,16 +68,6 @@ def is_count_known() -> bool:
     Slurm sets SLURM_RESTART_COUNT only after a requeue. A job's first start keeps that of the job that submitted it.
     """
     return not count_restarts() or slurm_commands.read_restarts(find_job()) is not None
-
-
-def list_advice() -> list[str]:
-    """Return a notice if the job's batch file is that of 0.6.0."""
-    if not find_job() or _find_script_folder() or not _OLD_SCRIPT.search(slurm_commands.read_batch_script(find_job())):
-        return []
-    return [
-        "this batch file requeues the job only for srun's exit code 138, so not after a pre-emption with a grace time "
-        "or an OOM kill, and in an array it can requeue all elements; rename it, and run gala init slurm"
-    ]
 
 
 @contextlib.contextmanager

@@ -32,7 +32,6 @@ from gala.support.cgroups import find_memory_limit
 
 TOTAL_STEPS: Final = "spec.totalSteps"
 LEARNERS: Final = "spec.learners"
-STOP_AT_RETURN: Final = "spec.evaluation.stopAtReturn"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -176,7 +176,7 @@ def start(
             stored=stored,
             debug=debug,
             debugs_ring=debug and is_ring,
-            advice=[*requeue.list_advice(), *(() if admission.resumed else advice)],
+            advice=[] if admission.resumed else advice,
         )
         return attempt.note_exit(launcher.run_to_end())
     except FinishedError as error:

@@ -35,11 +35,6 @@ def read_restarts(job: str) -> int | None:
     return int(found[1]) if found else None
 
 
-def read_batch_script(job: str) -> str:
-    """Return a job's batch file; empty if it has none."""
-    return _call("scontrol", "write", "batch_script", job, "-") or ""
-
-
 def requeue(job: str) -> bool:
     """Requeue the job of this process, unless it has been cancelled. Return False if Slurm refuses."""
     if job == os.environ.get("SLURM_ARRAY_JOB_ID"):  # the id of one element is also that of the whole array

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gala.cli.validation import check_files
+from checked_files import check_files
 
 VALID = ["CartPole", "PongNoFrameskip-v4", "Pong-v4", "ALE/Pong-ram-v5", "unimported:Game"]
 REMEDIES = {"CartPol-v1": "CartPole", "ALE/Pongg-v5": "ALE/Pong-v5"}

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import gala
-from fake_slurm import OLD_BATCH_FILE, FakeSlurm
+from fake_slurm import FakeSlurm
 from gala import cli
 from gala.errors import HostsLostError
 from gala.hosts import requeue
@@ -147,13 +147,6 @@ def test_requeues_end_when_they_bring_no_new_checkpoint(machine, slurm, monkeypa
     slurm.set(RESTART_COUNT=7)
     assert "5 times without a new checkpoint" in machine.wait_for_exit(machine.gala(), 1)
     assert end_script(slurm, "exit 1") == (1, [])
-
-
-@pytest.mark.parametrize("is_old", [False, True])
-def test_the_batch_file_of_0_6_0_gets_a_notice(machine, slurm, monkeypatch, is_old):
-    monkeypatch.setenv("GALA_JOB_FOLDER", "/inherited/.gala-job-6")
-    (slurm.folder / "script").write_text(OLD_BATCH_FILE if is_old else "srun gala run")
-    assert ("gala init slurm" in train_and_stop(machine)) == is_old
 
 
 @pytest.mark.slow

@@ -5,8 +5,8 @@ import json
 import pytest
 import yaml
 
+from checked_files import check_files
 from gala import spec
-from gala.cli.validation import check_files
 from gala.errors import SpecError
 from gala.plan import RunPlan, plan
 from gala.spec.parsing import loader

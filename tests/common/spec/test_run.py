@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from checked_files import check_files
 from gala import names, spec
-from gala.cli.validation import check_files
 from gala.errors import SpecError
 from gala.spec import Environment, GalaRun, Gossip, Metadata, RunSpec, Topology
 from run_documents import FULL, MINIMAL, problems, with_spec

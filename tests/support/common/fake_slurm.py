@@ -4,16 +4,6 @@ import os
 
 from gala.support import slurm_commands
 
-OLD_BATCH_FILE = """#!/bin/bash
-srun --no-kill --kill-on-bad-exit=0 --wait=0 --cpus-per-task="${SLURM_CPUS_PER_TASK:-1}" gala run galarun.yaml "$@"
-code=$?
-if [ $code = 138 ]; then # 128 + SIGUSR1
-	scontrol requeue "$SLURM_JOB_ID"
-fi
-exit $code
-"""
-"""The commands of the batch file that 0.6.0 wrote."""
-
 
 class FakeSlurm:
     """Puts the test's process into job 7."""

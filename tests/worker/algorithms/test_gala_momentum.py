@@ -9,6 +9,7 @@ import torch
 
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
+from gala_worker.algorithms.updates.scales import SCALES
 from gala_worker.checkpointing import checkpoint
 from gala_worker.checkpointing.checkpoint import DAMPED_MOMENTUM, MOMENTUM, OUTER_MOMENTUM, OUTER_RULE
 from gala_worker.checkpointing.state import capture
@@ -54,7 +55,8 @@ def train(make_plan, loop_thread):
         try:
             learner.algorithm.open()
             if resumes is not None:
-                learner.algorithm.resume(resumes.tensors)
+                # Without the advantages' scales, only the momentum can make it differ from a new learner.
+                learner.algorithm.resume({name: it for name, it in resumes.tensors.items() if name != SCALES})
             learner.begin()
             if scale_to is not None:
                 learner.algorithm.set_plan(make_plan(epoch=1, **{**spec, "learners": scale_to}))

@@ -19,7 +19,6 @@ from gala.processes import restarts
 from gala_operator.observed import ObservedPod
 from gala_operator.settings import OperatorSettings
 
-USAGE_EXIT_CODE: Final = restarts.EXIT_USAGE_ERROR
 MISCONFIGURED: Final = "Misconfigured"
 """Reason of a configuration error, which a restart cannot fix."""
 FIRST_RESTART: Final = timedelta(seconds=1)
