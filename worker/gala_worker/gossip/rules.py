@@ -379,7 +379,7 @@ class AverageRule(MixingRule):
             boost = LATE_BOOSTS[was_late] if self._state.mode.boosts_late_steps else 1
             messages, earlier = [held.buffer[trained], offered.buffer[trained]], [offered.buffer[trained], None]
             mix_(vector[trained], messages, earlier, [share, 1 - boost])
-            if boost == 1:
+            if boost == 1 or not self._is_frequent:
                 vector[rest].detach().copy_(held.buffer[rest])
             else:  # the ring's statistics would otherwise lack this learner's observations
                 average_(vector[rest], [held.buffer[rest]], [1 / boost])
