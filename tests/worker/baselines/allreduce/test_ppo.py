@@ -139,7 +139,8 @@ def test_an_update_keeps_its_steps_and_optimiser_steps_when_the_run_is_scaled(ra
 
     check_update(first)
     first.algorithm.set_plan(both := make_plan(ports, epoch=1, **hyper))
-    check_update(first, second := ranks(both, 1))
+    train((first, second := ranks(both, 1)), 2)  # a new rank's rollout is long until it has seen dense rewards
+    check_update(first, second)
     second.close()
     first.algorithm.set_plan(make_plan(ports[:1], epoch=2, **hyper))
     check_update(first)

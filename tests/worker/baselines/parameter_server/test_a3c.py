@@ -104,7 +104,7 @@ def test_one_actor_that_waits_for_each_application_makes_the_updates_of_plain_a2
         applied = server.until_step()
         actor.take_version(update)
         rollout = collector.collect()
-        expected = plain.update(rollout, steps / TOTAL)
+        expected = plain.apply(plain.gradient(rollout, steps / TOTAL), steps / TOTAL)  # A3C's clip is fixed
         steps += rollout.num_steps
         assert applied.learning_rate == expected.learning_rate
         assert pushed.step.gradient_norm == pytest.approx(applied.step.gradient_norm, rel=1e-5)
