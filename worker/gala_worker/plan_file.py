@@ -71,7 +71,7 @@ def with_key_order(plan: RunPlan, order: KeyOrder) -> RunPlan:
 
 
 class _Pretrained(NamedTuple):
-    """What a run takes from its readable pretrained file."""
+    """The settings that a run takes from its readable pretrained file."""
 
     conventions: int | None
     """None for a user's own weights."""

@@ -19,7 +19,7 @@ EPISODES_PER_ROLLOUT: Final = 4
 
 
 class Seen(NamedTuple):
-    """What a learner has seen of its task. The defaults are those before its first steps."""
+    """The rewards and episodes that a learner has seen. The defaults are those before its first steps."""
 
     has_dense_rewards: bool = False
     longest_episode: int = 0

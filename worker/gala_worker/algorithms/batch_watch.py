@@ -1,4 +1,4 @@
-"""What a PPO learner's steps say about its part of the batch: how full it is, and what its rollouts would cut."""
+"""Statistics of a PPO learner's part of the batch: its share of real steps, its rewards and its episodes' lengths."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ MAX_UNMATCHED_FAILURES: Final = 10
 
 
 class Evidence:
-    """What the learners' `train` records, oldest first, say about their simulators' failures."""
+    """The simulators' failures according to the learners' `train` records, oldest first."""
 
     def __init__(self, learners: Sequence[Sequence[Mapping[str, Any]]]) -> None:
         self._histories = [[(0, 0, 0.0), *map(_read_point, records)] for records in learners]
