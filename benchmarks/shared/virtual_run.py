@@ -10,6 +10,7 @@ processes (`virtual_processes`). Other environments take `STEP_SECONDS`.
 from __future__ import annotations
 
 import contextlib
+import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -36,9 +37,11 @@ from gala_worker.checkpointing.state import ACTION_GENERATOR, Counters, capture,
 from gala_worker.environments.pool.simulators import PooledSimulators
 from gala_worker.gossip.pacing import ExchangePacer
 from gala_worker.gossip.relay import Relay
-from gala_worker.testing.network import MemoryNetwork
-from gala_worker.testing.simulators import VirtualSimulators
 from gala_worker.training import agent as agents
+
+sys.path.append(str(Path(__file__).parents[2] / "tests/support"))
+from doubles.network import MemoryNetwork
+from doubles.simulators import VirtualSimulators
 
 STEP_SECONDS: Final = 0.15
 """The mean time of a step in lockstep. It varies by a tenth, so that the learners' phases drift."""

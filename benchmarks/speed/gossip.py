@@ -26,6 +26,7 @@ import multiprocessing
 import os
 import resource
 import socket
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -41,10 +42,12 @@ from gala.support.certificates import make_certificate
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.system.hardware.device import configure_torch
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.codec import as_bytes
 from gala_worker.transport.grpc.tls import MutualTls
 from gala_worker.transport.grpc.transport import GrpcTransport
+
+sys.path.append(str(Path(__file__).parents[2] / "tests/support"))
+from doubles.fleet import small_plan
 
 TIMEOUT_SECONDS = 60.0
 

@@ -21,6 +21,7 @@ import torch
 import yaml
 
 import gpu_process
+from doubles.network import MemoryNetwork
 from ended_run import Run, make_plan
 from gala import names
 from gala.spec import Environment
@@ -29,7 +30,6 @@ from gala_worker.environments.creation import connections, registry
 from gala_worker.gossip import peer_state
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.user_code import fork_safety
-from gala_worker.testing.network import MemoryNetwork
 from grpc_ring import Ring
 from hub_group import HubGroup
 from ports import free_ports, hold_port

@@ -1,6 +1,6 @@
 """Blocked connections on the in-memory network."""
 
-from gala_worker.testing.network import MemoryTransport
+from doubles.network import MemoryTransport
 
 
 def block(monkeypatch, is_blocked):

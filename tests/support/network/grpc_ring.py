@@ -8,9 +8,9 @@ import time
 
 import torch
 
+from doubles.fleet import small_plan
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.grpc.transport import GrpcTransport
 from ports import hold_port
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import torch
 
+from doubles.fleet import small_plan
 from gala.plan import RunPlan
 from gala_worker.baselines.hub import Contribution, HubClient, HubServer, Identity
 from gala_worker.system.network.loop_thread import LoopThread
-from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.stats import EdgeStats
 from ports import hold_port
 from waiting import PATIENCE_SECONDS

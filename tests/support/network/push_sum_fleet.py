@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 import torch
 
-from gala_worker.testing.fleet import Fleet, small_plan
+from doubles.fleet import Fleet, small_plan
 
 TIMEOUT = 2.0
 SHAPES = [

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from doubles.fleet import Fleet, small_plan
 from gala.spec.mode import Traits, choose_mode
-from gala_worker.testing.fleet import Fleet, small_plan
 
 GOSSIP = {"peerTimeoutSeconds": 2}
 

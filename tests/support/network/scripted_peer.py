@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gala_worker.testing.fleet import Fleet
+from doubles.fleet import Fleet
 
 
 class ScriptedPeer:

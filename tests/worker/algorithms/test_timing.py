@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.simulators import VirtualSimulators
 from gala.spec import Hyperparameters, Policy
 from gala_worker.algorithms.updates.gradient import Terms
 from gala_worker.algorithms.updates.ppo import PPO
@@ -20,7 +21,6 @@ from gala_worker.model import make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from gala_worker.rollout.rewards import ReturnStatistics, RewardNormalisation
-from gala_worker.testing.simulators import VirtualSimulators
 from random_learner import NO_RING
 
 pytestmark = pytest.mark.slow

@@ -3,9 +3,9 @@
 import pytest
 import torch
 
+from doubles.fleet import small_plan
 from gala.spec import Environment
 from gala_worker.evaluation.evaluators import make_standalone_evaluator
-from gala_worker.testing.fleet import small_plan
 
 
 @pytest.mark.usefixtures("one_compute_thread")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gala_worker.testing.fleet import Fleet, small_plan
+from doubles.fleet import Fleet, small_plan
 from gala_worker.transport.messages import Reason
 from running_fleet import GOSSIP, running_fleet
 

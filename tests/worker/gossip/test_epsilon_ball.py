@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.fleet import Fleet, FleetLearner, small_plan
 from gala import names
 from gala.formats.diagnostics import DIRECTORY
 from gala.report.read import read_run
@@ -18,7 +19,6 @@ from gala.studies.analysis.propagation import UpdateWeights, propagate
 from gala.studies.analysis.radius import EpsilonBall, compute_epsilon_ball
 from gala.studies.analysis.traces import index_snapshots, read_traces
 from gala_worker.gossip.diagnostics import DiagnosticsRecorder
-from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 
 pytestmark = pytest.mark.slow
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import torch
 
+from doubles.faults import FaultScript
+from doubles.fleet import Fleet, small_plan
 from gala_worker.gossip import out_peers
 from gala_worker.gossip.buffers import BUFFERS_PER_IN_EDGE
-from gala_worker.testing.faults import FaultScript
-from gala_worker.testing.fleet import Fleet, small_plan
 
 pytestmark = pytest.mark.usefixtures("transfer_mode")
 

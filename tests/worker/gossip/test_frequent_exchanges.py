@@ -5,9 +5,9 @@ import random
 import pytest
 import torch
 
+from doubles.fleet import Fleet, small_plan
 from gala_worker.gossip import pacing
 from gala_worker.gossip.pacing import ExchangePacer
-from gala_worker.testing.fleet import Fleet, small_plan
 from running_fleet import use_window
 
 PERIOD = 0.01

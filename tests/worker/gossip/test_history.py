@@ -7,9 +7,9 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
+from doubles.fleet import Fleet, FleetLearner, small_plan
 from gala_worker.gossip.history import History, Standing
 from gala_worker.gossip.pacing import Transit
-from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 from gala_worker.transport.messages import CHUNK_BYTES, Chunk
 
 PERIOD = 0.05

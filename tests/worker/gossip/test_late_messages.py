@@ -7,7 +7,7 @@ import random
 import pytest
 import torch
 
-from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
+from doubles.fleet import Fleet, FleetLearner, small_plan
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("transfer_mode")]
 

@@ -8,13 +8,13 @@ import re
 import pytest
 import torch
 
+from doubles.faults import FaultScript
+from doubles.fleet import Fleet, small_plan
+from doubles.network import MemoryNetwork
 from gala.names import MAX_LEARNERS
 from gala_worker.gossip import peer_state
 from gala_worker.gossip.buffers import ParameterSnapshot
 from gala_worker.gossip.mailbox import SenderMailbox, open_mailbox
-from gala_worker.testing.faults import FaultScript
-from gala_worker.testing.fleet import Fleet, small_plan
-from gala_worker.testing.network import MemoryNetwork
 from gala_worker.transport import framing
 from gala_worker.transport.messages import Ack, Chunk, Header, SharedHandle
 

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
+from doubles.fleet import Fleet, FleetLearner, small_plan
 from gala.errors import GossipError
-from gala_worker.testing.fleet import Fleet, FleetLearner, small_plan
 from gala_worker.transport import timeouts
 from gala_worker.transport.messages import Heartbeat, Hello, Leave, Leaving, Reason, Refusal, StateRequest, Welcome
 from running_fleet import GOSSIP, running_fleet

@@ -8,8 +8,8 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from doubles.fleet import Fleet, small_plan
 from gala import topology
-from gala_worker.testing.fleet import Fleet, small_plan
 
 pytestmark = pytest.mark.usefixtures("transfer_mode")
 

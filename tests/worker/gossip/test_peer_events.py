@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from gala_worker.testing.fleet import Fleet, small_plan
-from gala_worker.testing.network import MemoryLink
+from doubles.fleet import Fleet, small_plan
+from doubles.network import MemoryLink
 from gala_worker.transport import framing
 from gala_worker.transport.messages import Ack, Leaving, Reason
 

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.faults import FaultScript
+from doubles.fleet import Fleet
 from gala import topology
-from gala_worker.testing.faults import FaultScript
-from gala_worker.testing.fleet import Fleet
 from push_sum_fleet import SHAPES, TIMEOUT, Ledger, fleet_of, pace, radius, run_at_uneven_paces, weighted_mean
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("transfer_mode")]

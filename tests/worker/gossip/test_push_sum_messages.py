@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from doubles.faults import FaultScript
+from doubles.fleet import Fleet, small_plan
 from gala_worker.gossip.push_sum import MAX_RECEIPTS
-from gala_worker.testing.faults import FaultScript
-from gala_worker.testing.fleet import Fleet, small_plan
 from push_sum_fleet import TIMEOUT, Ledger, fleet_of, settled
 
 pytestmark = pytest.mark.usefixtures("transfer_mode")

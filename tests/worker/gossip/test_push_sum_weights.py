@@ -11,6 +11,7 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from doubles.fleet import Fleet, small_plan
 from gala.errors import MessageError
 from gala_worker.gossip.buffers import ParameterSnapshot, SnapshotPool
 from gala_worker.gossip.push_sum import (
@@ -21,7 +22,6 @@ from gala_worker.gossip.push_sum import (
     max_weight,
     push_sum_mix_,
 )
-from gala_worker.testing.fleet import Fleet, small_plan
 from gala_worker.transport import framing
 from gala_worker.transport.messages import Chunk, Header, Hello, Reason, Refusal, Welcome
 from scripted_peer import ScriptedPeer

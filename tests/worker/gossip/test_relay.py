@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
+from doubles.fleet import Fleet, small_plan
 from gala.spec.gossip import DEFAULT_BYTES_PER_SECOND
 from gala_worker.algorithms.updates.rolling import MIN_CONTRIBUTORS
 from gala_worker.gossip.history import History
-from gala_worker.testing.fleet import Fleet, small_plan
 from running_fleet import use_window
 
 STEP = 0.1

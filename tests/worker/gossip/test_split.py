@@ -4,10 +4,10 @@ import random
 
 import pytest
 
+from doubles.fleet import Fleet, small_plan
 from firewall import block
 from gala.formats.ring_split import describe_split
 from gala.formats.worker_status import WorkerStatus
-from gala_worker.testing.fleet import Fleet, small_plan
 
 GRAPHS = ("Ring", "Exponential", "OnePeerExponential", "Complete")
 

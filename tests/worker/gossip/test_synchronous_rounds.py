@@ -9,7 +9,7 @@ import random
 
 import pytest
 
-from gala_worker.testing.fleet import Fleet, small_plan
+from doubles.fleet import Fleet, small_plan
 
 pytestmark = [
     pytest.mark.slow,

@@ -10,6 +10,8 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.fleet import small_plan
+from doubles.network import MemoryNetwork
 from gala.spec import Environment, Hyperparameters, Policy
 from gala_worker.algorithms.updates.a2c import A2C
 from gala_worker.environments import make_simulators
@@ -18,8 +20,6 @@ from gala_worker.model import ActivationCache, make_policy
 from gala_worker.model.flat import FlatState
 from gala_worker.rollout import Collector
 from gala_worker.system.hardware.device import choose_device, configure_torch, current_selection
-from gala_worker.testing.fleet import small_plan
-from gala_worker.testing.network import MemoryNetwork
 from gala_worker.training.agent import Agent
 from gpu_process import on_gpu
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 import torch
 
+from doubles.fleet import small_plan
 from gala.spec import Trainer
-from gala_worker.testing.fleet import small_plan
 from gala_worker.training import custom
 from gpu_process import on_gpu
 

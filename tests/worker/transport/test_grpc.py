@@ -19,11 +19,11 @@ import numpy as np
 import pytest
 import torch
 
+from doubles.fleet import small_plan
 from gala import topology
 from gala.errors import GossipError
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.system.network import address
-from gala_worker.testing.fleet import small_plan
 from gala_worker.transport.grpc.transport import GrpcTransport
 from grpc_ring import WAIT_SECONDS, Ring, Runner
 

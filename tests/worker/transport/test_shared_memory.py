@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 import torch
 
+from doubles.fleet import Fleet, small_plan
+from doubles.network import MemoryNetwork
 from gala.errors import GossipError
 from gala_worker.gossip.buffers import Buffers
 from gala_worker.gossip.mailbox import SenderMailbox, open_mailbox
-from gala_worker.testing.fleet import Fleet, small_plan
-from gala_worker.testing.network import MemoryNetwork
 from gala_worker.transport import shared_memory
 from gala_worker.transport.messages import Hello, Precision, SharedMemory
 from gala_worker.transport.shared_memory import MAX_VIEWS, Segment, SegmentMapper, memory_file

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 from gymnasium import spaces
 
+from doubles.simulators import VirtualSimulators
 from gala import names
 from gala.formats.notices import Kind
 from gala_worker.algorithms.replay.learner import EXCHANGE_STEPS, FIRST_STEPS, MAX_OWED_ROUNDS
 from gala_worker.system import time_shares
 from gala_worker.system.notices import Channel
-from gala_worker.testing.simulators import VirtualSimulators
 from gala_worker.training.checks.replay_pace import FIELD, MEASURED_SECONDS, ReplayPace
 from replay_runs import Tape, list_learners, make_run, replace_gradients
 

@@ -15,8 +15,8 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from doubles.faults import FaultScript
 from gala.errors import GossipError, MessageError, PeerTimeoutError, RefusedError
-from gala_worker.testing.faults import FaultScript
 from gala_worker.transport import framing
 from gala_worker.transport.base import Endpoint, Link, Session
 from gala_worker.transport.messages import Reason, StateRequest

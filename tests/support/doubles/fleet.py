@@ -14,13 +14,13 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from doubles.faults import FaultScript
+from doubles.network import MemoryNetwork
 from gala.plan import Address, RunPlan, plan
 from gala.spec import parse
 from gala_worker.gossip.buffers import ParameterSnapshot
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.gossip.push_sum import PushSumOutbox
-from gala_worker.testing.faults import FaultScript
-from gala_worker.testing.network import MemoryNetwork
 from gala_worker.transport.stats import Mixing
 
 Update = Callable[["FleetLearner"], None]

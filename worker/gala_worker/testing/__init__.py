@@ -1,1 +1,0 @@
-"""Test doubles for gossip: an in-memory network with virtual time and scripted faults."""
