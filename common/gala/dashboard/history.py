@@ -15,7 +15,7 @@ from gala.formats.run_events import RunEvent
 from gala.formats.worker_status import LATEST_RETURN
 from gala.report import comparison, metrics
 from gala.report.events import RunEvents
-from gala.report.facts import average_usage, count_simulator_restarts, evaluation_records, read_notices
+from gala.report.facts import average_usage, count_simulator_restarts, evaluation_records
 from gala.report.metrics import Point
 from gala.report.read import Run, get_number
 
@@ -70,7 +70,7 @@ def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -
     places = account.locate([loss.time for loss in losses], x)
     greedy = [record for record in run.evaluations if record.get("mode") == "greedy" and metric in _EVALUATED]
     scores = [Mark(get_number(record, x), get_number(record, _EVALUATED[metric])) for record in greedy]
-    bottleneck = find_bottleneck(list(filter(None, map(average_usage, run.learners))), run.spec, read_notices(run))
+    bottleneck = find_bottleneck(list(filter(None, map(average_usage, run.learners))), run.spec)
     return History(
         curve=_build_curve(run, metric, x),
         evaluations=sorted(mark for mark in scores if math.isfinite(sum(mark)))[:: 1 + len(scores) // MAX_POINTS],

@@ -1,17 +1,16 @@
-"""Names a run's bottleneck from its learners' time shares, for `gala status`, the dashboard and the report."""
+"""Names a run's bottleneck from its learners' time shares. It is the one place for advice on speed."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, Final, Protocol
 
-from gala.algorithms import ALGORITHMS, UNKNOWN
-from gala.formats.notices import Kind, Notice
+from gala.algorithms import ALGORITHMS, UNKNOWN, AlgorithmTraits
 from gala.formats.worker_status import TimeShares
 from gala.spec.defaults import names_atari_game
-from gala.support.safe_json import mapping, text
+from gala.support.safe_json import at, count, mapping, text
 
 BUSY_GPU: Final = 0.8
 """The utilisation from which more learners on a GPU gain little."""
@@ -27,29 +26,13 @@ class Bottleneck:
     """The mean over the learners."""
     gpu_utilization: float | None
     """The mean over the learners that report one, 0 to 1."""
-    simulator_advice: str
-    replays: bool = False
-    """Whether every learner makes the gradient steps of the whole run, so that more learners do not help."""
+    advice: str
+    """The change that is most likely to speed the run up."""
 
     @property
     def share(self) -> float:
         """The bottleneck's share of the time, 0 to 1."""
         return max(self.shares)
-
-    @property
-    def advice(self) -> str:
-        """The change that is most likely to speed the run up."""
-        if self.name == "gossip":
-            return "the learners exchange data or wait for each other; look for a slow learner or a slow network"
-        if self.name == "simulators":
-            return self.simulator_advice
-        if self.replays and self.name == "learning":
-            return "lower hyperparameters.gradientStepsPerStep or use GALA-PPO, both of which need more steps"
-        if self.gpu_utilization is None:
-            return "add learners and CPU cores, or use a GPU if the network is large"
-        if self.gpu_utilization >= BUSY_GPU:
-            return "the GPU is busy; add GPUs"
-        return "the GPU has room; raise environment.simulators, or let more learners share it (worker.learnersPerPod)"
 
     def describe_shares(self) -> str:
         """Return `simulators 62%, acting 20%, learning 15%, gossip 1%`, and the GPU's utilisation if it is known."""
@@ -70,9 +53,7 @@ class Usage(Protocol):
     def gpu_utilization(self) -> float | None: ...
 
 
-def find_bottleneck(
-    learners: Collection[Usage], spec: Mapping[str, Any], notices: Iterable[Notice]
-) -> Bottleneck | None:
+def find_bottleneck(learners: Collection[Usage], spec: Mapping[str, Any]) -> Bottleneck | None:
     """Return the bottleneck of a run, or None if no learner has measured its time. `spec` need not be valid."""
     measured = [each.time_shares for each in learners if each.time_shares is not None and any(each.time_shares)]
     if not measured:
@@ -80,18 +61,46 @@ def find_bottleneck(
     mean = TimeShares(*map(fmean, zip(*measured, strict=True)))
     gpus = [each.gpu_utilization for each in learners if each.gpu_utilization is not None]
     name = TimeShares._fields[mean.index(max(mean))]
-    told = (each.message for each in notices if each.kind == Kind.WAITS_FOR_SIMULATORS)
-    advice = next(told, _advise_on_simulators(spec))
-    busy, replays = fmean(gpus) if gpus else None, ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN).replays
-    return Bottleneck(name=name, shares=mean, gpu_utilization=busy, simulator_advice=advice, replays=replays)
+    busy = fmean(gpus) if gpus else None
+    return Bottleneck(name=name, shares=mean, gpu_utilization=busy, advice=_advise(name, spec, busy))
 
 
-def _advise_on_simulators(spec: Mapping[str, Any]) -> str:
-    """Return the advice while no learner has measured what independent simulators would gain."""
+def _advise(name: str, spec: Mapping[str, Any], gpu_utilization: float | None) -> str:
+    algorithm = ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN)
+    if name == "gossip":
+        return "the learners exchange data or wait for each other; look for a slow learner or a slow network"
+    if name == "simulators":
+        return _advise_on_simulators(spec, algorithm)
+    if algorithm.replays and name == "learning":  # every learner makes the gradient steps of the whole run
+        advice = "lower hyperparameters.gradientStepsPerStep or use GALA-PPO, both of which need more steps"
+    elif gpu_utilization is None:
+        advice = "add learners and CPU cores, or use a GPU if the network is large"
+    elif gpu_utilization >= BUSY_GPU:
+        advice = "the GPU is busy; add GPUs"
+    else:
+        advice = "the GPU has room; raise environment.simulators, or let more learners share it (worker.learnersPerPod)"
+    if ":" in text(spec, "policy", "network") and not at(spec, "policy", "encoders"):
+        advice += "; if the network begins with frozen layers, list them in policy.encoders, so that they run only once"
+    if at(spec, "trainer") and _is_ring(spec) and at(spec, "gossip", "relay") is None:
+        advice += "; if one learner is far slower and all have similar data, set gossip.relay to true"
+    return advice
+
+
+def _advise_on_simulators(spec: Mapping[str, Any], algorithm: AlgorithmTraits) -> str:
     environment = mapping(spec, "environment")
     is_async = text(environment, "kwargs", "vectorization_mode") == "async"
     is_atari = names_atari_game(text(environment, "id")) and not environment.get("wrappers")
-    if is_async or is_atari or environment.get("independent") or environment.get("processes"):
+    has_processes = is_async or environment.get("processes")
+    is_independent = environment.get("independent")
+    if is_independent is None:
+        is_independent = has_processes if algorithm.replays else is_async and _is_ring(spec)
+    if is_atari or is_independent or (has_processes and not algorithm.allows_independent):
         return "add learners, and more CPU cores if the simulators compute"
-    field = "independent" if ALGORITHMS.get(text(spec, "algorithm"), UNKNOWN).allows_independent else "processes"
+    if has_processes:
+        return "each step waits for the slowest; add learners, or set spec.environment.independent in a new run"
+    field = "independent" if algorithm.allows_independent else "processes"
     return f"they step in the learner's process; add learners, or set spec.environment.{field} if a step is slow"
+
+
+def _is_ring(spec: Mapping[str, Any]) -> bool:
+    return (count(spec, "learners") or 1) > 1

@@ -53,10 +53,6 @@ class Mode:
     """None if each learner has the spec's `rolloutLength` and `minibatches`."""
     acting_share: float = 1.0
     """The measured share of the batch that is filled with steps. Absent agents and resets leave the rest empty."""
-    could_be_independent: bool = False
-    """Whether `environment.independent` is unset, and would change the stepping."""
-    could_relay: bool = False
-    """The same for `gossip.relay`."""
     reasons: tuple[str, ...] = ()
     """The cause of each fallback."""
 

@@ -47,7 +47,6 @@ class Kind(enum.StrEnum):
     COMPARISON_INCOMPLETE = "ComparisonIncomplete"
     # The network
     STORED_MODEL_DIFFERS = "StoredModelDiffers"
-    FROZEN_LAYERS_RECOMPUTED = "FrozenLayersRecomputed"
     # The batch
     BATCH_NOT_FILLED = "BatchNotFilled"
     # The ring
@@ -59,14 +58,12 @@ class Kind(enum.StrEnum):
     EXPERIENCE_LOST = "ExperienceLost"
     STEPS_LOST = "StepsLost"
     STALE_STEPS = "StaleSteps"
-    LEARNING_HOLDS_BACK = "LearningHoldsSimulatorsBack"
     GRADIENT_STEPS_DROPPED = "GradientStepsDropped"
     STEPS_NOT_FINITE = "StepsNotFinite"
     REWARD_OUTLIER = "RewardOutlier"
     GOAL_TASK = "GoalTaskWithoutHindsight"
     HOST_PACKAGES_DIFFER = "HostPackagesDiffer"
     # Simulators and learners
-    WAITS_FOR_SIMULATORS = "LearnerWaitsForSimulators"
     SIMULATOR_CRASHED = "SimulatorCrashed"
     SIMULATOR_RAISED = "SimulatorRaised"
     SIMULATOR_HUNG = "SimulatorHung"
@@ -74,7 +71,6 @@ class Kind(enum.StrEnum):
     CALLS_AFTER_RESTART = "CallsAfterRestart"
     SHARED_SERVER = "SimulatorsShareServer"
     ENVIRONMENT_ON_GPU = "EnvironmentOnGPU"
-    SLOW_LEARNER = "SlowLearnerWithoutRelay"
     BREAKPOINT_SKIPPED = "BreakpointSkipped"
     SHARED_PROCESS = "SimulatorsShareProcess"
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from gala import names
 from gala.display import remarks
+from gala.display.bottleneck import find_bottleneck
 from gala.display.console import Display
-from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
+from gala.display.table import ACTIVE_STATES, LOST_STATES, LearnerRow, RunSnapshot
 from gala.formats import host_records, notices
 from gala.formats.run_events import Kind, record_event
 from gala.local import status
@@ -20,6 +22,9 @@ from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import SnapshotFile
 from gala.spec import GalaRun
 from gala.support.safe_json import count, json_object, mapping
+
+MEASURED_SECONDS: Final = 30.0
+"""The time from the first time shares to the line that names the bottleneck."""
 
 
 class Monitor:
@@ -36,6 +41,7 @@ class Monitor:
         self._notices: dict[str, str] = {}
         self._faults: set[tuple[Kind, int]] = set()
         """The lasting faults of learners that have been recorded."""
+        self._bottleneck_due: float | None = None
 
     def close(self) -> None:
         """End the polling, and withdraw the published snapshot."""
@@ -79,6 +85,7 @@ class Monitor:
         if rollback := self.rollbacks.check(supervisor, statuses, saved_steps, now):
             self._display.log(str(rollback))
             record_event(self._directory.path, "rollback", str(rollback))
+        self._show_bottleneck(snapshot, run, now)
         self._record_faults(snapshot, supervisor, run.spec.gossip.peer_timeout_seconds)
         rows = [
             replace(row, detail=supervisor.unsaved_exits.get(row.rank, "")) if row.state in LOST_STATES else row
@@ -100,6 +107,16 @@ class Monitor:
     def publish(self, snapshot: RunSnapshot) -> None:
         """Let other processes read the snapshot."""
         self._file.write(snapshot)
+
+    def _show_bottleneck(self, snapshot: RunSnapshot, run: GalaRun, now: float) -> None:
+        """Name the bottleneck once, when the learners have measured their time for long enough."""
+        measuring = [row for row in snapshot.learners if row.state in ACTIVE_STATES and row.time_shares]
+        if measuring and self._bottleneck_due is None:
+            self._bottleneck_due = now + MEASURED_SECONDS
+        is_due = self._bottleneck_due is not None and now >= self._bottleneck_due
+        if is_due and (bottleneck := find_bottleneck(measuring, run.document()["spec"])):
+            self._bottleneck_due = math.inf
+            self._display.log(f"bottleneck: {bottleneck}")
 
     def _record_faults(self, snapshot: RunSnapshot, supervisor: Supervisor, timeout_seconds: float) -> None:
         faults: set[tuple[Kind, int]] = set()

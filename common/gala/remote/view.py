@@ -354,7 +354,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
         is_available = run.recorded.condition("StorageAvailable").status
         health = {"True": ", available", "False": ", unavailable"}.get(is_available, "")
         lines.append(f"  storage      {run.storage_uri}{'' if run.ended else health}")
-    if bottleneck := find_bottleneck(shown.learners, run.spec, read_notices(run.status)):
+    if bottleneck := find_bottleneck(shown.learners, run.spec):
         lines += [f"  time shares  {bottleneck.describe_shares()}", f"  bottleneck   {bottleneck}"]
     lines += [f"  {label:<12} {words}" for label, _, words in (remark.partition(": ") for remark in run.remarks)]
     if not run.observed:

@@ -143,8 +143,6 @@ def choose_mode(spec: RunSpec, traits: Traits, began: Marks | None = None) -> De
         relay=relay,
         boosts_late_steps=traits.takes_index and gossip.relay is None,
         batch=batch,
-        could_be_independent=not (obstacles or no_processes or steps_alone) and environment.independent is None,
-        could_relay=not (relay or exact) and gossip.relay is None,
         reasons=_select(reasons),
     )
     return Decision(mode, marks, _select(warnings))
@@ -171,7 +169,6 @@ def _choose_replay_mode(spec: RunSpec, traits: Traits) -> Decision:
         stepping="independent" if wants and not no_processes else "lockstep",
         mixing=None if spec.learners == 1 else "by-steps" if gossip.mixing == "average" else gossip.mixing,
         relay=bool(gossip.relay) and not exact,
-        could_be_independent=not (wants or no_processes) and environment.independent is None,
         reasons=_select({no_processes: wants and no_processes}),
     )
     unmet_batch = describe_unmet_batch(spec, environment.simulators)

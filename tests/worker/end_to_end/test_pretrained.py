@@ -12,10 +12,8 @@ import yaml
 
 import gala
 from encoder_cases import MINILM, MiniLm, Orders
-from gala.formats.notices import Kind
 from gala_worker.text import Tokenize
 from guide import list_blocks, shorten
-from network_cases import events
 
 ROOT = Path(__file__).parents[3]
 
@@ -44,9 +42,6 @@ def test_a_frozen_model_is_built_and_stored_rarely_and_if_declared_runs_once(tmp
     assert run.score == 10
     assert calls.count("build") == 4  # two learners, their check, and the final evaluation
     assert (sum(int(each) for each in calls if each != "build") < 30) == is_declared
-    assert (
-        Kind.FROZEN_LAYERS_RECOMPUTED in {event.get("noticeKind") for event in events(run.path, "notice")}
-    ) != is_declared
     large = sorted(file.parent.name for file in run.path.rglob("*") if file.stat().st_size > 5e6)
     assert large == ["final"] * (1 if is_declared else 3) + ["frozen"]
 

@@ -245,8 +245,7 @@ def test_evaluations_are_postponed_to_keep_their_share_of_the_time(harness, monk
     harness.write_plan(learners=1, evaluation={"everySteps": STEPS_PER_UPDATE, "maxTimeShare": share})
     assert harness.run(update)
     assert updates == evaluated
-    ahead, *notices = (event["text"] for event in harness.events() if event["event"] == "notice")
-    assert ahead.startswith("the evaluations may take")
+    notices = [event["text"] for event in harness.events() if event["event"] == "notice"]
     assert ["spec.evaluation.maxTimeShare" in text for text in notices] == ([] if share == 1 else [True])
 
 

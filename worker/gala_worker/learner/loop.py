@@ -54,7 +54,6 @@ from gala_worker.training.checkpoint_manager import DISK_FULL_SECONDS, Checkpoin
 from gala_worker.training.checks.avoided_success import AvoidedSuccess
 from gala_worker.training.checks.base import Check, Training
 from gala_worker.training.checks.skipped_updates import SkippedUpdates
-from gala_worker.training.checks.slow_learners import SlowLearnerCheck
 from gala_worker.training.checks.traffic import TrafficCheck
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.policy.fresh_policy import TIMEOUT_SECONDS
@@ -295,7 +294,6 @@ class Learner:
         yield AvoidedSuccess(environment)
         if isinstance(self._agent, Agent) and self._collector is not None:
             yield from self._agent.make_checks(self._algorithm, self._collector, self._counters)
-        yield SlowLearnerCheck(self._me.rank)
         yield TrafficCheck(self._me.rank)
 
     @property

@@ -58,11 +58,9 @@ from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.algorithm_factory import make_algorithm
 from gala_worker.training.checks.base import Check
 from gala_worker.training.checks.batch_check import BatchCheck
+from gala_worker.training.checks.dropped_steps import DroppedSteps
 from gala_worker.training.checks.endless_episodes import EndlessEpisodes
-from gala_worker.training.checks.evaluation_cost import EvaluationCost
 from gala_worker.training.checks.memory_check import MemoryCheck
-from gala_worker.training.checks.replay_pace import ReplayPace
-from gala_worker.training.checks.waiting import WaitingCheck
 from gala_worker.training.policy.fresh_policy import Blueprint, FreshPolicy
 from gala_worker.training.policy.frozen_tensors import classify_frozen_tensors
 from gala_worker.training.policy.network_checks import NetworkChecks
@@ -135,7 +133,7 @@ class Agent:
             SimulatorError: the simulators or the policy cannot be created.
             UsageError: they cannot fit into the memory, or a replay buffer onto the disk.
         """
-        self._me, self._device, self._cores = me, device, threads
+        self._me, self._device = me, device
         environment = plan.spec.environment
         memory = self._memory = MemoryCheck(plan, me.rank, device)
         sources = SourceHashes(plan.spec) if ALGORITHMS[plan.spec.algorithm].replays else None
@@ -338,13 +336,8 @@ class Agent:
             yield BatchCheck()
         if collector.max_episode_steps is None:
             yield EndlessEpisodes(self._spec.environment, counters)
-        if self._checks_model:
-            yield EvaluationCost(algorithm.plan, self._simulators, counters)
         if isinstance(algorithm, Gala) and algorithm.replay:
-            yield ReplayPace(algorithm.replay, self._me.rank)
-        is_batched = isinstance(self._simulators, VectorSimulators) and self._simulators.is_batched
-        if algorithm.mode.could_be_independent and not is_batched:
-            yield WaitingCheck(self._spec, self._simulators, self._cores, counters.steps)
+            yield DroppedSteps(algorithm.replay, self._me.rank)
 
     def describe_unused_loss(self) -> str:
         """Return a notice if the network has an auxiliary loss that the run does not use; else ""."""

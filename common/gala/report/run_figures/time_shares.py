@@ -7,7 +7,7 @@ from typing import Final
 
 from gala.display.bottleneck import find_bottleneck
 from gala.formats.worker_status import TimeShares
-from gala.report.facts import average_usage, read_notices
+from gala.report.facts import average_usage
 from gala.report.read import Run
 from gala.report.render.formats import format_percent
 from gala.report.render.markup import escape, render_note, render_swatch
@@ -22,7 +22,7 @@ _GPU_NOTE: Final = " GPU utilisation: the share of time in which any process ran
 def render_time_shares(run: Run) -> str:
     """Render the bottleneck and each learner's time shares; "" if no record has any."""
     usage = {learner.rank: mean for learner in run.learners if (mean := average_usage(learner))}
-    bottleneck = find_bottleneck(usage.values(), run.spec, read_notices(run))
+    bottleneck = find_bottleneck(usage.values(), run.spec)
     if bottleneck is None:
         return ""
     has_gpu = bottleneck.gpu_utilization is not None

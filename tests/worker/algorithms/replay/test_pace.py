@@ -2,7 +2,6 @@
 
 import itertools
 import shutil
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -12,9 +11,8 @@ from doubles.simulators import VirtualSimulators
 from gala import names
 from gala.formats.notices import Kind
 from gala_worker.algorithms.replay.learner import EXCHANGE_STEPS, FIRST_STEPS, MAX_OWED_ROUNDS
-from gala_worker.system import time_shares
 from gala_worker.system.notices import Channel
-from gala_worker.training.checks.replay_pace import FIELD, MEASURED_SECONDS, ReplayPace
+from gala_worker.training.checks.dropped_steps import FIELD, DroppedSteps
 from replay_runs import Tape, list_learners, make_run, replace_gradients
 
 pytestmark = pytest.mark.slow
@@ -136,7 +134,7 @@ def test_a_far_slower_cpu_drops_gradient_steps_and_says_so():
         fast, slow = list_learners(run)
         assert fast.dropped_steps == 0 < slow.dropped_steps
         for rank, learner in enumerate((fast, slow)):
-            ReplayPace(learner, rank).on_end(None, bool)
+            DroppedSteps(learner, rank).on_end(None, bool)
     (message,) = (each.message for each in channel.pending if each.kind == Kind.GRADIENT_STEPS_DROPPED)
     assert all(part in message for part in ("learner 1 ", f"only {slow.gradient_steps} of", FIELD))
 
@@ -148,34 +146,6 @@ def test_a_stop_ends_a_long_series_of_gradient_steps():
         object.__setattr__(learner._setup, "stopping", lambda: learner.gradient_steps >= 10)
         run.train()
         assert learner.gradient_steps == 10
-
-
-@pytest.mark.parametrize(
-    ("learning", "waiting", "steps", "is_noticed"),
-    [(0.8, 0.05, 500, True), (0.65, 0.3, 500, False), (0.3, 0.05, 500, False), (0.0, 1.0, 0, False)],
-)
-def test_the_run_says_when_gradient_steps_set_its_pace(monkeypatch, learning, waiting, steps, is_noticed):
-    clock, learner = SimpleNamespace(now=0.0), SimpleNamespace(gradient_steps=0, dropped_steps=0)
-    monkeypatch.setattr(time_shares, "perf_counter", lambda: clock.now)
-    monkeypatch.setattr(time_shares, "_totals", time_shares._Totals())
-    check = ReplayPace(learner, 2)
-
-    def spend(seconds, learning, waiting, steps):
-        shares = {time_shares.LEARNING: learning, time_shares.SIMULATORS: waiting}
-        for activity, share in (*shares.items(), (time_shares.ACTING, 1 - learning - waiting)):
-            time_shares.switch(activity)
-            clock.now += share * seconds
-        learner.gradient_steps += round(steps * seconds)
-        check.on_tick(None, clock.now)
-
-    with Channel() as channel:
-        spend(1000, 0, 1, 0)  # an idle past does not hide the present
-        spend(0.6 * MEASURED_SECONDS, learning, waiting, steps)
-        assert not channel.pending
-        spend(0.6 * MEASURED_SECONDS, learning, waiting, steps)
-    assert [each.kind for each in channel.pending] == [Kind.LEARNING_HOLDS_BACK] * is_noticed
-    for notice in channel.pending:
-        assert all(part in notice.message for part in ("learner 2 ", "500 gradient steps a second", "80%", FIELD))
 
 
 def test_a_slow_simulator_keeps_its_share_of_the_minibatches():

@@ -126,8 +126,6 @@ class PooledSimulators:
         The end of every rollout would otherwise part an episode from its late rewards."""
         self._steps, self._lengths = 0, set[int]()
         """The steps in lockstep since the reset, and the episodes' lengths, of which two are enough."""
-        self.uneven_seconds = 0.0
-        """The time for which, within `step`, the average process has waited for the slowest."""
         try:
             make = partial(create, environment, raw=raw, resets_at_once=resets_at_once, keeps_last=keeps_last)
             for first, end in itertools.pairwise(num * index // count for index in range(count + 1)):
@@ -238,9 +236,7 @@ class PooledSimulators:
         """Wait for the step of all simulators, and return its results. Restarts are awaited only if all restart."""
         members = self._members
         while not self._finished or any(each.is_stepping and not each.process.is_lost for each in members):
-            began, early = time.monotonic(), len(self._finished)
             self._supervisor.poll(CHECK_SECONDS)
-            self.uneven_seconds += (time.monotonic() - began) * early / len(members)
         if len(self._finished) < len(members):
             for member in members:
                 self._end_step(member)

@@ -33,7 +33,6 @@ from gala_worker.rollout import Collector
 from gala_worker.system.notices import notify
 from gala_worker.training.checks.base import Check, Training
 from gala_worker.training.policy.fresh_policy import FreshPolicy, compute_stored_outputs
-from gala_worker.training.policy.frozen_cost import FrozenCostCheck
 
 log = logging.getLogger(__name__)
 
@@ -55,7 +54,6 @@ class NetworkChecks(Check):
         """Prepare the checks. Without `fresh` the stored model is not checked: one learner of a run does that."""
         self._policy, self._flat, self._collector = policy, flat, collector
         self._fresh, self._first_progress = fresh, math.inf
-        self._frozen_cost = FrozenCostCheck(policy)
         self._batches: deque[Tensor] = deque(maxlen=max(2, math.ceil(MIN_ROWS / len(collector.observations))))
         self._updates, self._due_updates = 0, 1
         self._due_time = self._stored_due_time = time.monotonic() + INTERVAL_SECONDS
@@ -99,8 +97,6 @@ class NetworkChecks(Check):
             with torch.random.fork_rng(devices=[device] if device.type == "cuda" else []):
                 acting = torch.cat([run(batch, learning=False) for batch in self._batches])
                 learning = run(observations, learning=True)
-                if self._fresh is not None and self._frozen_cost.measure(observations):
-                    self._flat.vector.copy_(before)
         except Exception as error:  # a user's network may take only the batch sizes that training has
             log.info("the checks of the network are skipped: %s", describe_exception(error))
             return
