@@ -24,8 +24,8 @@ from ended_run import Run, make_plan
 from gala import scores
 from gala.errors import RunError, UsageError
 from gala_worker import evaluate, finalize
-from gala_worker.evaluation import video
-from gala_worker.evaluation.episodes import EvaluationResult
+from gala_worker.evaluation import command, video
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.players import Player, load_newest
 from toy_environments import Flawed
 
@@ -45,7 +45,7 @@ def test_a_finished_run_is_evaluated_as_its_card_says(run: Run, capsys: pytest.C
 
 def test_the_score_that_a_trainer_gives_is_one_line_however_long(capsys: pytest.CaptureFixture[str]) -> None:
     scores = EvaluationResult(environment_id="mine.classifiers:Own", mode="greedy", returns=(1, 2), episode_steps=())
-    evaluate._print_scores("classifier", "best intermediate model, at 800,000 steps", scores)
+    command._print_scores("classifier", "best intermediate model, at 800,000 steps", scores)
     assert capsys.readouterr().out.endswith("at 800,000 steps: score 1.5, mean of 2\n")
 
 
@@ -270,7 +270,7 @@ def test_a_run_may_be_named_by_its_name(
     run: Run, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run.save_checkpoint(0, 0.0, 80)
-    monkeypatch.setattr(evaluate, "RUNS_DIR", run.directory.parent)
+    monkeypatch.setattr(command, "RUNS_DIR", run.directory.parent)
     assert evaluate.main([run.directory.name, "--episodes", "1", "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["run"] == "test"
 

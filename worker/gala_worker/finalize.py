@@ -45,20 +45,19 @@ from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.support import atomic, safe_json
 from gala.support.installation import installed_version
-from gala_worker import final_scores
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
-from gala_worker.evaluation.episodes import EvaluationResult, Mode
-from gala_worker.evaluation.failure_cause import Evidence, do_actions_cause_failures
+from gala_worker.evaluation.final.failure_cause import Evidence, do_actions_cause_failures
+from gala_worker.evaluation.final.scores import UNFINISHED, FinalScores
 from gala_worker.evaluation.isolation import has_independent_instances
-from gala_worker.evaluation.progress import throttle
-from gala_worker.final_scores import FinalScores
+from gala_worker.evaluation.models.model_choice import average_models, choose_models
+from gala_worker.evaluation.results.progress import throttle
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
-from gala_worker.model_choice import average_models, choose_models
 from gala_worker.observability import servers
 from gala_worker.observability.metrics import read_notices, read_records
 from gala_worker.observability.telemetry import describe_network
@@ -75,7 +74,6 @@ PROGRESS_SECONDS: Final = 5.0
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
 CARD_FORMAT: Final = 10
 """See common/gala/formats/README.md."""
-UNFINISHED: Final = final_scores.UNFINISHED
 
 Progress = Callable[[dict[str, Any]], None]
 

@@ -13,8 +13,8 @@ import torch
 from ended_run import Run, make_plan
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import best_model, model_file
-from gala_worker.evaluation.episodes import EvaluationResult, Mode
 from gala_worker.evaluation.process import EvaluationProcess
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.players import Player, load_best
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")

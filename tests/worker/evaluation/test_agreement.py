@@ -14,11 +14,12 @@ import torch
 from gala.formats.notices import Kind, read_notices
 from gala.plan import Address, plan
 from gala.spec import parse
-from gala_worker.evaluation import agreement
-from gala_worker.evaluation.agreement import LastEpisodes, check_modes, disagrees
-from gala_worker.evaluation.episodes import EvaluationResult
+from gala_worker.evaluation.final import agreement
+from gala_worker.evaluation.final.agreement import check_modes, disagrees
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.finalize import finalize
 from gala_worker.learner.worker import Worker
+from gala_worker.observability.episode_summaries import LastEpisodes
 from gala_worker.system.config import WorkerConfig
 from ports import free_ports
 

@@ -14,10 +14,12 @@ import torch
 
 from gala.spec import RunSpec
 from gala_worker.environments import Transition, make_simulators
-from gala_worker.evaluation import evaluators, slots
+from gala_worker.evaluation import evaluators
 from gala_worker.evaluation.background import BackgroundEvaluator
-from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, evaluate
-from gala_worker.evaluation.retries import MAX_FAILURES_IN_A_ROW
+from gala_worker.evaluation.episodes import EvaluationInterrupted, evaluate
+from gala_worker.evaluation.results.result import EvaluationResult
+from gala_worker.evaluation.scheduling import slots
+from gala_worker.evaluation.scheduling.retries import MAX_FAILURES_IN_A_ROW
 from gala_worker.model.flat import FlatState
 from gala_worker.system.user_code.seeding import seed_global_rngs
 from scripted_simulators import Scripted, policy_for, spec

@@ -11,7 +11,7 @@ import gala
 from gala.spec import Policy
 from gala_worker.checkpointing.model_file import read_model
 from gala_worker.environments.spaces.adapters import SpaceAdapter
-from gala_worker.evaluation.blindness import BlindnessCheck
+from gala_worker.evaluation.checks.blindness import BlindnessCheck
 from gala_worker.finalize import finalize
 from gala_worker.model import make_policy
 from network_cases import Reach, model_of, train

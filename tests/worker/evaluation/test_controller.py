@@ -17,9 +17,10 @@ from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import format_status
 from gala.spec import parse
 from gala_worker import evaluate, finalize
-from gala_worker.evaluation import controller
+from gala_worker.evaluation import command
 from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.evaluation.progress import EvaluationProgress
+from gala_worker.evaluation.final import controller
+from gala_worker.evaluation.results.progress import EvaluationProgress
 from gala_worker.results import pipeline
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("one_compute_thread")]
@@ -207,7 +208,7 @@ def test_an_interrupt_of_gala_evaluate_shows_the_finished_episodes(tmp_path, mon
             raise KeyboardInterrupt
 
     finalize.finalize(end_run(tmp_path, controller=None, scale=0.0))
-    monkeypatch.setattr(evaluate, "PROGRESS_SECONDS", 0.0)
+    monkeypatch.setattr(command, "PROGRESS_SECONDS", 0.0)
     monkeypatch.setattr(EvaluationProgress, "description", property(lambda progress: interrupt(progress) or ""))
     assert evaluate.main([str(tmp_path)]) == 130
     assert "partial score is: mean return 1.00 ± 0.00 over 2 episodes" in capsys.readouterr().err

@@ -15,9 +15,10 @@ from torch import nn
 from gala import scores
 from gala.spec import Environment
 from gala_worker.environments import Transition, make_simulators
-from gala_worker.evaluation import loops
-from gala_worker.evaluation.episodes import CACHE_STEPS, EvaluationInterrupted, EvaluationResult, evaluate
-from gala_worker.evaluation.progress import EvaluationProgress
+from gala_worker.evaluation.checks import loops
+from gala_worker.evaluation.episodes import CACHE_STEPS, EvaluationInterrupted, evaluate
+from gala_worker.evaluation.results.progress import EvaluationProgress
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.model.cache.convolution import ConvolutionCache
 from scripted_simulators import Scripted, policy_for, spec
 

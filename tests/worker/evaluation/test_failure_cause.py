@@ -7,8 +7,8 @@ import pytest
 
 from gala import spec
 from gala_worker.evaluation.evaluators import Player
-from gala_worker.evaluation.failure_cause import Evidence, _does_model_fail_more, do_actions_cause_failures
-from gala_worker.evaluation.outcomes import FailedEpisode
+from gala_worker.evaluation.final.failure_cause import Evidence, _does_model_fail_more, do_actions_cause_failures
+from gala_worker.evaluation.results.outcomes import FailedEpisode
 from run_documents import lasting
 
 ENVIRONMENT = """
@@ -76,8 +76,8 @@ def test_a_policy_that_soon_takes_only_harmful_actions_is_not_cleared(early, pea
 def test_only_failures_that_other_actions_avoid_are_the_models(cause, tmp_path, monkeypatch):
     (tmp_path / "bridge.py").write_text(ENVIRONMENT)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr("gala_worker.evaluation.failure_cause.can_fork", lambda: False)
-    monkeypatch.setattr("gala_worker.evaluation.failure_cause.MAX_FAILURES", 20)
+    monkeypatch.setattr("gala_worker.evaluation.final.failure_cause.can_fork", lambda: False)
+    monkeypatch.setattr("gala_worker.evaluation.final.failure_cause.MAX_FAILURES", 20)
     kwargs = {"cause": cause, "file": str(tmp_path / "steps")}
     run = spec.parse(lasting("bridge", environment={"id": "bridge:Bridge", "kwargs": kwargs})).spec
     with Player(run, 1) as player:

@@ -15,9 +15,10 @@ from gala.formats import worker_status
 from gala.formats.notices import read_notices
 from gala_worker import evaluate, finalize
 from gala_worker.checkpointing import model_file
-from gala_worker.evaluation import choice, episodes, process, scheduler
+from gala_worker.evaluation import choice, episodes, process
+from gala_worker.evaluation.models.loading import MIN_ENDLESS_STEPS, Player, evaluation_seed
+from gala_worker.evaluation.scheduling import scheduler
 from gala_worker.learner.worker import Worker
-from gala_worker.players import MIN_ENDLESS_STEPS, Player, evaluation_seed
 from waiting import eventually
 from worker_harness import STEPS_PER_UPDATE, WorkerHarness, over_after
 

@@ -14,7 +14,7 @@ from gala import names
 from gala_worker import evaluate
 from gala_worker.evaluation.evaluators import make_evaluator
 from gala_worker.evaluation.process import EvaluationProcess, can_fork
-from gala_worker.evaluation.scheduler import Context
+from gala_worker.evaluation.scheduling.scheduler import Context
 from gala_worker.finalize import finalize
 from gala_worker.system.user_code.seeding import seed_global_rngs
 

@@ -9,7 +9,8 @@ import pytest
 from ended_run import Run
 from gala.local.completion import PROGRESS_PREFIX
 from gala_worker import evaluate, finalize
-from gala_worker.evaluation.progress import EvaluationProgress, throttle
+from gala_worker.evaluation import command
+from gala_worker.evaluation.results.progress import EvaluationProgress, throttle
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 
@@ -47,7 +48,7 @@ def test_the_final_evaluation_prints_progress_lines_that_the_launcher_recognises
 def test_gala_evaluate_shows_progress_only_on_a_terminal_and_not_on_stdout(
     run: Run, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_terminal: bool
 ) -> None:
-    monkeypatch.setattr(evaluate, "PROGRESS_SECONDS", 0.0)
+    monkeypatch.setattr(command, "PROGRESS_SECONDS", 0.0)
     monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
     monkeypatch.setenv("TERM", "xterm")
     run.export(0)

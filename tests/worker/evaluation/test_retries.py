@@ -2,7 +2,7 @@
 
 import pytest
 
-from gala_worker.evaluation.retries import Failure, Streak, choose_retry
+from gala_worker.evaluation.scheduling.retries import Failure, Streak, choose_retry
 
 START = {"has_reset": False, "is_start": True}
 TASKS = {"has_tasks": True}

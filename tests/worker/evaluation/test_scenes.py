@@ -9,8 +9,8 @@ import pytest
 
 from batched_environments import make_spec
 from gala.run_folder.rundir import MAX_RECORD_BYTES
-from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.evaluators import Player, make_evaluator
+from gala_worker.evaluation.results.result import EvaluationResult
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
 

@@ -8,10 +8,11 @@ import pytest
 from gala.errors import SimulatorError
 from gala.spec import RunSpec
 from gala_worker.environments.check import check_run
-from gala_worker.evaluation import episodes, scheduler
+from gala_worker.evaluation import episodes
 from gala_worker.evaluation.evaluators import make_evaluator
-from gala_worker.evaluation.outcomes import EvaluationFailed
-from gala_worker.evaluation.scheduler import Context
+from gala_worker.evaluation.results.outcomes import EvaluationFailed
+from gala_worker.evaluation.scheduling import scheduler
+from gala_worker.evaluation.scheduling.scheduler import Context
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +62,7 @@ def test_instances_that_are_declared_apart_play_the_same_episodes_at_once(tmp_pa
 
 
 def test_a_long_final_evaluation_in_turn_names_the_field(monkeypatch):
-    monkeypatch.setattr(episodes, "SLOW_SECONDS", 0.0)
+    monkeypatch.setattr("gala_worker.evaluation.results.result.SLOW_SECONDS", 0.0)
     assert "spec.evaluation.parallel" in score(describe("Cue", None), 2)[0].describe_problems()["EvaluationInTurn"]
 
 

@@ -24,7 +24,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tensorboard.backend.event_processing.event_file_loader import EventFileLoader
 from tensorboard.summary.writer.record_writer import RecordWriter
 
-from gala_worker.evaluation.episodes import EvaluationResult
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.observability import metrics
 from gala_worker.observability.metrics import JsonLines, MetricsWriter
 
@@ -85,7 +85,7 @@ def test_every_record_is_one_stamped_line_in_order(tmp_path: Path, make_writer) 
     writer = make_writer(clock=lambda: 1_700_000_000.0)
     writer.event("started", device="cpu")
     writer.train(TRAIN)
-    writer.evaluation(RESULT, global_steps=6400)
+    writer.evaluation(RESULT.document(), global_steps=6400)
     writer.close()
     started, train, evaluation = lines(tmp_path)
     stamp = {"time": 1_700_000_000.0, "wallSeconds": 12.5, "rank": 2, "incarnation": 5}
@@ -252,8 +252,8 @@ def test_tensorboard_reads_the_curves(tmp_path: Path, make_writer) -> None:
     writer = make_writer()
     writer.train(TRAIN)
     writer.train(TRAIN | {"globalSteps": 12800, "meanReturn": None})
-    writer.evaluation(dataclasses.replace(RESULT, returns=(math.nan,)), global_steps=6400)
-    writer.evaluation(RESULT, global_steps=6400)
+    writer.evaluation(dataclasses.replace(RESULT, returns=(math.nan,)).document(), global_steps=6400)
+    writer.evaluation(RESULT.document(), global_steps=6400)
     writer.close()
     (file,) = (tmp_path / "tensorboard").iterdir()
     events = list(EventFileLoader(str(file)).Load())
@@ -292,7 +292,7 @@ def test_prometheus_gets_the_latest_values_with_run_and_rank(make_writer) -> Non
     assert not any(name.startswith("gala_updates") for name, _ in samples(writer))
     writer.train(TRAIN)
     writer.train(TRAIN | {"updates": 41, "meanReturn": None})
-    writer.evaluation(RESULT, global_steps=6400)
+    writer.evaluation(RESULT.document(), global_steps=6400)
     writer.expect("checkpoint")
     writer.event("peer-gone", peer=1)
     writer.expect("peer-gone")

@@ -16,10 +16,11 @@ from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.custom import CustomUpdate
 from gala_worker.environments import Episode
-from gala_worker.evaluation.episodes import EvaluationResult
-from gala_worker.evaluation.outcomes import FailedEpisode, PlayedEpisode, summarise_info
+from gala_worker.evaluation.results.outcomes import FailedEpisode, PlayedEpisode
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.learner.worker import Worker
 from gala_worker.observability import prometheus, servers, tensorboard
+from gala_worker.observability.episode_summaries import summarise_info
 from gala_worker.observability.metrics import PPO_KEYS, RESTART_EVENT
 from gala_worker.system.config import WorkerConfig
 from gala_worker.transport.stats import EdgeStats

@@ -20,8 +20,8 @@ from gala.processes.restarts import count_failure
 from gala.spec import RunSpec, parse
 from gala_worker.algorithms.gossiping import LATE_JOIN_SECONDS
 from gala_worker.evaluation.background import BackgroundEvaluator
-from gala_worker.evaluation.episodes import EvaluationResult
 from gala_worker.evaluation.evaluators import make_evaluator
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.gossip.peer import GossipPeer
 from gala_worker.learner.worker import Worker
 from gala_worker.system.config import WorkerConfig

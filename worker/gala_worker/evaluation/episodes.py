@@ -4,221 +4,42 @@ from __future__ import annotations
 
 import itertools
 import logging
-import math
-import random
 import threading
 import zlib
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Final, Literal
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from gala import scores
-from gala.formats.notices import Kind
 from gala.spec import RunSpec
-from gala.support.safe_json import number
 from gala_worker.environments import Episode, Simulators, Transition, make_simulators
 from gala_worker.environments.atari.simulators import AtariSimulators
 from gala_worker.environments.base import Flags
-from gala_worker.environments.creation import connections
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
-from gala_worker.evaluation.batch_dependence import BatchCheck, act_singly
-from gala_worker.evaluation.loops import LOOP_STEPS, LoopDetector
-from gala_worker.evaluation.outcomes import (
-    EpisodeId,
-    FailedEpisode,
-    Outcome,
-    PlayedEpisode,
-    select_counted,
-    summarise_info,
-)
-from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
+from gala_worker.evaluation.checks.batch_dependence import BatchCheck, act_singly
+from gala_worker.evaluation.checks.loops import LoopDetector
+from gala_worker.evaluation.results.outcomes import PlayedEpisode
+from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.model import ActivationCache, ActorCritic, make_policy
 from gala_worker.system.user_code.seeding import derive_action_seed
 
 log = logging.getLogger(__name__)
 
-Mode = Literal["greedy", "sampled"]
-"""greedy takes the most probable action; sampled draws from the policy, as in training."""
-
 MAX_PARALLEL_EPISODES: Final = 10
 """The maximum number of simulators among which an evaluation's episodes are divided; it usually has ten episodes."""
 MAX_EPISODE_STEPS: Final = 27_000
 """The step limit of an episode (Atari's 108,000 frames), unless the environment declares a longer one."""
-ENDLESS_REMEDY: Final = "if episodes never end, give them a time limit with spec.environment.kwargs.max_episode_steps"
-CHANCE_ERRORS: Final = 3.0
-MAX_LISTED_FAILURES: Final = 10
-SLOW_SECONDS: Final = 60.0
-"""The time of an evaluation in turn above which a notice names the faster way."""
-MAX_LISTED_RETURNS: Final = 10_000
-"""The most returns in a JSON document, whose readers limit its size. Only the largest scenes play more episodes."""
 CACHE_STEPS: Final = 16
 """Steps after which the activation cache is reset and static pixels are computed again."""
 
 
 class EvaluationInterrupted(Exception):
     """The evaluation was stopped before all its episodes had ended."""
-
-
-@dataclass(frozen=True, kw_only=True, slots=True)
-class EvaluationResult:
-    """Scores of one evaluation."""
-
-    environment_id: str
-    mode: Mode
-    returns: tuple[float, ...]
-    """Raw, undiscounted, unclipped; one for each episode. The last `crashed_episodes` did not end."""
-    episode_steps: tuple[int, ...]
-    """The length of each episode; empty if a custom trainer produced the scores."""
-    episode_ids: tuple[EpisodeId, ...] = field(default=(), compare=False)
-    played: tuple[PlayedEpisode, ...] = field(default=(), compare=False, repr=False)
-    """The episodes that ended, whether they count or not."""
-    info_summary: Mapping[str, Any] = field(default_factory=dict, hash=False)
-    """`successRate` and `info`, where the environment reports them; see `outcomes.summarise_info`."""
-    failures: tuple[FailedEpisode, ...] = ()
-    """The episodes that failed without `spec.supervision.failurePenalty`. Others were played in their place."""
-    crashed_episodes: int = 0
-    """The number of those that count, each with what it had earned, but at most as the worst episode that ended."""
-    cut_episodes: int = 0
-    """The number of episodes that had not ended at the evaluation's step limit."""
-    penalised_episodes: int = 0
-    stuck_episodes: int = 0
-    """The number of episodes that were cut because they were stuck in a loop."""
-    scene_problem: str = ""
-    """A sentence that says why the score covers only a part of a batched environment, if it does."""
-    batch_problem: str = ""
-    """`BatchCheck.problem`."""
-    blindness: str = ""
-    """The result of `BlindnessCheck.run`."""
-    seconds_in_turn: float = field(default=0.0, compare=False)
-    """The time that it took, if `spec.evaluation.parallel` could have shortened it."""
-    servers: Mapping[str, bool] = field(default_factory=connections.list_servers, compare=False)
-
-    @classmethod
-    def from_outcomes(cls, environment_id: str, mode: Mode, outcomes: Sequence[Outcome]) -> EvaluationResult:
-        """Return the result of these episodes."""
-        counted = select_counted(outcomes)
-        played = [each for each in counted if isinstance(each, PlayedEpisode)]
-        crashed = [each for each in counted if isinstance(each, FailedEpisode)]
-        ended = tuple(each for each in outcomes if isinstance(each, PlayedEpisode))
-        worst = min((each.episode.return_ for each in ended), default=0.0)
-        return cls(
-            environment_id=environment_id,
-            mode=mode,
-            returns=(*(each.episode.return_ for each in played), *(min(each.earned or 0.0, worst) for each in crashed)),
-            episode_steps=(*(each.episode.steps for each in played), *(each.steps or 0 for each in crashed)),
-            episode_ids=(*(each.id for each in played), *(each.id or EpisodeId(None, each.seed) for each in crashed)),
-            played=ended,
-            info_summary=summarise_info((each.episode for each in played), len(crashed)),
-            crashed_episodes=len(crashed),
-            failures=tuple(each for each in outcomes if isinstance(each, FailedEpisode) and not each.is_scored),
-            cut_episodes=sum(each.is_cut for each in played),
-            penalised_episodes=sum(each.episode.is_failed for each in played),
-            stuck_episodes=sum(each.is_stuck for each in played),
-        )
-
-    def without_crashes(self) -> EvaluationResult:
-        """Return the result of the episodes that ended."""
-        if not self.crashed_episodes:
-            return self
-        ended = self.from_outcomes(self.environment_id, self.mode, self.played)
-        fields = {name: getattr(ended, name) for name in ("returns", "episode_steps", "episode_ids", "cut_episodes")}
-        return replace(self, **fields, crashed_episodes=0)
-
-    def excuse_crashes(self, chance_rate: float | None) -> EvaluationResult:
-        """Return `without_crashes` if this rate of failures per step, which no policy can avoid, explains them."""
-        expected = (chance_rate or 0.0) * sum(self.episode_steps)
-        is_chance = expected > 0 and self.crashed_episodes <= 1 + expected + CHANCE_ERRORS * math.sqrt(expected)
-        return self.without_crashes() if is_chance else self
-
-    @property
-    def mean_return(self) -> float:
-        """The mean raw score."""
-        return float(np.mean(self.returns))
-
-    @property
-    def std_return(self) -> float:
-        """The standard deviation over the episodes (not of the mean)."""
-        return float(np.std(self.returns))
-
-    @property
-    def mean_episode_steps(self) -> float | None:
-        """The mean episode length in steps; None for a custom trainer."""
-        return float(np.mean(self.episode_steps)) if self.episode_steps else None
-
-    @property
-    def human_normalised(self) -> float | None:
-        """The score on a scale of 0 (random) to 1 (human); None without reference scores."""
-        return scores.human_normalised(self.environment_id, self.mean_return)
-
-    def document(self) -> dict[str, Any]:
-        """Return the result as JSON, for metrics.jsonl and the model card. Non-finite scores become None."""
-        listed_returns = self.returns
-        if len(listed_returns) > MAX_LISTED_RETURNS:
-            listed_returns = tuple(random.Random(0).sample(listed_returns, MAX_LISTED_RETURNS))
-        document = {
-            "mode": self.mode,
-            "episodes": len(self.returns),
-            "meanReturn": number(self.mean_return),
-            "stdReturn": number(self.std_return),
-            "returns": [number(score) for score in listed_returns],
-            "meanEpisodeSteps": self.mean_episode_steps,
-            "humanNormalised": number(self.human_normalised),
-            **self.info_summary,
-        }
-        if self.failures:
-            document["failedEpisodes"] = len(self.failures)
-            listed = self.failures[:MAX_LISTED_FAILURES]
-            document["failures"] = [{"seed": failure.seed, "error": failure.error} for failure in listed]
-        if earned := [each.earned for each in self.failures if each.earned is not None]:
-            document |= {"interruptedEpisodes": len(earned), "interruptedReturn": number(float(np.mean(earned)))}
-        if self.crashed_episodes:
-            document["crashedEpisodes"] = self.crashed_episodes
-        if cut := self.cut_episodes + self.stuck_episodes:
-            document["cutEpisodes"] = cut
-        return document
-
-    def describe_problems(self) -> dict[str, str]:
-        """Return a sentence, by topic, about each problem. A topic that is a `Kind` is that of the card's notice."""
-        problems = {"partial scene": self.scene_problem} if self.scene_problem else {}
-        if self.blindness:
-            problems["blind network"] = self.blindness
-        if self.batch_problem:
-            problems[Kind.DEPENDS_ON_BATCH] = self.batch_problem
-        if self.seconds_in_turn > SLOW_SECONDS:
-            problems[Kind.EVALUATION_IN_TURN] = (
-                f"the {self.mode} evaluation took {self.seconds_in_turn:,.0f} s in one simulator; if instances share "
-                "no server and no episode depends on earlier ones, set spec.evaluation.parallel: true to use several"
-            )
-        if self.failures:
-            first, ended = self.failures[0], len(self.played)
-            score = f"the score is that of the other {ended:,}"
-            if self.crashed_episodes:
-                score = f"the score counts {self.crashed_episodes:,} of them, at most as the worst of the others"
-            problems["failed episodes"] = (
-                f"{len(self.failures):,} of {len(self.failures) + ended:,} {self.mode} evaluation episodes "
-                f"failed and were retried with other seeds; {score}; seed {first.seed} failed with {first.error}"
-            )
-        if self.penalised_episodes:
-            problems["penalised episodes"] = (
-                f"the simulator failed in {self.penalised_episodes:,} of {len(self.returns):,} {self.mode} evaluation "
-                "episodes, which count with spec.supervision.failurePenalty; the log has the causes"
-            )
-        if self.cut_episodes:
-            problems["cut episodes"] = (
-                f"{self.cut_episodes:,} of {len(self.returns):,} {self.mode} evaluation episodes did not end and were "
-                f"cut after {max(self.episode_steps):,} steps; {ENDLESS_REMEDY}"
-            )
-        if self.stuck_episodes:
-            problems["stuck episodes"] = (
-                f"{self.stuck_episodes:,} of {len(self.returns):,} {self.mode} evaluation episodes were stuck in a "
-                f"loop and were cut after {LOOP_STEPS:,} repeated steps without a reward; their returns count"
-            )
-        return problems
 
 
 @torch.inference_mode(False)  # a user may create a `Player` in it, where a network's trial cannot be checked

@@ -26,19 +26,17 @@ from gala.errors import CheckpointError, SimulatorError, UsageError
 from gala.plan import RunPlan
 from gala.spec import RunSpec
 from gala_worker.environments import Episode, Simulators
-from gala_worker.evaluation.batch_dependence import BatchCheck
-from gala_worker.evaluation.blindness import BlindnessCheck
+from gala_worker.evaluation.checks.batch_dependence import BatchCheck
+from gala_worker.evaluation.checks.blindness import BlindnessCheck
 from gala_worker.evaluation.choice import Traits, choose_evaluation, takes_simulator_seed
 from gala_worker.evaluation.episodes import (
     MAX_EPISODE_STEPS,
     EvaluationInterrupted,
-    EvaluationResult,
-    Mode,
     count_simulators,
     evaluate,
     make_evaluation_policy,
 )
-from gala_worker.evaluation.outcomes import (
+from gala_worker.evaluation.results.outcomes import (
     Attempt,
     EpisodeId,
     FailedEpisode,
@@ -47,9 +45,10 @@ from gala_worker.evaluation.outcomes import (
     require_score,
     require_tasks,
 )
-from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback
-from gala_worker.evaluation.scheduler import Context, Job, Scheduler
-from gala_worker.evaluation.slots import LocalSlot, Slot, derive_seed, is_batched, make_remote_slots
+from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.scheduling.scheduler import Context, Job, Scheduler
+from gala_worker.evaluation.scheduling.slots import LocalSlot, Slot, derive_seed, is_batched, make_remote_slots
 from gala_worker.model.flat import FlatState, Schema
 from gala_worker.system.hardware.device import choose_device, configure_torch
 from gala_worker.trainer import FIELD, Task, iter_floats, make_trainer

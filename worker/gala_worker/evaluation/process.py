@@ -31,9 +31,9 @@ from gala.errors import CheckpointError, GalaError
 from gala.processes.child import CLOSE_SECONDS, ChildDied, ChildTimedOut, receive_from_parent, send_to_parent
 from gala.spec import RunSpec
 from gala_worker.environments.creation.readiness import allow_waiting
-from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, Mode
+from gala_worker.evaluation.episodes import EvaluationInterrupted
 from gala_worker.evaluation.evaluators import Evaluator, Player, make_standalone_evaluator
-from gala_worker.evaluation.outcomes import (
+from gala_worker.evaluation.results.outcomes import (
     Attempt,
     EpisodeId,
     EvaluationFailed,
@@ -44,10 +44,11 @@ from gala_worker.evaluation.outcomes import (
     require_score,
     require_tasks,
 )
-from gala_worker.evaluation.progress import EvaluationProgress, ProgressCallback, throttle
-from gala_worker.evaluation.retries import Failure, Streak, choose_retry
-from gala_worker.evaluation.scheduler import Context, Scheduler
-from gala_worker.evaluation.slots import find_start_seconds
+from gala_worker.evaluation.results.progress import EvaluationProgress, ProgressCallback, throttle
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
+from gala_worker.evaluation.scheduling.retries import Failure, Streak, choose_retry
+from gala_worker.evaluation.scheduling.scheduler import Context, Scheduler
+from gala_worker.evaluation.scheduling.slots import find_start_seconds
 from gala_worker.model.flat import Schema
 from gala_worker.system.lifecycle import stop_signals
 from gala_worker.system.processes.child_process import UserCodeChild

@@ -14,8 +14,9 @@ import numpy as np
 from gala.errors import UsageError, describe_installation
 from gala.spec import RunSpec
 from gala_worker.environments.rendering import Frame, make_rendered_simulator
-from gala_worker.evaluation.episodes import EvaluationInterrupted, EvaluationResult, Mode, evaluate
-from gala_worker.evaluation.progress import EvaluationProgress
+from gala_worker.evaluation.episodes import EvaluationInterrupted, evaluate
+from gala_worker.evaluation.results.progress import EvaluationProgress
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.model import ActorCritic
 from gala_worker.system import files
 

@@ -17,7 +17,7 @@ from typing import Final
 from gala.formats.worker_status import RECENT_SHARE
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN
 from gala_worker.environments import Episode
-from gala_worker.evaluation.agreement import LastEpisodes
+from gala_worker.observability.episode_summaries import LastEpisodes
 
 MANY_SIMULATORS: Final = 32
 """Above this number of simulators, the last episodes of all of them are no fair sample."""

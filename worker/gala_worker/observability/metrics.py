@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import numpy as np
 import torch
@@ -34,9 +34,6 @@ from gala.support import safe_json
 from gala_worker.observability import servers
 from gala_worker.observability.prometheus import LatestValues
 from gala_worker.observability.tensorboard import EventFile
-
-if TYPE_CHECKING:  # so that metrics can be read and tested without simulators
-    from gala_worker.evaluation.episodes import EvaluationResult
 
 log = logging.getLogger(__name__)
 
@@ -120,9 +117,9 @@ class MetricsWriter:
         """Log a `train` record: steps, losses and gossip statistics. Do not modify `record` afterwards."""
         self._put("train", record)
 
-    def evaluation(self, result: EvaluationResult, *, global_steps: int) -> None:
+    def evaluation(self, scores: dict[str, Any], *, global_steps: int) -> None:
         """Log an `evaluation` record for the parameters that this learner had at `global_steps`."""
-        self._put("evaluation", {"globalSteps": global_steps, **result.document()})
+        self._put("evaluation", {"globalSteps": global_steps, **scores})
 
     def event(self, event: str, **details: Any) -> None:
         """Log an `event` record, such as started, resumed, ring, peer-gone, checkpoint or finished."""

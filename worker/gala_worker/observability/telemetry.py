@@ -24,9 +24,8 @@ from gala.support.safe_json import number
 from gala_worker.algorithms.base import UpdateResult
 from gala_worker.checkpointing.state import EPISODES_IN_MEAN, Counters
 from gala_worker.environments import Episode
-from gala_worker.evaluation import agreement
-from gala_worker.evaluation.outcomes import summarise_info
 from gala_worker.model.flat import Schema
+from gala_worker.observability.episode_summaries import RECORD_KEY, summarise_info
 from gala_worker.observability.episode_window import EpisodeWindow
 from gala_worker.system import time_shares
 from gala_worker.system.hardware.device import current_selection
@@ -294,7 +293,7 @@ class Telemetry:
             record["measures"] = record.get("measures", {}) | self.measures
         last = self.window.by_simulator.summarise() if self.state == "finished" else None
         if last is not None and last.mean_steps and not self.is_task_changed:
-            record[agreement.RECORD_KEY] = last.to_json()
+            record[RECORD_KEY] = last.to_json()
         return record
 
 

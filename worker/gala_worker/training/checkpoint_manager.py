@@ -32,7 +32,8 @@ from gala_worker.checkpointing.frozen_weights import FrozenWeights
 from gala_worker.checkpointing.model_file import export_model, read_conventions
 from gala_worker.checkpointing.state import Counters, capture
 from gala_worker.evaluation.background import BackgroundEvaluator
-from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
+from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES
+from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
 from gala_worker.observability.metrics import MetricsWriter
@@ -367,7 +368,7 @@ class CheckpointManager:
         self._clear_error(complaints.EVALUATION_FAILED)
         if result.mode == "greedy":
             self._save_if_best(result, global_steps, vector)  # first, so that the model exists once its score is seen
-        self._metrics.evaluation(result, global_steps=global_steps)
+        self._metrics.evaluation(result.document(), global_steps=global_steps)
         for topic, problem in result.describe_problems().items():
             notify(f"at {global_steps:,} steps, {problem}", topic=topic)
         self._telemetry.evaluation = {

@@ -6,7 +6,7 @@ from typing import Final
 
 from gala.spec import Environment
 from gala_worker.checkpointing.state import Counters
-from gala_worker.evaluation.episodes import ENDLESS_REMEDY
+from gala_worker.evaluation.results.result import ENDLESS_REMEDY
 from gala_worker.system.notices import notify
 from gala_worker.training.checks.base import Check, Training
 

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from gala.errors import GalaError, RunError, describe_exception
-from gala.formats import worker_status
-from gala.support.safe_json import number
 from gala_worker.environments import Episode
 
 MAX_ERROR_LENGTH = 400
@@ -115,24 +113,3 @@ def select_counted(outcomes: Sequence[Outcome]) -> list[Outcome]:
             if task is None or places[task] >= 0:
                 counted.append(each)
     return counted
-
-
-def summarise_info(episodes: Iterable[Episode], interrupted: int = 0) -> dict[str, Any]:
-    """Return `successRate` and `info` as JSON. Each mean is over the episodes that report the value, if any do.
-
-    Episodes that a failure has ended or `interrupted` are no successes.
-    """
-    successes: list[bool] = []
-    values: dict[str, list[float]] = defaultdict(list)
-    for episode in episodes:
-        interrupted += episode.is_failed
-        if episode.success is not None:
-            successes.append(episode.success)
-        for key, value in episode.info.items():
-            values[key].append(value)
-    summary: dict[str, Any] = {}
-    if successes:
-        summary[worker_status.SUCCESS_RATE] = sum(successes) / (len(successes) + interrupted)
-    if values:
-        summary[worker_status.INFO] = {key: number(sum(each) / len(each)) for key, each in values.items()}
-    return summary

@@ -12,7 +12,7 @@ import torch
 from torch import Tensor
 
 from gala_worker.evaluation.differences import MAX_RELATIVE_ERROR, compare_outputs
-from gala_worker.evaluation.outcomes import describe_error
+from gala_worker.evaluation.results.outcomes import describe_error
 from gala_worker.model import ActorCritic
 from gala_worker.model.cache.rollout import ActOutput
 

@@ -9,7 +9,7 @@ from gala.formats import comparison
 from gala.formats.notices import Kind, Notice
 from gala.spec import RunSpec
 from gala.spec.environment import played_by_controller
-from gala_worker.evaluation.episodes import EvaluationResult
+from gala_worker.evaluation.results.result import EvaluationResult
 
 
 def make_controller_spec(spec: RunSpec, episodes: int) -> RunSpec:

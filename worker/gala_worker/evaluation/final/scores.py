@@ -21,14 +21,15 @@ from gala.plan import RunPlan
 from gala.scores import format_score
 from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import Model
-from gala_worker.evaluation import agreement, controller, cost
-from gala_worker.evaluation.episodes import EvaluationResult, Mode
+from gala_worker.evaluation import cost
 from gala_worker.evaluation.evaluators import evaluation_modes
-from gala_worker.evaluation.outcomes import EpisodeId, EvaluationFailed, PlayedEpisode
+from gala_worker.evaluation.final import agreement, controller
+from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
-from gala_worker.evaluation.progress import EvaluationProgress, throttle
+from gala_worker.evaluation.results.outcomes import EpisodeId, EvaluationFailed, PlayedEpisode
+from gala_worker.evaluation.results.progress import EvaluationProgress, throttle
+from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.observability import servers
-from gala_worker.players import evaluation_seed, find_endless_steps
 
 UNFINISHED: Final = "the evaluation did not finish"
 SAVED_EPISODES: Final = 10

@@ -26,8 +26,8 @@ from gala_worker.environments import Episode, Simulators
 from gala_worker.environments.creation import readiness
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationInterrupted
-from gala_worker.evaluation.outcomes import EpisodeId, FailedEpisode, Outcome, PlayedEpisode, describe_error
-from gala_worker.evaluation.retries import (
+from gala_worker.evaluation.results.outcomes import EpisodeId, FailedEpisode, Outcome, PlayedEpisode, describe_error
+from gala_worker.evaluation.scheduling.retries import (
     MAX_FAILURES_IN_A_ROW,
     MAX_TIMEOUTS_IN_A_ROW,
     Cause,
@@ -35,7 +35,7 @@ from gala_worker.evaluation.retries import (
     Streak,
     choose_retry,
 )
-from gala_worker.evaluation.slots import Slot, find_start_seconds
+from gala_worker.evaluation.scheduling.slots import Slot, find_start_seconds
 
 log = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ fails only if the difference is larger than the training's spread and its recent
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import numpy as np
 
@@ -19,11 +19,8 @@ from gala.formats.notices import Kind, Notice
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
 from gala.scores import format_score
-from gala.support.safe_json import at, number
-from gala_worker.evaluation.episodes import EvaluationResult
-
-RECORD_KEY: Final = "lastEpisodes"
-"""The key of `LastEpisodes` in the last `train` record of a learner that has finished."""
+from gala_worker.evaluation.results.result import EvaluationResult
+from gala_worker.observability.episode_summaries import LastEpisodes
 
 MAX_P_VALUE: Final = 1e-4
 MIN_RELATIVE_GAP: Final = 0.1
@@ -43,39 +40,6 @@ MIN_COMPARED_EPISODES: Final = 5
 MIN_MODE_GAP: Final = 0.25
 MIN_MODE_ERRORS: Final = 1.5
 """The lead of the sampled score that gets a notice, as a fraction of the larger score and in standard errors."""
-
-
-class LastEpisodes(NamedTuple):
-    """A learner's last training episodes."""
-
-    returns: Sequence[float]
-    """Up to 100, oldest first, to which all simulators contribute equally."""
-    earlier_return: float | None
-    """The mean return of as many episodes before them; None if there were none."""
-    per_simulator: float
-    """The mean number of episodes that a simulator has ended since the learner's process started."""
-    mean_steps: float
-
-    def to_json(self) -> dict[str, Any]:
-        """Return the value of `RECORD_KEY`."""
-        return {
-            "returns": list(self.returns),
-            "earlierReturn": self.earlier_return,
-            "perSimulator": self.per_simulator,
-            "meanSteps": self.mean_steps,
-        }
-
-    @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> LastEpisodes | None:
-        """Read a `train` record; None if it has no episodes, or a return that is not finite."""
-        found = at(record, RECORD_KEY, "returns")
-        returns = [value for value in map(number, found) if value is not None] if isinstance(found, list) else []
-        if not returns or returns != found:
-            return None
-        earlier, count, steps = (
-            number(record, RECORD_KEY, key) for key in ("earlierReturn", "perSimulator", "meanSteps")
-        )
-        return cls(returns, earlier, count or 0.0, steps or 0.0)
 
 
 def check_final_score(

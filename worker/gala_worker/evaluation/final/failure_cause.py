@@ -24,10 +24,11 @@ from torch import Tensor
 from gala.formats.simulator_restarts import RestartTally
 from gala.spec import RunSpec
 from gala.support.safe_json import count
-from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES, EvaluationResult
-from gala_worker.evaluation.outcomes import EvaluationFailed
+from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES
 from gala_worker.evaluation.process import EvaluationProcess, can_fork
-from gala_worker.evaluation.progress import ProgressCallback
+from gala_worker.evaluation.results.outcomes import EvaluationFailed
+from gala_worker.evaluation.results.progress import ProgressCallback
+from gala_worker.evaluation.results.result import EvaluationResult
 
 SUSPECTED, CLEARED = math.log(5), math.log(0.4)
 """The sum of the learners' `RestartTally.log_odds` that leads to the experiment, and the mean that clears a policy."""

@@ -60,8 +60,8 @@ def _choose_by_score(
 ) -> list[int]:
     """Return the ranks whose average scores highest. The first choice wins a tie, or if an evaluation fails."""
     # Imported here because `gala.load` rarely needs a process.
-    from gala_worker.evaluation.outcomes import EvaluationFailed
     from gala_worker.evaluation.process import EvaluationProcess, can_fork
+    from gala_worker.evaluation.results.outcomes import EvaluationFailed
 
     scores = {}
     with suppress(EvaluationFailed), closing(EvaluationProcess(spec, threads=1, fork=can_fork())) as process:

@@ -16,7 +16,7 @@ from gala_worker.environments.pool.process import Limits
 from gala_worker.environments.pool.remote import RemoteSimulator
 from gala_worker.environments.vector import VectorSimulators
 from gala_worker.evaluation.episodes import make_evaluation_simulators
-from gala_worker.evaluation.outcomes import describe_error
+from gala_worker.evaluation.results.outcomes import describe_error
 
 TIMEOUT_SECONDS: Final = 300.0
 """The default of both timeouts of `spec.supervision` in evaluations."""

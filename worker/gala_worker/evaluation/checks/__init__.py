@@ -1,0 +1,1 @@
+"""Checks of a network and its episodes while it plays."""

@@ -1,0 +1,1 @@
+"""The final evaluation of a run, and the comparison with its controller."""

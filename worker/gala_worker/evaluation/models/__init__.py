@@ -1,0 +1,1 @@
+"""The choice and loading of a run's stored parameters."""

@@ -1,0 +1,1 @@
+"""What an evaluation gives: its episodes' outcomes, their summary, and its progress."""
