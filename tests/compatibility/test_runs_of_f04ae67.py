@@ -87,9 +87,9 @@ def test_the_run_resumes_from_its_checkpoint_and_keeps_its_formats(run, name):
 
     model = model_file.load_model(run / "final/model.safetensors")
     assert (model.conventions, conventions.read(run)) == (1, 1)
-    # A later format would mean that the run has gained momentum, which it did not begin with.
+    # A feature would mean that the run has gained momentum, which it did not begin with.
     checkpoints = list(run.glob("learner-*/checkpoints/*/state.json"))
-    assert {read_json(path)["format"] for path in checkpoints} == {"gala-checkpoint/1"}
+    assert {tuple(read_json(path).get("features", ())) for path in checkpoints} == {()}
 
     # Keys may be added only together with a format version, and never removed.
     train_keys = {key for record in stored_records if record["kind"] == "train" for key in record}

@@ -71,10 +71,11 @@ def test_a_model_file_holds_its_conventions_network_and_bounds(tmp_path):
     assert (model.conventions, model.description) == (2, flat.schema.description)
 
 
-def test_a_model_has_the_second_format_and_the_third_is_still_read(tmp_path):
+@pytest.mark.parametrize("version", range(2, 8))
+def test_a_model_of_an_earlier_format_is_read(tmp_path, version):
     content = save(path := tmp_path / "model", flat := make_flat()).read_bytes()
-    assert b'"gala-model/2"' in content
-    path.write_bytes(content.replace(b"gala-model/2", b"gala-model/3"))
+    assert model_file.FORMAT.encode() in content
+    path.write_bytes(content.replace(model_file.FORMAT.encode(), b"gala-model/%d" % version))
     assert model_file.load_model(path).description == flat.schema.description
 
 
@@ -87,13 +88,13 @@ def test_a_model_of_a_newer_format_is_refused_with_the_remedy(tmp_path):
 def test_a_pretrained_model_is_loaded_only_under_its_action_bounds(tmp_path):
     trained, same = make_flat(), make_flat()
     path = str(save(tmp_path / "model", trained))
-    model_file.load_pretrained(path, same)
+    model_file.load_pretrained(path, same, make_plan().spec)
     assert torch.equal(same.vector, trained.vector)
     with pytest.raises(UsageError, match=r"\[-1\] to \[1\].*\[-1\] to \[10\]"):
-        model_file.load_pretrained(path, make_flat(high=(10.0,)))
+        model_file.load_pretrained(path, make_flat(high=(10.0,)), make_plan().spec)
 
 
 def test_the_refusal_shows_the_dimension_that_differs(tmp_path):
     path = str(save(tmp_path / "model", make_flat((0.0,) * 20, (1.0,) * 20)))
     with pytest.raises(UsageError, match=r"\[\.\.\., 1\].*\[\.\.\., 7\]"):
-        model_file.load_pretrained(path, make_flat((0.0,) * 20, (1.0,) * 19 + (7.0,)))
+        model_file.load_pretrained(path, make_flat((0.0,) * 20, (1.0,) * 19 + (7.0,)), make_plan().spec)

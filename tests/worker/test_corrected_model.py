@@ -101,9 +101,9 @@ def test_a_pretrained_correction_needs_its_own_reach(tmp_path):
     trained, same, other = (
         make_run(tmp_path / str(index), "proportional", reach=reach) for index, reach in enumerate((0.1, 0.1, 0.3))
     )
-    load_pretrained(str(trained.file), same.flat, same.plan.spec.policy.activation)
+    load_pretrained(str(trained.file), same.flat, same.plan.spec)
     with pytest.raises(UsageError, match=r"controller.reach 0.1, .* with 0.3; set it to 0.1"):
-        load_pretrained(str(trained.file), other.flat, other.plan.spec.policy.activation)
+        load_pretrained(str(trained.file), other.flat, other.plan.spec)
 
 
 def test_a_state_that_never_comes_back_gets_a_warning(tmp_path):

@@ -168,12 +168,12 @@ BOAT = spaces.Dict(sail=spaces.Discrete(3), rudder=spaces.Discrete(3))
 
 
 @pytest.mark.parametrize(
-    ("actions", "policy", "version"),
-    [(VECTOR, {}, 2), (BOAT, {}, 3), (VECTOR, {"headSizes": [4], "critic": {"hiddenSizes": [5]}}, 4)],
+    ("actions", "policy"),
+    [(VECTOR, {}), (BOAT, {}), (VECTOR, {"headSizes": [4], "critic": {"hiddenSizes": [5]}})],
 )
-def test_a_model_has_the_oldest_format_that_plays_it(save, actions, policy, version):
+def test_a_model_has_todays_format_and_plays(save, actions, policy):
     path, env = save(VECTOR, actions, **policy)
-    assert f'"gala-model/{version}"'.encode() in path.read_bytes()
+    assert b'"gala-model/8"' in path.read_bytes()
     assert gala.load(path, env).predict([0, 0, 0])[0] in actions
 
 

@@ -15,11 +15,11 @@ from gala.formats import frozen_files
 from gala.support import safe_json
 
 SHA256: Final = "sha256"
-"""The key of a card for the SHA-256 of its model file. Cards before format 4 lack it."""
+"""The key of a card for the SHA-256 of its model file."""
 SOURCES: Final = "learnerModels"
-"""The key of a card for the SHA-256 of each learner's model file that it was made from, by rank. From format 8."""
+"""The key of a card for the SHA-256 of each learner's model file that it was made from, by rank."""
 PARTIAL: Final = "partialEvaluation"
-"""The key of a card for the episodes that have ended in a pass of the final evaluation which has not. From format 9."""
+"""The key of a card for the episodes that have ended in a pass of the final evaluation which has not."""
 ENV_RUN_HAS_ENDED: Final = "GALA_RUN_HAS_ENDED"
 """For the results pod: `1` if the run has ended with the model on its volume, so that it need not ask the learners."""
 EXIT_NO_MODEL: Final = 66
@@ -67,17 +67,25 @@ def hash_learner_models(run_dir: Path, ranks: Iterable[int]) -> dict[str, str]:
     return found
 
 
-def is_made_from(card: Mapping[str, Any], run_dir: Path, ranks: Iterable[int]) -> bool:
-    """Return whether the card was made from every final model that these ranks have in `run_dir`."""
+def migrate(card: Mapping[str, Any], run_dir: Path) -> Mapping[str, Any]:
+    """Return the card of any release with `SOURCES`. All other keys that formats have added are optional.
+
+    A card without them was made from the models in `run_dir` if it has their steps and their exact training time.
+    """
     if SOURCES in card:
-        return hash_learner_models(run_dir, ranks).items() <= safe_json.mapping(card, SOURCES).items()
-    # An earlier release's card has the steps and the exact training time of its models.
-    folders = (_locate_final(run_dir, rank) for rank in ranks if rank in safe_json.array(card, "averaged"))
+        return card
+    folders = (_locate_final(run_dir, rank) for rank in safe_json.array(card, "averaged") if type(rank) is int)
     records = [safe_json.json_file(folder / names.MODEL_RECORD_FILE) for folder in folders]
-    return all(
+    is_same = all(
         max((safe_json.number(record, key) or 0 for record in records), default=None) == card.get(key)
         for key in ("globalSteps", "wallSeconds")
     )
+    return {**card, SOURCES: hash_learner_models(run_dir, range(names.MAX_LEARNERS if is_same else 0))}
+
+
+def is_made_from(card: Mapping[str, Any], run_dir: Path, ranks: Iterable[int]) -> bool:
+    """Return whether the card was made from every final model that these ranks have in `run_dir`."""
+    return hash_learner_models(run_dir, ranks).items() <= safe_json.mapping(migrate(card, run_dir), SOURCES).items()
 
 
 def _locate_final(run_dir: Path, rank: int) -> Path:

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 import torch
 
-from gala.plan import Address, RunPlan, plan
+from gala.plan import Address, plan
 from gala.spec import parse
 from gala_worker.algorithms.updates.scales import SCALES
 from gala_worker.checkpointing import checkpoint
@@ -120,13 +120,13 @@ def test_ppo_that_began_without_momentum_resumes_without(train, tmp_path):
     resumed = train(resumes=earlier, **ppo())
     assert is_same(resumed, train(resumes=earlier, **ppo(momentumWeight=0)))
     assert not is_same(resumed, train(resumes=earlier, **ppo(momentumWeight=1)))
-    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/1"
+    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["features"] == []
 
 
 @pytest.mark.slow
 def test_ppo_resumes_with_its_average_and_the_rule_that_it_began_with(train, tmp_path):
     path = checkpoint.save(tmp_path, train(**ppo()))
-    assert json.loads((path / "state.json").read_text())["format"] == "gala-checkpoint/4"
+    assert json.loads((path / "state.json").read_text())["features"] == [OUTER_MOMENTUM]
     earlier = checkpoint.load(path)
     assert not is_same(train(resumes=earlier, **ppo()), earlier)
     earlier.tensors[OUTER_MOMENTUM].zero_()
@@ -152,13 +152,13 @@ def test_a_resumed_learner_continues_its_average(train):
     assert is_same(train(resumes=earlier), earlier)
 
 
-def test_a_run_that_began_with_undamped_momentum_keeps_that_rule_and_format_2(train, tmp_path):
+def test_a_run_that_began_with_undamped_momentum_keeps_that_rule(train, tmp_path):
     earlier = train()
     earlier.tensors[MOMENTUM] = earlier.tensors.pop(DAMPED_MOMENTUM).zero_()
     resumed = train(resumes=checkpoint.loads(checkpoint.dumps(earlier)))
     assert not is_same(resumed, train())
     assert DAMPED_MOMENTUM not in resumed.tensors
-    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["format"] == "gala-checkpoint/2"
+    assert json.loads((checkpoint.save(tmp_path, resumed) / "state.json").read_text())["features"] == [MOMENTUM]
 
 
 def test_an_average_of_the_wrong_shape_restarts_with_a_warning(train, caplog):
@@ -172,17 +172,10 @@ def test_a_run_of_one_learner_keeps_momentum_for_when_it_grows(train):
     assert is_same(train(resumes=train(learners=1)), train())
 
 
-@pytest.mark.parametrize(("spec", "version"), [({}, "gala-checkpoint/3"), (NONE, "gala-checkpoint/1")])
-def test_only_a_checkpoint_with_momentum_has_format_3(train, tmp_path, spec, version):
+@pytest.mark.parametrize(("spec", "features"), [({}, [DAMPED_MOMENTUM]), (NONE, [])])
+def test_only_a_checkpoint_with_momentum_lists_it(train, tmp_path, spec, features):
     state = train(**spec)
     path = checkpoint.save(tmp_path, state)
-    assert json.loads((path / "state.json").read_text())["format"] == version
+    assert json.loads((path / "state.json").read_text())["features"] == features
     for loaded in (checkpoint.load(path), checkpoint.loads(checkpoint.dumps(state))):
         torch.testing.assert_close(loaded.tensors, state.tensors, rtol=0, atol=0)
-
-
-@pytest.mark.parametrize(("spec", "version"), [({}, 1), (NONE, 4)])
-def test_only_a_plan_that_sets_the_weight_has_format_4(make_plan, spec, version):
-    planned = make_plan(**spec)
-    assert json.loads(planned.to_json())["format"] == version
-    assert RunPlan.from_json(planned.to_json()) == planned

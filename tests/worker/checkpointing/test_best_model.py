@@ -52,7 +52,7 @@ def test_the_best_model_of_all_learners_is_published(
     assert offset(run, best) == 0.5
     assert model_file.load_model(best).record["rank"] == 1
     assert "learner-2/best/model.safetensors is truncated" in caplog.text
-    model_file.load_pretrained(str(best), run.flat)
+    model_file.load_pretrained(str(best), run.flat, run.plan.spec)
 
 
 @pytest.mark.slow

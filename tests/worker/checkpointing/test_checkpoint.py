@@ -366,21 +366,19 @@ def test_a_checkpoint_with_nan_in_float8_is_skipped(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("added", "version", "features"),
+    ("added", "features"),
     [
-        ([], 1, None),
-        ([checkpoint.OUTER_MOMENTUM, "callback.0.tree"], 5, None),
-        ([checkpoint.ROLLING_WINDOW, "callback.0.tree"], 7, ["callback.", checkpoint.ROLLING_WINDOW]),
+        ([], []),
+        ([checkpoint.OUTER_MOMENTUM, "callback.0.tree"], [checkpoint.OUTER_MOMENTUM, "callback."]),
+        ([checkpoint.ROLLING_WINDOW, "callback.0.tree"], ["callback.", checkpoint.ROLLING_WINDOW]),
     ],
 )
-def test_a_checkpoint_has_the_oldest_version_that_holds_it_and_the_newest_lists_its_features(
-    tmp_path: Path, added: list[str], version: int, features: list[str] | None
-) -> None:
+def test_a_checkpoint_lists_its_features(tmp_path: Path, added: list[str], features: list[str]) -> None:
     state = make(80)
     state.tensors.update({name: torch.ones(()) for name in added})
     path = checkpoint.save(tmp_path, state)
     record = json.loads((path / "state.json").read_text())
-    assert (record["format"], record.get("features")) == (f"gala-checkpoint/{version}", features)
+    assert (record["format"], record.get("features")) == ("gala-checkpoint/7", features)
     assert checkpoint.load(path, SCHEMA).tensors.keys() == state.tensors.keys()
 
 

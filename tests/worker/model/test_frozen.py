@@ -179,9 +179,10 @@ def test_frozen_parts_are_in_evaluation_mode_unless_they_keep_statistics(monkeyp
     assert flat.vector[-1].item() == flat.tensors()["trunk.body.mean"].item() == pytest.approx(0.5)
 
 
-def test_a_checkpoint_whose_optimiser_leaves_out_frozen_parameters_has_format_6(tmp_path):
+def test_a_checkpoint_whose_optimiser_leaves_out_frozen_parameters_says_so(tmp_path):
     state = capture(build("network_cases:frozen")[1], {}, Counters())
-    assert json.loads((checkpoint.save(tmp_path, state) / "state.json").read_text())["format"] == "gala-checkpoint/6"
+    record = json.loads((checkpoint.save(tmp_path, state) / "state.json").read_text())
+    assert record["features"] == [checkpoint.NUM_FROZEN]
 
 
 def test_unfreezing_later_is_an_error_instead_of_no_effect():

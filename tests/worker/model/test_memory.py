@@ -160,7 +160,7 @@ def test_an_lstm_trains_behind_an_encoder_and_its_model_predicts_with_a_state(tm
     }
     folder = train(tmp_path, "", 64, **fields)
     assert "with an LSTM" in events(folder, "network")[0]["description"]
-    assert read_metadata(model_of(folder))["format"] == "gala-model/7"
+    assert read_metadata(model_of(folder))["format"] == "gala-model/8"
     model, observation = gala.load(model_of(folder), gymnasium.make("CartPole-v1")), np.ones(4, np.float32)
     _, first = model.predict(observation)
     _, second = model.predict(observation, first)

@@ -38,7 +38,7 @@ def start(tmp_path):
         policy = make_policy(space, spaces.Discrete(2), spec.policy, seed=1)
         safetensors.torch.save_file(tensors, tmp_path / "own.safetensors")
         flat = FlatState(policy, policy.gossiped_buffers())
-        load_pretrained(str(tmp_path / "own.safetensors"), flat, spec.policy.activation, spec=spec)
+        load_pretrained(str(tmp_path / "own.safetensors"), flat, spec)
         return policy
 
     return start
@@ -97,7 +97,7 @@ def test_weights_that_would_act_differently_are_refused(start, tensors, options,
 def test_a_pickled_file_is_refused_with_its_conversion(tmp_path):
     torch.save(mlp(4).state_dict(), tmp_path / "own.pt")
     with pytest.raises(UsageError, match=r"safetensors\.torch\.save_file"):
-        load_pretrained(str(tmp_path / "own.pt"), FlatState(mlp(4)))
+        load_pretrained(str(tmp_path / "own.pt"), FlatState(mlp(4)), make_plan().spec)
 
 
 @pytest.mark.slow
@@ -128,7 +128,7 @@ def test_a_head_of_one_output_for_each_action_becomes_the_mean_of_gala_sac(head,
     deviations = policy.policy_head.bias[2:].clone()
     tensors = {name.replace("4", head): tensor for name, tensor in network.state_dict().items()}
     safetensors.torch.save_file(tensors, path := tmp_path / "own.safetensors")
-    load_pretrained(str(path), FlatState(policy, policy.gossiped_buffers()), "tanh", spec=spec)
+    load_pretrained(str(path), FlatState(policy, policy.gossiped_buffers()), spec)
     torch.testing.assert_close(policy.actions.mode(policy(INPUTS).parameters), network(INPUTS).tanh())
     assert torch.equal(policy.policy_head.bias[2:], deviations)
     assert "the head is the mean, which passes a tanh" in caplog.text

@@ -134,7 +134,7 @@ def test_a_callback_sees_the_training_and_changes_the_simulators(harness, module
 def test_states_are_resumed_by_class_and_a_new_callback_starts_fresh(harness, module):
     train(harness, "Levels", algorithm="GALA-A2C")
     (saved, *_) = checkpoint.list_checkpoints(harness.learner() / "checkpoints")
-    assert '"gala-checkpoint/5"' in (saved / "state.json").read_text()
+    assert '"callback."' in (saved / "state.json").read_text()
     other = define(module, on_start=lambda self, learner: None)
     train(harness, other, "Levels", {"id": "mine:Levels", "kwargs": {"level": 50}}, totalSteps=32, algorithm="GALA-A2C")
     assert Levels.started_at == [1, 4, 50]

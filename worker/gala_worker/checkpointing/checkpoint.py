@@ -61,24 +61,20 @@ VALUE_CURVE: Final = "optimizer.value_curve"
 """Present if GALA-SAC's critics compress rare penalties. A run that began without continues so."""
 FROZEN_WEIGHTS: Final = "frozen_weights"
 """uint8, the JSON of the `Reference` to the tensors that a file's `VECTOR` leaves out."""
-FEATURES_VERSION: Final = 7
-"""The version of a checkpoint that lists its features in `features`. A new feature needs no new version."""
-FEATURES: Final[Mapping[str, int]] = {
-    MOMENTUM: 2,
-    DAMPED_MOMENTUM: 3,
-    OUTER_MOMENTUM: 4,
-    CALLBACK_PREFIX: 5,
-    NUM_FROZEN: 6,
-    ROLLING_WINDOW: FEATURES_VERSION,
-    FROZEN_WEIGHTS: FEATURES_VERSION,
-    VALUE_CURVE: FEATURES_VERSION,
-}
-"""The tensors that a reader must not ignore, by the beginning of their names, each with the oldest version that can
-hold it. A checkpoint has the oldest version that holds its tensors, so an older reader refuses only what it would
-resume wrongly."""
-_FORMATS: Final = tuple(f"gala-checkpoint/{version}" for version in range(1, FEATURES_VERSION + 1))
-FORMAT: Final = _FORMATS[0]
-"""The format of a checkpoint that has none of `FEATURES`."""
+FEATURES: Final = (
+    MOMENTUM,
+    DAMPED_MOMENTUM,
+    OUTER_MOMENTUM,
+    CALLBACK_PREFIX,
+    NUM_FROZEN,
+    ROLLING_WINDOW,
+    FROZEN_WEIGHTS,
+    VALUE_CURVE,
+)
+"""The tensors that a reader must not ignore, by the beginning of their names. The record lists those that it has, and a
+reader refuses one that it does not know, so a new feature needs no new version."""
+VERSION: Final = 7
+FORMAT: Final = f"gala-checkpoint/{VERSION}"
 VECTOR: Final = "vector"
 """The tensor that every checkpoint has: `FlatState.vector`, `[N]` float32."""
 MAX_RECORD_BYTES: Final = 16 * 2**20
@@ -262,21 +258,14 @@ def _open(path: Path) -> io.BufferedReader:
     return os.fdopen(descriptor, "rb")
 
 
-def _describe_format(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
-    """Return the record's fields that tell a reader whether it can resume from these tensors."""
-    used = [feature for feature in FEATURES if any(name.startswith(feature) for name in tensors)]
-    version = max((FEATURES[feature] for feature in used), default=1)
-    return {"format": _FORMATS[version - 1], **({"features": used} if version == FEATURES_VERSION else {})}
-
-
 def _tensor_bytes(tensors: Mapping[str, Tensor]) -> bytes:
-    metadata = {"format": _describe_format(tensors)["format"]}
-    return safetensors.torch.save(files.to_serialisable(tensors), metadata=metadata)
+    return safetensors.torch.save(files.to_serialisable(tensors), metadata={"format": FORMAT})
 
 
 def _record_bytes(checkpoint: LearnerCheckpoint, tensors: bytes) -> bytes:
     record = {
-        **_describe_format(checkpoint.tensors),
+        "format": FORMAT,
+        "features": [each for each in FEATURES if any(name.startswith(each) for name in checkpoint.tensors)],
         "schema": checkpoint.schema_hash,
         "globalSteps": checkpoint.global_steps,
         "counters": checkpoint.counters,
@@ -288,14 +277,20 @@ def _record_bytes(checkpoint: LearnerCheckpoint, tensors: bytes) -> bytes:
         raise CheckpointError(f"a checkpoint's counters must be JSON: {error}") from error
 
 
+def migrate(record: object) -> dict[str, Any]:
+    """Return the state.json of any release with today's keys. Raises: CheckpointError for an unknown format."""
+    known = [f"gala-checkpoint/{version}" for version in range(1, VERSION + 1)]
+    if not isinstance(record, dict) or record.get("format") not in known:
+        raise CheckpointError(f"its format is not {known[0]} to {FORMAT}")
+    return {"features": []} | record
+
+
 def _parse_record(data: bytes, schema_hash: str | None) -> dict[str, Any]:
     try:
-        record = json.loads(data)
+        record = migrate(json.loads(data))
     except (ValueError, RecursionError) as error:
         raise CheckpointError(f"its record is not JSON: {error}") from error
-    if not isinstance(record, dict) or record.get("format") not in _FORMATS:
-        raise CheckpointError(f"its format is not {FORMAT} to {_FORMATS[-1]}")
-    tensors, features = record.get("tensors"), record.get("features", [])
+    tensors, features = record.get("tensors"), record["features"]
     if not (
         isinstance(record.get("schema"), str)
         and isinstance(record.get("globalSteps"), int)

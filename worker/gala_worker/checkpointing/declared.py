@@ -47,7 +47,7 @@ def start_from(path: str, flat: FlatState, spec: RunSpec, build: Build) -> None:
     """
     metadata, reseed = model_card.read_metadata(Path(path)) or {}, functools.cache(lambda seed: build(seed, spec))
     own = flat.tensors() if spec.trainer is None else {}
-    load_pretrained(path, flat, spec.policy.activation, spec=spec, build=reseed)
+    load_pretrained(path, flat, spec, reseed)
     if not own:
         return
     loaded, trained = flat.tensors(), safe_json.json_object(metadata.get("spec", "")) or {}

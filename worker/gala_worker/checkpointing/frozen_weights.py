@@ -30,7 +30,7 @@ from gala_worker.system import files
 
 FORMAT: Final = "gala-frozen/1"
 MIN_ELEMENTS: Final = 250_000
-"""Fewer, under 1 MB, stay in every file, which older versions can then read too."""
+"""Fewer, under 1 MB, stay in every file."""
 ROUNDING: Final = 1e-4
 """The relative difference up to which two tensors are equal. Results may depend on the number of threads."""
 

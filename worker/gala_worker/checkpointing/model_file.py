@@ -6,10 +6,12 @@
 `best_model` uses the same format. Observation statistics are buffers of the policy and are included, because the policy
 would see different inputs without them.
 
-The metadata has `format`, `schema`, and as JSON `spec` and `record`. gala-model/2 adds, as JSON, `conventions`,
-`network` and `actionBounds`: null, or `low` and `high` as lists in which null stands for an infinite bound.
-The optional `observations` and `actions` are null, or their layouts (`environments.spaces.layout`).
-From gala-model/5 on, it may have `frozenWeights`, the `Reference` to the tensors that it leaves out.
+The metadata has `format` and `schema`, and as JSON:
+
+    spec, record, conventions, network
+    actionBounds            null, or `low` and `high` as lists in which null stands for an infinite bound
+    observations, actions   null, or their layouts (`environments.spaces.layout`)
+    frozenWeights           optional: the `Reference` to the tensors that the file leaves out
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ import json
 import math
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -44,26 +47,12 @@ from gala_worker.checkpointing.state import Counters
 from gala_worker.environments.creation.control.correction import ACTION_KEY
 from gala_worker.environments.spaces.layout import check_vocabularies
 from gala_worker.model.flat import FlatState, ModelDescription, Schema
-from gala_worker.model.normalisation.vectors import MAX_PLAIN_VARIANCE
 from gala_worker.model.weights import load_weights
 from gala_worker.system import files
 
-FORMAT: Final = "gala-model/2"
-"""The oldest format that plays a new model. A key that a reader may ignore needs no newer one."""
-THIRD_FORMAT: Final = "gala-model/3"
-"""For Dict and Tuple actions, which the readers of `FORMAT` cannot play. It has the same keys."""
-FOURTH_FORMAT: Final = "gala-model/4"
-"""Likewise for hidden layers in the heads."""
-FIFTH_FORMAT: Final = "gala-model/5"
-"""For frozen encoders, and for a file without its frozen weights."""
-SIXTH_FORMAT: Final = "gala-model/6"
-"""For GALA-SAC's policy."""
-SEVENTH_FORMAT: Final = "gala-model/7"
-"""For `spec.policy.memory`."""
-EIGHTH_FORMAT: Final = "gala-model/8"
-"""For a policy that corrects a controller, and for a variance above `MAX_PLAIN_VARIANCE`."""
-ORIGINAL_FORMAT: Final = "gala-model/1"
-"""Still read. Such a model has conventions 1 and no description."""
+VERSION: Final = 8
+"""A key that a reader may ignore needs no new version."""
+FORMAT: Final = f"gala-model/{VERSION}"
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
@@ -86,10 +75,10 @@ class Model:
     """The run's spec as JSON, without secrets."""
     record: dict[str, Any]
     """JSON: `run`, `globalSteps` and other fields that depend on the writer."""
-    conventions: int = 1
-    """The version of `gala.formats.conventions` that it was trained with."""
+    conventions: int = conventions.CURRENT
+    """Those that it was trained with."""
     description: ModelDescription | None = None
-    """None in gala-model/1."""
+    """None if its file does not record one."""
     omitted: Reference | None = None
     """The tensors that its file leaves out."""
     frozen: Reference | None = None
@@ -207,18 +196,9 @@ def _serialise(
     description: ModelDescription | None,
     frozen: Reference | None,
 ) -> bytes:
-    description, policy = description or ModelDescription(), Policy() if spec.trainer else spec.policy
-    variance = None if spec.trainer else tensors.get("normalisation.variance")
-    needs = {
-        EIGHTH_FORMAT: spec.environment.corrected or (variance is not None and (variance > MAX_PLAIN_VARIANCE).any()),
-        SEVENTH_FORMAT: policy.memory,
-        SIXTH_FORMAT: ALGORITHMS[spec.algorithm].soft_policy,
-        FIFTH_FORMAT: frozen or policy.encoders,
-        FOURTH_FORMAT: policy.head_sizes or policy.value_head_sizes,
-        THIRD_FORMAT: description.actions,
-    }
+    description = description or ModelDescription()
     metadata = {
-        "format": next(filter(needs.get, needs), FORMAT),
+        "format": FORMAT,
         "schema": schema_hash,
         "spec": json.dumps(without_secrets(spec)),
         "record": json.dumps(record),
@@ -271,8 +251,7 @@ def read_model(path: Path) -> Model:
     try:
         content = path.read_bytes()  # safetensors cannot open paths that are not UTF-8
         tensors = safetensors.torch.load(content)
-        metadata = _metadata(content)
-        version = _parse_conventions(metadata, path)
+        metadata = migrate(_metadata(content), path)
         description = _parse_description(metadata)
         spec, record = (json.loads(metadata.get(key, "{}")) for key in ("spec", "record"))
         omitted = Reference.from_json(text) if (text := metadata.get(model_card.FROZEN_WEIGHTS)) else None
@@ -295,53 +274,52 @@ def read_model(path: Path) -> Model:
         schema_hash=metadata.get("schema", ""),
         spec=spec,
         record=record,
-        conventions=version,
+        conventions=int(metadata["conventions"]),
         description=description,
         omitted=omitted,
         frozen=frozen,
     )
 
 
+def migrate(metadata: Mapping[str, str], path: Path) -> dict[str, str]:
+    """Return the metadata of any release's model with today's keys.
+
+    Raises: CheckpointError if it is no model, or a newer release's; KeyError or ValueError if it is damaged.
+    """
+    name = metadata.get("format", "")
+    if not name.startswith("gala-model/"):
+        raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
+    if name not in (f"gala-model/{version}" for version in range(1, VERSION + 1)):
+        raise CheckpointError(f"{path} is of format {name}, this GALA reads up to {FORMAT}; upgrade it")
+    added = {"observations": "null", "actions": "null"}
+    if name == "gala-model/1":
+        added |= {"conventions": str(conventions.ORIGINAL), "network": "null"}
+    found = added | dict(metadata)
+    if not conventions.ORIGINAL <= (version := int(found["conventions"])) <= conventions.LATEST:
+        known = f"{conventions.ORIGINAL} to {conventions.LATEST}"
+        raise CheckpointError(f"{path} has conventions {version}, this GALA knows {known}; upgrade it")
+    return found
+
+
 def read_conventions(path: Path) -> int | None:
     """Return a model's conventions from its header alone; None if it is unusable, which `load_model` explains."""
-    try:
-        return _parse_conventions(model_card.read_metadata(path) or {}, path)
-    except (CheckpointError, AttributeError, KeyError, ValueError):
-        return None
+    with suppress(CheckpointError, AttributeError, KeyError, ValueError):
+        return int(migrate(model_card.read_metadata(path) or {}, path)["conventions"])
+    return None
 
 
 def read_key_order(path: Path) -> conventions.KeyOrder | None:
     """Likewise return the order of a model's Dict keys."""
-    try:
-        description = _parse_description(model_card.read_metadata(path) or {})
-    except (KeyError, TypeError, ValueError, OverflowError):
-        return None
-    return None if description is None else description.key_order
-
-
-def _parse_conventions(metadata: Mapping[str, str], path: Path) -> int:
-    name = metadata.get("format", "")
-    if name == ORIGINAL_FORMAT:
-        return conventions.ORIGINAL
-    if not name.startswith("gala-model/"):
-        raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (FORMAT, THIRD_FORMAT, FOURTH_FORMAT, FIFTH_FORMAT, SIXTH_FORMAT, SEVENTH_FORMAT, EIGHTH_FORMAT):
-        known = f"{ORIGINAL_FORMAT} to {EIGHTH_FORMAT}"
-        raise CheckpointError(f"{path} is of format {name}, this GALA reads {known}; upgrade it")
-    version = int(metadata["conventions"])
-    if not conventions.ORIGINAL <= version <= conventions.LATEST:
-        known = f"{conventions.ORIGINAL} to {conventions.LATEST}"
-        raise CheckpointError(f"{path} has conventions {version}, this GALA knows {known}; upgrade it")
-    return version
+    with suppress(CheckpointError, AttributeError, KeyError, TypeError, ValueError, OverflowError):
+        if description := _parse_description(migrate(model_card.read_metadata(path) or {}, path)):
+            return description.key_order
+    return None
 
 
 def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
-    if metadata["format"] == ORIGINAL_FORMAT:
+    if (network := safe_json.json_object(metadata["network"])) is None:
         return None
-    network = safe_json.json_object(metadata["network"]) or {}
-    observations, actions = (
-        safe_json.items(json.loads(metadata.get(key, "null"))) or None for key in ("observations", "actions")
-    )
+    observations, actions = (safe_json.items(json.loads(metadata[key])) or None for key in ("observations", "actions"))
     if (bounds := json.loads(metadata["actionBounds"])) is None:
         return ModelDescription(network=network, observations=observations, actions=actions)
     return ModelDescription(
@@ -356,15 +334,13 @@ def _parse_description(metadata: Mapping[str, str]) -> ModelDescription | None:
 def load_pretrained(
     path: str,
     flat: FlatState,
-    activation: str = "tanh",
-    *,
-    spec: RunSpec | None = None,
+    spec: RunSpec,
     build: Callable[[int], Mapping[str, Tensor]] = lambda seed: {},
 ) -> None:
     """Load the parameters and observation statistics of a trained model, or a user's own weights, into `flat`.
 
     Args:
-        spec: the new run's spec, with which the action bounds of a gala-model/1 are checked too.
+        spec: that of the new run.
         build: returns a new policy's tensors for a seed. The model's seed may give frozen weights that it leaves out.
 
     Raises:
@@ -378,8 +354,7 @@ def load_pretrained(
                 'safetensors.torch.save_file(network.state_dict(), "weights.safetensors")'
             )
         if metadata is not None and not str(metadata.get("format")).startswith("gala-model/"):
-            # `activation` is a plain string in this released signature; `Policy` validates it.
-            _load_own_weights(path, flat, Policy(activation=activation) if spec is None else spec.policy)  # type: ignore[arg-type]
+            _load_own_weights(path, flat, spec.policy)
             return
         try:
             model = load_model(Path(path), flat.schema, flat.tensors)
@@ -387,23 +362,24 @@ def load_pretrained(
             trained = read_model(Path(path)).spec
             seed, algorithm = safe_json.count(trained, "seed") or 0, safe_json.text(trained, "algorithm")
             was_soft = ALGORITHMS.get(algorithm, UNKNOWN).soft_policy
-            if spec is not None and was_soft != ALGORITHMS[spec.algorithm].soft_policy:
+            if was_soft != ALGORITHMS[spec.algorithm].soft_policy:
                 raise CheckpointError(
                     f"{path} was trained by {algorithm}, whose network is not that of {spec.algorithm}; use the same "
                     "algorithm, or train without pretrained"
                 ) from None
             was_normalised = safe_json.at(trained, "policy", "normalizeImages")
-            if spec is not None and was_normalised is (not spec.policy.normalize_images):
+            if was_normalised is (not spec.policy.normalize_images):
                 raise CheckpointError(
                     f"{path} was trained {'with' if was_normalised else 'without'} normalised images; set "
                     f"spec.policy.normalizeImages: {json.dumps(was_normalised)}"
                 ) from None
             model = load_model(Path(path), flat.schema, lambda: build(seed))
         # The tensors do not reveal the activation. Models whose spec does not name one use tanh.
+        activation = spec.policy.activation
         if (other := safe_json.text(model.spec, "policy", "activation") or "tanh") != activation:
             raise CheckpointError(f"{path} is of another network: activation is {other} there and {activation} here")
         there, here = model.description, flat.schema.description
-        if there is None and here.action_low is not None and spec is not None:
+        if there is None and here.action_low is not None:
             there = original_bounds.find_bounds(safe_json.mapping(model.spec, "environment"), spec.environment)
         check_correction(path, model, here)
         if there is not None:
