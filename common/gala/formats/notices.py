@@ -42,7 +42,6 @@ class Kind(enum.StrEnum):
     DEPENDS_ON_HASH_SEED = "EnvironmentDependsOnHashSeed"
     SUCCESS_AVOIDED = "SuccessAvoided"
     EVALUATION_IN_TURN = "EvaluationInTurn"
-    EVALUATION_COSTS_MORE = "EvaluationCostsMoreThanTraining"
     WORSE_THAN_CONTROLLER = "WorseThanController"
     COMPARISON_INCOMPLETE = "ComparisonIncomplete"
     # The network

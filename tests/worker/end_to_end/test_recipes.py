@@ -33,8 +33,7 @@ def train(live_run, tmp_path):
         document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "t"}, "spec": spec}
         run = live_run(document, env={"PYTHONPATH": str(tmp_path)})
         assert run.process.wait(880) == 0, run.log.read_text()
-        of_short_run = "spec.totalSteps", "more than the training's"
-        notices = [each for each in run.card()["notices"] if not any(words in each for words in of_short_run)]
+        notices = [each for each in run.card()["notices"] if "spec.totalSteps" not in each]
         assert not notices  # such as of separate instances, or of missing final observations
         return run.card()["evaluation"]["greedy"]
 

@@ -21,7 +21,6 @@ from gala.plan import RunPlan
 from gala.scores import format_score
 from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import Model
-from gala_worker.evaluation import cost
 from gala_worker.evaluation.evaluators import evaluation_modes
 from gala_worker.evaluation.final import agreement, controller
 from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
@@ -56,13 +55,10 @@ class FinalScores:
         self._notices: list[Notice] = []
         self._results: dict[Mode, EvaluationResult] = {}
         self._can_continue = True
-        self._passes = self._spent_steps = 0
-        """The passes that have not ended, and the steps of those that have."""
 
     def add(self, tensors: Mapping[str, Tensor], best: Model | None, threads: int) -> list[Notice]:
         """Score the final model's `tensors`, and return the notices."""
         spec, endless_steps = self._spec, find_endless_steps(self._run_dir, self._plan)
-        self._passes = cost.count_final_passes(spec, has_best=best is not None)
         start = partial(EvaluationProcess, threads=threads, endless_steps=endless_steps, fork=can_fork())
         self._compare(None, UNFINISHED)
         with closing(start(spec)) as process:
@@ -81,10 +77,6 @@ class FinalScores:
                     self._compare(None, f"the controller has no score: {error}")
                 self._notices[:0] = controller.list_notices(self._card[comparison.KEY])
                 self._save()
-        if cost.exceeds_training(spec, self._spent_steps, trained := self._card["globalSteps"]):
-            message = f"the final evaluation took {self._spent_steps:,} steps, more than the training's {trained:,}"
-            remedy = cost.describe_remedy(has_periodic=False, has_limit=True)
-            self._notices.append(Notice(Kind.EVALUATION_COSTS_MORE, f"{message}; {remedy}"))
         self._save()
         return self._notices
 
@@ -163,20 +155,12 @@ class FinalScores:
         except EvaluationFailed as error:
             self._progress({"event": "failed", **label, "reason": str(error)})
             raise
-        finally:
-            self._passes -= 1
-        self._spent_steps += sum(result.episode_steps)
         result = result.excuse_crashes(number(self._card, simulator_restarts.KEY, simulator_restarts.CHANCE_RATE))
         self._progress({"event": "evaluated", **result.document(), **label})
         return result
 
     def _show(self, name: str, update: EvaluationProgress) -> None:
-        """Report the progress. A trained policy's episodes may be far longer than the training could foresee."""
-        words, episodes = f"{name}: {update.description}", update.episodes or 0
-        steps = self._spent_steps + self._passes * episodes * update.steps // max(1, min(episodes, update.ended + 1))
-        if cost.exceeds_training(self._spec, steps, self._card["globalSteps"]):
-            words += f" (about {steps:,} in all, more than the training: see spec.evaluation.episodes)"
-        self._progress({"event": "playing", "words": words})
+        self._progress({"event": "playing", "words": f"{name}: {update.description}"})
 
     def _compare(self, result: EvaluationResult | None, error: str = "") -> None:
         if self._spec.environment.controller is not None:
