@@ -57,6 +57,11 @@ spec:
       jsonPath: .spec['environment','trainer'].id
       priority: 0
       description: The environment, or else the trainer.
+    - name: Verdict
+      type: string
+      jsonPath: .status.finalModel.controller.summary
+      priority: 0
+      description: The final model against the controller.
     - name: Score
       type: number
       jsonPath: .status.finalModel.meanReturn
@@ -206,6 +211,9 @@ spec:
               message: 'needs spec.environment.controller, and no custom trainer; declare the controller to compare with,
                 such as {id: zero}, or remove it'
               fieldPath: .evaluation.failIfWorse
+            - rule: '!has(self.evaluation.limits) || size(self.evaluation.limits) == 0 || !has(self.trainer)'
+              message: cannot be measured with a custom trainer; remove them, and check the values in the trainer's evaluate()
+              fieldPath: .evaluation.limits
             - rule: 'has(self.trainer) == (has(self.algorithm) ? self.algorithm in [''GALA''] : has(self.trainer) ? true :
                 false)'
               message: 'must be set for algorithm GALA, and for no other; algorithm: GALA trains with a custom class, the
@@ -3876,6 +3884,10 @@ spec:
                   message: must be greater than 0 when stopAtReturn or patience is set; reserve a server for the periodic
                     evaluations that they need, or remove them
                   fieldPath: .servers
+                - rule: '!has(self.failIfLimitBroken) || !self.failIfLimitBroken || (has(self.limits) && size(self.limits)
+                    > 0)'
+                  message: 'needs limits; declare them, such as [{key: peak, atMost: 0.95}], or remove it'
+                  fieldPath: .failIfLimitBroken
                 properties:
                   everySteps:
                     description: Evaluate each time the run's steps pass a multiple of this. 0 = only at the end. null means
@@ -3905,8 +3917,48 @@ spec:
                     minimum: -1000000000000
                     maximum: 1000000000000
                   failIfWorse:
-                    description: The run fails, as below minReturn, if the final model is worse than environment.controller,
-                      or if their comparison is incomplete. Unset = either gives only a notice.
+                    description: The run fails, as below minReturn, if the final model is worse than environment.controller
+                      or breaks limits more often, or if their comparison is incomplete. Unset = each gives only a notice.
+                    type: boolean
+                  limits:
+                    description: Limits on numbers in `info`. The final evaluation reports the worst value and the episodes
+                      that break each, for the model and the controller. Training does not see them.
+                    type: array
+                    items:
+                      description: Bounds that a number in `info` must keep at every step.
+                      type: object
+                      required:
+                      - key
+                      x-kubernetes-validations:
+                      - rule: has(self.atMost) || has(self.atLeast)
+                        message: 'must have atMost or atLeast; give a bound, such as atMost: 0.95'
+                      - rule: '!has(self.atMost) || !has(self.atLeast) || self.atLeast <= self.atMost'
+                        message: must not exceed atMost; swap them
+                        fieldPath: .atLeast
+                      properties:
+                        key:
+                          description: Its name, as in environment.infoKeys. The bounds hold for each number of an array or
+                            a dictionary.
+                          type: string
+                          maxLength: 64
+                          minLength: 1
+                        atMost:
+                          description: The highest value that keeps the limit.
+                          type: number
+                          minimum: -1000000000000000
+                          maximum: 1000000000000000
+                        atLeast:
+                          description: The lowest value that keeps the limit.
+                          type: number
+                          minimum: -1000000000000000
+                          maximum: 1000000000000000
+                    maxItems: 16
+                    x-kubernetes-list-map-keys:
+                    - key
+                    x-kubernetes-list-type: map
+                  failIfLimitBroken:
+                    description: The run fails, as below minReturn, unless the final model keeps all limits in every episode,
+                      whatever a controller does. Unset = a broken limit gives only a notice.
                     type: boolean
                   stopAtReturn:
                     description: The run ends before totalSteps as soon as an evaluation's mean greedy return (raw score)
@@ -4792,14 +4844,28 @@ spec:
                           description: One entry.
                           type: number
                       verdict:
-                        description: The model is better, worse, or not distinguishable.
+                        description: better, worse, not distinguishable, breaks limits, or incomplete.
                         type: string
                         maxLength: 64
+                      summary:
+                        description: The verdict, the difference and its interval, for kubectl get.
+                        type: string
+                        maxLength: 253
+                      brokenLimits:
+                        description: Limits that the model breaks more often than it.
+                        type: array
+                        items:
+                          description: One entry.
+                          type: string
+                        maxItems: 16
+                      delivered:
+                        description: Whether the run's model is the controller, since the correction is behind it.
+                        type: boolean
                       difference:
                         description: Mean of the model's return minus the controller's, over pairedEpisodes.
                         type: number
                       differenceLow:
-                        description: Lower end of its 95 % interval; absent with one episode.
+                        description: Lower end of its 95 % interval; absent with fewer than six episodes.
                         type: number
                       differenceHigh:
                         description: Upper end of that interval.
@@ -4815,9 +4881,71 @@ spec:
                         minimum: 0
                         format: int32
                       error:
-                        description: Reason why the comparison is missing or incomplete.
+                        description: Reason why the comparison is incomplete.
                         type: string
                         maxLength: 1024
+                  limits:
+                    description: How it has kept evaluation.limits.
+                    type: array
+                    items:
+                      description: One of evaluation.limits in the final evaluation.
+                      type: object
+                      properties:
+                        key:
+                          description: The name in info.
+                          type: string
+                          maxLength: 64
+                        atMost:
+                          description: The upper bound.
+                          type: number
+                        atLeast:
+                          description: The lower bound.
+                          type: number
+                        model:
+                          description: How the greedy policy has kept it.
+                          type: object
+                          properties:
+                            worst:
+                              description: Its value that is furthest beyond a bound, or else nearest to one.
+                              type: number
+                            broken:
+                              description: Episodes with a step beyond a bound.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                            unmeasured:
+                              description: Episodes without the value, or with one that is not a finite number.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                            episodes:
+                              description: All of its episodes.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                        controller:
+                          description: How the controller has kept it.
+                          type: object
+                          properties:
+                            worst:
+                              description: Its value that is furthest beyond a bound, or else nearest to one.
+                              type: number
+                            broken:
+                              description: Episodes with a step beyond a bound.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                            unmeasured:
+                              description: Episodes without the value, or with one that is not a finite number.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                            episodes:
+                              description: All of its episodes.
+                              type: integer
+                              minimum: 0
+                              format: int32
+                    maxItems: 16
                   evaluationError:
                     description: Reason why it has no score; absent if it has one.
                     type: string

@@ -53,6 +53,7 @@ FEATURES: Final[Mapping[str, int]] = {
     "evaluation.maxTimeShare": FEATURES_FORMAT,
     "evaluation.patience": FEATURES_FORMAT,
     "evaluation.failIfWorse": FEATURES_FORMAT,
+    "evaluation.limits": FEATURES_FORMAT,
     "experience": FEATURES_FORMAT,
     "callbacks": FEATURES_FORMAT,
     "tracking": FEATURES_FORMAT,

@@ -181,6 +181,7 @@ def _build_columns() -> list[dict[str, Any]]:
         ("Steps/s", "number", ".status.stepsPerSecond", 0, "Environment steps per second, summed over all learners."),
         ("Return", "number", ".status.meanReturn", 0, "Mean return of the latest episodes."),
         ("Environment", "string", ".spec['environment','trainer'].id", 0, "The environment, or else the trainer."),
+        ("Verdict", "string", ".status.finalModel.controller.summary", 0, "The final model against the controller."),
         ("Score", "number", ".status.finalModel.meanReturn", 1, "Mean greedy return of the final model."),
         ("Algorithm", "string", ".status.algorithm", 1, "The algorithm."),
         ("Trainer", "string", ".spec.trainer.id", 1, "The custom trainer, if any."),

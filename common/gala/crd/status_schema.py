@@ -16,6 +16,7 @@ from gala.formats.complaints import MAX_COMPLAINTS
 from gala.formats.notices import MAX_KIND_LENGTH, MAX_MESSAGE_LENGTH, MAX_NOTICES
 from gala.formats.pod_status import MAX_LOG
 from gala.spec.base import Integer, Number, Switch
+from gala.spec.environment import MAX_INFO_KEYS
 from gala.spec.parsing.schema import Schema, plain
 
 ENDED: Final = ("Succeeded", "Failed")
@@ -331,13 +332,35 @@ class ControllerComparison(Record):
     mean_return: Number | None = field("Its mean return (raw score).")
     success_rate: Number | None = field("Share of its episodes that ended with is_success.")
     info: _Info | None = field("Means of its recorded info values.")
-    verdict: str | None = field("The model is better, worse, or not distinguishable.", maxLength=64)
+    verdict: str | None = field("better, worse, not distinguishable, breaks limits, or incomplete.", maxLength=64)
+    summary: str | None = field("The verdict, the difference and its interval, for kubectl get.", maxLength=253)
+    broken_limits: list[str] | None = field("Limits that the model breaks more often than it.", maxItems=MAX_INFO_KEYS)
+    delivered: Switch | None = field("Whether the run's model is the controller, since the correction is behind it.")
     difference: Number | None = field("Mean of the model's return minus the controller's, over pairedEpisodes.")
-    difference_low: Number | None = field("Lower end of its 95 % interval; absent with one episode.")
+    difference_low: Number | None = field("Lower end of its 95 % interval; absent with fewer than six episodes.")
     difference_high: Number | None = field("Upper end of that interval.")
     paired_episodes: Count32 | None = field("Episodes that both have played.")
     different_starts: Count32 | None = field("Those that began with different observations for the two, if any did.")
-    error: str | None = field("Reason why the comparison is missing or incomplete.", maxLength=1024)
+    error: str | None = field("Reason why the comparison is incomplete.", maxLength=1024)
+
+
+class LimitTally(Record):
+    """How one player has kept a limit."""
+
+    worst: Number | None = field("Its value that is furthest beyond a bound, or else nearest to one.")
+    broken: Count32 | None = field("Episodes with a step beyond a bound.")
+    unmeasured: Count32 | None = field("Episodes without the value, or with one that is not a finite number.")
+    episodes: Count32 | None = field("All of its episodes.")
+
+
+class MeasuredLimit(Record):
+    """One of evaluation.limits in the final evaluation."""
+
+    key: str | None = field("The name in info.", maxLength=64)
+    at_most: Number | None = field("The upper bound.")
+    at_least: Number | None = field("The lower bound.")
+    model: LimitTally | None = field("How the greedy policy has kept it.")
+    controller: LimitTally | None = field("How the controller has kept it.")
 
 
 class FinalModel(Record):
@@ -352,6 +375,7 @@ class FinalModel(Record):
     success_rate: Number | None = field("Share of the greedy policy's episodes that ended with is_success.")
     info: _Info | None = field("Means of the greedy policy's recorded info values; only with a controller.")
     controller: ControllerComparison | None = field("Its comparison with environment.controller.")
+    limits: list[MeasuredLimit] | None = field("How it has kept evaluation.limits.", maxItems=MAX_INFO_KEYS)
     evaluation_error: str | None = field("Reason why it has no score; absent if it has one.", maxLength=1024)
     sha256: str | None = field("SHA-256 of the file model.safetensors.", maxLength=64)
     averaged: list[_Rank] | None = field("Ranks whose parameters were averaged.", maxItems=names.MAX_LEARNERS)

@@ -1,85 +1,98 @@
 """The comparison of a model with the user's controller, as a card, a status and `gala evaluate --json` hold it.
 
-With the returns p_i of the model and c_i of the controller in the same n episodes, and d_i = p_i - c_i:
-
-    difference = mean(d),    interval = difference ± t(0.975, n - 1) * stdev(d) / sqrt(n)
-
-The model is better if the interval is above 0, and worse if it is below. With d = (1, 2, 3) it is 2 ± 2.48, so the two
-are not distinguishable.
+`gala_worker.evaluation.final.verdict` computes it once. Whatever shows it or acts on it reads it with these functions.
 """
 
 from __future__ import annotations
 
-import math
-import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Final
 
-from gala.scores import decimal_places, find_critical_t
-from gala.support.safe_json import count, number, text
+from gala.scores import decimal_places
+from gala.support.safe_json import array, count, number, text
 
 KEY: Final = "controller"
-"""Holds the controller's `id`, the keys of its evaluation, those of `compare_returns`, and `ERROR`."""
+"""Holds the controller's `id`, the keys of its evaluation, and those of the verdict."""
 ERROR: Final = "error"
-"""The reason why the comparison is missing, or lacks episodes; absent if it is complete."""
+"""The reason why the comparison is incomplete; absent if it is complete."""
 DIFFERENT_STARTS: Final = "differentStarts"
 """The number of pairs whose first observations differ, as in a simulator that ignores its seed; absent if 0."""
+BROKEN_LIMITS: Final = "brokenLimits"
+"""The keys of the `gala.formats.limits` that the model breaks more often than the controller; absent if none."""
+DELIVERED: Final = "delivered"
+"""True if the run's model is the controller itself, because the trained correction `is_behind`; absent otherwise."""
 PAIRS: Final = "pairs"
-MAX_LISTED_PAIRS: Final = 1_000
 BETTER: Final = "better"
 WORSE: Final = "worse"
 UNDECIDED: Final = "not distinguishable"
-ROUNDING: Final = 1e-6
-"""A difference below this fraction of the scores is none: the same actions in another precision can cause it."""
+BREAKS_LIMITS: Final = "breaks limits"
+INCOMPLETE: Final = "incomplete"
+MIN_EPISODES: Final = 6
+"""The fewest that have an interval: of two equal players, one wins all of five episodes in 6 % of the comparisons."""
 
 
-def compare_returns(pairs: Sequence[tuple[float, float]]) -> dict[str, Any]:
-    """Return the keys for one or more pairs of the model's and the controller's finite return. One has no interval."""
-    differences = [own - other for own, other in pairs]
-    mean, rounding = statistics.fmean(differences), ROUNDING * statistics.fmean(abs(other) for _, other in pairs)
-    mean = mean if abs(mean) > rounding else 0.0
-    found: dict[str, Any] = {"verdict": UNDECIDED, "difference": mean, "pairedEpisodes": len(pairs)}
-    if len(pairs) > 1:
-        margin = find_critical_t(len(pairs) - 1) * statistics.stdev(differences) / math.sqrt(len(pairs))
-        found |= {"differenceLow": mean - margin, "differenceHigh": mean + margin}
-        if abs(mean) > margin:
-            found["verdict"] = BETTER if mean > 0 else WORSE
-    return found | {PAIRS: [list(pair) for pair in pairs[:MAX_LISTED_PAIRS]]}
+def get_verdict(found: Mapping[str, Any]) -> str:
+    """Return one of the five verdicts. Up to card 10, an incomplete comparison has another one beside its error."""
+    verdict = text(found, "verdict")
+    return verdict if verdict in (BETTER, WORSE, UNDECIDED, BREAKS_LIMITS) and not text(found, ERROR) else INCOMPLETE
 
 
-def format_difference(comparison: Mapping[str, Any]) -> tuple[str, str]:
-    """Return the difference and its interval in words, such as `+2.00` and `95 % interval -0.48 to +4.48`."""
-    mean, low, high = (number(comparison, key) for key in ("difference", "differenceLow", "differenceHigh"))
-    places = decimal_places(max(abs(mean or 0), abs(low or 0), abs(high or 0)))
-    interval = "no interval"
-    if low is not None and high is not None:
-        interval = f"95 % interval {low:+,.{places}f} to {high:+,.{places}f}"
-    return f"{mean or 0:+,.{places}f}", interval
+def is_behind(found: Mapping[str, Any]) -> bool:
+    """Return whether the episodes that both have played, even if some are missing, speak against the model.
+
+    It is worse, breaks a limit more often, or has the lower mean in so few episodes that they could never show that.
+    """
+    high = number(found, "differenceHigh" if "differenceHigh" in found else "difference")
+    return text(found, "verdict") == WORSE or bool(array(found, BROKEN_LIMITS)) or (high or 0) < 0
 
 
-def describe(comparison: Mapping[str, Any]) -> str:
-    """Return the verdict with its figures in one line."""
-    error = " ".join(text(comparison, ERROR).split())
-    if (verdict := text(comparison, "verdict")) not in (BETTER, WORSE, UNDECIDED):
-        return f"not compared with the controller: {error or 'the model was scored without it'}"
-    (difference, interval), paired = format_difference(comparison), count(comparison, "pairedEpisodes") or 0
-    episodes = f"the same {paired:,} episode{'s' * (paired != 1)}"
-    if different := count(comparison, DIFFERENT_STARTS):
-        episodes = f"{paired:,} episode{'s' * (paired != 1)} each, of which {different:,} began differently"
-    return (
-        f"{verdict} {'from' if verdict == UNDECIDED else 'than'} the controller: difference {difference}, {interval}, "
-        + ("in 1 episode (spec.evaluation.episodes: 2 gives a verdict)" if paired == 1 else f"over {episodes}")
-        + (f"; incomplete: {error}" if error else "")
-    )
-
-
-def is_behind(comparison: Mapping[str, Any]) -> bool:
-    """Return whether the model is worse, or has lost the only episode, which could never show that."""
-    is_single = count(comparison, "pairedEpisodes") == 1
-    return text(comparison, "verdict") == WORSE or (is_single and (number(comparison, "difference") or 0) < 0)
-
-
-def passes(comparison: Mapping[str, Any]) -> bool:
+def passes(found: Mapping[str, Any]) -> bool:
     """Return whether it meets `evaluation.failIfWorse`: it is complete, and the model is not behind."""
-    is_complete = text(comparison, "verdict") in (BETTER, UNDECIDED) and not text(comparison, ERROR)
-    return is_complete and not is_behind(comparison)
+    return get_verdict(found) in (BETTER, UNDECIDED) and not is_behind(found)
+
+
+def format_difference(found: Mapping[str, Any]) -> tuple[str, str]:
+    """Return the difference and its interval in words, such as `+2.00` and `95 % interval -0.48 to +4.48`."""
+    difference, ends = _format_figures(found)
+    return difference, f"95 % interval {ends}" if ends else "no interval"
+
+
+def _format_figures(found: Mapping[str, Any]) -> tuple[str, str]:
+    figures = (number(found, key) for key in ("difference", "differenceLow", "differenceHigh"))
+    mean, low, high = ("" if each is None else f"{each:+,.{decimal_places(each)}f}" for each in figures)
+    return mean, f"{low} to {high}" if low and high else ""
+
+
+def summarise(found: Mapping[str, Any]) -> str:
+    """Return the verdict for a table's cell, such as `better +4.03 (+1.20 to +6.00)`."""
+    (difference, ends), words = _format_figures(found), get_verdict(found)
+    if words != INCOMPLETE and "difference" in found:
+        words += f" {difference}" + (f" ({ends})" if ends else "")
+    return words + ", controller delivered" * (found.get(DELIVERED) is True)
+
+
+def describe(found: Mapping[str, Any]) -> str:
+    """Return the verdict with its reason and its figures in one line."""
+    verdict, broken = get_verdict(found), ", ".join(map(str, array(found, BROKEN_LIMITS)))
+    parts = [f"{verdict} {'from' if verdict == UNDECIDED else 'than'} the controller"]
+    if verdict == INCOMPLETE:
+        reason = " ".join(text(found, ERROR).split()).rstrip(".")
+        parts = [f"{INCOMPLETE}: {reason or 'the model was scored without the controller'}"]
+    if broken:
+        parts[verdict != BREAKS_LIMITS :] = [f"{BREAKS_LIMITS} more often than the controller ({broken})"]
+    if not (paired := count(found, "pairedEpisodes")):
+        return "; ".join(parts)
+    difference, interval = format_difference(found)
+    episodes = f"the same {paired:,} episode{'s' * (paired != 1)}"
+    if different := count(found, DIFFERENT_STARTS):
+        episodes = f"{paired:,} episode{'s' * (paired != 1)} each, of which {different:,} began differently"
+    if "differenceHigh" not in found and verdict != INCOMPLETE:
+        episodes += f" (spec.evaluation.episodes: {MIN_EPISODES} gives one)"
+    separator = "; " if verdict == INCOMPLETE else ": "
+    return f"{'; '.join(parts)}{separator}difference {difference}, {interval}, over {episodes}"
+
+
+def describe_in_sentence(found: Mapping[str, Any], model: str = "the final model") -> str:
+    """Return `describe` with a subject, for a message."""
+    subjects = {INCOMPLETE: "the comparison with the controller is", BREAKS_LIMITS: model}
+    return f"{subjects.get(get_verdict(found), f'{model} is')} {describe(found)}"

@@ -89,8 +89,7 @@ def _finish(session: Session) -> int:
     session.refresh_display(time.monotonic(), always=True)
     evaluation = session.run.spec.evaluation
     missed = summaries.check_min_return(session.directory, evaluation.min_return, session.resume_command)
-    if evaluation.fail_if_worse:
-        missed = missed or summaries.check_controller(session.directory, session.resume_command)
+    missed = missed or summaries.check_gates(session.directory, evaluation, session.resume_command)
     session.write_record("failed" if missed else "finished")
     shown = []
     if session.stored is None and session.run.spec.tracking is None:  # nothing else will be said, or can still fail

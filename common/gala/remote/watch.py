@@ -22,7 +22,7 @@ from gala.remote.availability import describe_deadline, format_fetch_command, re
 from gala.remote.client import UNREACHABLE_SECONDS, RemoteCluster
 from gala.remote.submit import list_warnings
 from gala.remote.view import FIND_OPERATOR, OLD_FIGURES, RunView, build_snapshot, last_failures
-from gala.run_folder.summaries import describe_controller, format_info
+from gala.run_folder.summaries import describe_judgement, format_info
 from gala.support.safe_json import number, text
 
 NO_OPERATOR: Final = f"no operator has reconciled the run yet; is one running? {FIND_OPERATOR}"
@@ -130,7 +130,7 @@ def report_outcome(run: RunView, console: Console, cli_flags: str, *, next_steps
             elif mode == "greedy" and (success := number(run.final_model, "successRate")) is not None:
                 value += f", success {success:.0%}"
             lines.append(f"  {label:<15} {value}{format_info(run.final_model) if mode == 'greedy' else ''}")
-    lines += (f"  {label:<15} {words}" for label, words in describe_controller(run.controller))
+    lines += (f"  {label:<15} {words}" for label, words in describe_judgement(run.final_model))
     if run.missing_score:
         lines.append(f"  {'no score':<15} the final model is saved, but has no score: {run.missing_score}")
     if run.is_model_stored:

@@ -14,11 +14,11 @@ from gala import names, scores
 from gala.algorithms import ALGORITHMS
 from gala.display.table import format_duration
 from gala.errors import NEW_RUN, describe_installation
-from gala.formats import comparison, host_records, model_card, worker_status
+from gala.formats import comparison, host_records, limits, model_card, worker_status
 from gala.formats.ring_split import name_learners
 from gala.formats.simulator_restarts import RestartTally
 from gala.run_folder.rundir import RunDirectory, read_last_train_record
-from gala.spec import GalaRun, add_name_suffix
+from gala.spec import Evaluation, GalaRun, add_name_suffix
 from gala.storage import run_uri
 from gala.support.arguments import is_python
 from gala.support.cores import available_cores
@@ -157,11 +157,17 @@ def format_models(directory: RunDirectory) -> list[str]:
         lines.append(f"  {text(partial, 'mode') + ' policy':<15} partial: {format_evaluation(partial)}; {planned}")
     elif unscored := describe_missing_score(card):
         lines.append(f"  {'no score':<15} {unscored}")
-    lines += (f"  {label:<15} {words}" for label, words in describe_controller(mapping(card, comparison.KEY)))
+    lines += (f"  {label:<15} {words}" for label, words in describe_judgement(card))
     if restarts := RestartTally.read(card).describe():
         lines.append(f"  {'restarts':<15} {restarts}")
     lines += _format_failed_episodes(results.values())
     return [*lines, f"  {'final model':<15} {format_path(final / names.MODEL_FILE)}", *_format_best(directory)]
+
+
+def describe_judgement(results: Mapping[str, Any]) -> list[tuple[str, str]]:
+    """Return the labelled lines of the controller's score, the limits and the verdict, from a card or a final model."""
+    lines = describe_controller(mapping(results, comparison.KEY))
+    return [*lines[:-1], *(("limit", limits.describe(row)) for row in items(results, limits.KEY)), *lines[-1:]]
 
 
 def describe_controller(found: Mapping[str, Any]) -> list[tuple[str, str]]:
@@ -267,12 +273,14 @@ def check_min_return(directory: RunDirectory, min_return: float | None, resume_c
     )
 
 
-def check_controller(directory: RunDirectory, resume_command: str) -> str | None:
-    """Return an error message if the final model does not meet `evaluation.failIfWorse`, else None."""
-    if comparison.passes(found := mapping(json_file(directory.card_file), comparison.KEY)):
+def check_gates(directory: RunDirectory, evaluation: Evaluation, resume_command: str) -> str | None:
+    """Return an error message if the final model does not meet `failIfWorse` or `failIfLimitBroken`, else None."""
+    if not (unmet := evaluation.describe_unmet(card := json_file(directory.card_file))):
         return None
-    remedy = "with a larger spec.totalSteps continues training" if comparison.is_behind(found) else "evaluates it again"
-    return f"spec.evaluation.failIfWorse: the final model is {comparison.describe(found)}; {resume_command} {remedy}"
+    is_incomplete = comparison.get_verdict(mapping(card, comparison.KEY)) == comparison.INCOMPLETE
+    is_open = evaluation.fail_if_worse and is_incomplete
+    remedy = "evaluates it again" if is_open else "with a larger spec.totalSteps continues training"
+    return f"spec.{unmet}; {resume_command} {remedy}"
 
 
 def _is_trainer_score(result: Mapping[str, Any]) -> bool:

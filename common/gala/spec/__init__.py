@@ -5,7 +5,7 @@ from gala.spec.checks.advice import list_warnings
 from gala.spec.checks.changes import changed_common_fields, changed_immutable_fields, cluster_immutable_fields
 from gala.spec.code import Bundle, Code
 from gala.spec.environment import Controller, Environment, Wrapper
-from gala.spec.evaluation import Evaluation
+from gala.spec.evaluation import Evaluation, Limit
 from gala.spec.gossip import Gossip, Topology
 from gala.spec.hooks import Callback, Tracking
 from gala.spec.learning import Diagnostics, Hyperparameters
@@ -39,6 +39,7 @@ __all__ = [
     "GalaRun",
     "Gossip",
     "Hyperparameters",
+    "Limit",
     "Metadata",
     "Policy",
     "RunPolicy",

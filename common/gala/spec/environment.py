@@ -138,6 +138,7 @@ class Environment(Section):
 
     _conventions: int = PrivateAttr(default=CURRENT)
     _key_order: KeyOrder = PrivateAttr(default=OWN_ORDER)
+    _limited_keys: tuple[str, ...] = PrivateAttr(default=())
 
     @property
     def conventions(self) -> int:
@@ -148,6 +149,11 @@ class Environment(Section):
     def key_order(self) -> KeyOrder:
         """The order of Dict keys that a trained model expects, which a worker sets likewise."""
         return self._key_order
+
+    @property
+    def limited_keys(self) -> tuple[str, ...]:
+        """The `info` keys whose extremes each episode records: in an evaluation, those of its limits."""
+        return self._limited_keys
 
     @property
     def batch_simulators(self) -> int:
@@ -176,7 +182,7 @@ class Environment(Section):
         lists = {"infoKeys": self.info_keys, "infoSums": self.info_sums, "infoMeans": self.info_means}
         return {name: keys for name, keys in lists.items() if keys}
 
-    def with_kwargs(self, **kwargs: object) -> Environment:
+    def with_kwargs(self, /, **kwargs: object) -> Environment:
         """Return a copy with these `kwargs` laid over its own."""
         return self.model_copy(update={"kwargs": self.kwargs | kwargs})
 
@@ -194,6 +200,12 @@ class Environment(Section):
         """Return a copy with another `key_order`."""
         copy = self.model_copy()
         copy._key_order = order
+        return copy
+
+    def with_limited_keys(self, keys: tuple[str, ...]) -> Environment:
+        """Return a copy with other `limited_keys`."""
+        copy = self.model_copy()
+        copy._limited_keys = keys
         return copy
 
 

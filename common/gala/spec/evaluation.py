@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, Final
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar, Final
 
 from pydantic import Field
 
+from gala.formats import comparison, limits
 from gala.formats.worker_status import MAX_EVALUATIONS
 from gala.spec.base import (
     EMPTY_MEANS_UNSET,
@@ -17,9 +19,41 @@ from gala.spec.base import (
     Rule,
     Section,
     Switch,
+    unique_by,
 )
+from gala.spec.environment import MAX_INFO_KEYS, InfoKey
+from gala.support.safe_json import items, mapping
 
 DEFAULT_EVALUATION_SHARE: Final = 0.1
+_UNIQUE_KEYS, _LIST_BY_KEY = unique_by("key")
+_Bound = Annotated[Number, Field(ge=-(10**15), le=10**15)]
+
+
+class Limit(Section):
+    """Bounds that a number in `info` must keep at every step."""
+
+    key: InfoKey = Field(
+        description="Its name, as in environment.infoKeys. The bounds hold for each number of an array or a dictionary."
+    )
+    at_most: _Bound | None = Field(default=None, description="The highest value that keeps the limit.")
+    at_least: _Bound | None = Field(default=None, description="The lowest value that keeps the limit.")
+
+    rules: ClassVar[tuple[Rule, ...]] = (
+        Rule(
+            path="",
+            holds=lambda limit: limit.at_most is not None or limit.at_least is not None,
+            cel="has(self.atMost) || has(self.atLeast)",
+            message="must have atMost or atLeast",
+            remedy="give a bound, such as atMost: 0.95",
+        ),
+        Rule(
+            path="atLeast",
+            holds=lambda limit: limit.at_most is None or limit.at_least is None or limit.at_least <= limit.at_most,
+            cel="!has(self.atMost) || !has(self.atLeast) || self.atLeast <= self.atMost",
+            message="must not exceed atMost",
+            remedy="swap them",
+        ),
+    )
 
 
 class Evaluation(Section):
@@ -47,8 +81,21 @@ class Evaluation(Section):
     )
     fail_if_worse: Switch | None = Field(
         default=None,
-        description="The run fails, as below minReturn, if the final model is worse than environment.controller, or if"
-        " their comparison is incomplete. Unset = either gives only a notice.",
+        description="The run fails, as below minReturn, if the final model is worse than environment.controller or"
+        " breaks limits more often, or if their comparison is incomplete. Unset = each gives only a notice.",
+    )
+    limits: Annotated[
+        Annotated[tuple[Limit, ...], Field(max_length=MAX_INFO_KEYS), _UNIQUE_KEYS] | None, EMPTY_MEANS_UNSET
+    ] = Field(
+        default=None,
+        description="Limits on numbers in `info`. The final evaluation reports the worst value and the episodes that"
+        " break each, for the model and the controller. Training does not see them.",
+        json_schema_extra=_LIST_BY_KEY,
+    )
+    fail_if_limit_broken: Switch | None = Field(
+        default=None,
+        description="The run fails, as below minReturn, unless the final model keeps all limits in every episode,"
+        " whatever a controller does. Unset = a broken limit gives only a notice.",
     )
     stop_at_return: Return | None = Field(
         default=None,
@@ -92,4 +139,20 @@ class Evaluation(Section):
             message="must be greater than 0 when stopAtReturn or patience is set",
             remedy="reserve a server for the periodic evaluations that they need, or remove them",
         ),
+        Rule(
+            path="failIfLimitBroken",
+            holds=lambda section: not section.fail_if_limit_broken or bool(section.limits),
+            cel="!has(self.failIfLimitBroken) || !self.failIfLimitBroken"
+            " || (has(self.limits) && size(self.limits) > 0)",
+            message="needs limits",
+            remedy="declare them, such as [{key: peak, atMost: 0.95}], or remove it",
+        ),
     )
+
+    def describe_unmet(self, results: Mapping[str, Any]) -> str:
+        """Return which of `failIfWorse` and `failIfLimitBroken` a card or a status's final model misses, and why."""
+        if self.fail_if_worse and not comparison.passes(found := mapping(results, comparison.KEY)):
+            return f"evaluation.failIfWorse: {comparison.describe_in_sentence(found)}"
+        unkept = limits.describe_unkept(results) if items(results, limits.KEY) else "limits that were not measured"
+        is_unmet = self.fail_if_limit_broken and unkept
+        return f"evaluation.failIfLimitBroken: the final model does not keep {unkept}" if is_unmet else ""

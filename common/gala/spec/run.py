@@ -308,8 +308,9 @@ class RunSpec(Section):
 
     @property
     def evaluation_environment(self) -> Environment:
-        """The environment of evaluations: `environment` with `evaluation.kwargs` laid over its own."""
-        return self.environment.model_copy(update={"kwargs": self.environment.kwargs | (self.evaluation.kwargs or {})})
+        """The environment of evaluations: `environment` with `evaluation.kwargs` laid over its own, and the limits."""
+        keys = tuple(limit.key for limit in self.evaluation.limits or ())
+        return self.environment.with_kwargs(**(self.evaluation.kwargs or {})).with_limited_keys(keys)
 
     def with_conventions(self, version: int) -> RunSpec:
         """Return a copy whose environment has other conventions."""
@@ -332,6 +333,13 @@ class RunSpec(Section):
             " || (has(self.environment) && has(self.environment.controller) && !has(self.trainer))",
             message="needs spec.environment.controller, and no custom trainer",
             remedy="declare the controller to compare with, such as {id: zero}, or remove it",
+        ),
+        Rule(
+            path="evaluation.limits",
+            holds=lambda spec: not spec.evaluation.limits or spec.trainer is None,
+            cel="!has(self.evaluation.limits) || size(self.evaluation.limits) == 0 || !has(self.trainer)",
+            message="cannot be measured with a custom trainer",
+            remedy="remove them, and check the values in the trainer's evaluate()",
         ),
         Rule(
             path="trainer",

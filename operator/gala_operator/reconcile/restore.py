@@ -139,8 +139,7 @@ def _judge_again(run: RunObject, final: RunStatus, plan: ObservedChild, now: dat
         # The status of 0.6.0 has this score only in its message.
         if model.checked_mean_return is None and (found := re.search(r"cut off it is (-?\d[\d.e+-]*),", message)):
             model |= FinalModel(checked_mean_return=float(found[1]))
-        evaluation = document.spec.evaluation
-        outcome = results.judge_model(model, evaluation.min_return, fail_if_worse=bool(evaluation.fail_if_worse))
+        outcome = results.judge_model(model, document.spec.evaluation)
         if not (outcome.succeeded and state == "Succeeded"):
             state, message = "Succeeded" if outcome.succeeded else "Failed", outcome.message
             status.set_outcome(table, outcome)

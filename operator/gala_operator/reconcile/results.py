@@ -15,12 +15,20 @@ from datetime import datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from gala import names
-from gala.crd.status_schema import ControllerComparison, FinalModel, RequestedSize, ResultsStatus, RunStatus
-from gala.formats import comparison, notices, pod_status, worker_status
+from gala.crd.status_schema import (
+    ControllerComparison,
+    FinalModel,
+    MeasuredLimit,
+    RequestedSize,
+    ResultsStatus,
+    RunStatus,
+)
+from gala.formats import comparison, limits, notices, pod_status, worker_status
 from gala.formats.simulator_restarts import RestartTally
 from gala.placement import pods
+from gala.spec import Evaluation
 from gala.spec.environment import MAX_INFO_KEYS
-from gala.support.safe_json import count, mapping, number, text
+from gala.support.safe_json import array, count, items, mapping, number, text
 from gala_operator import manifests, times
 from gala_operator.actions import DeletePod, Manifest, WorkerRequest, plan_deletions
 from gala_operator.observed import ObservedPod, ResultsProgress
@@ -500,7 +508,7 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
         return None
     place = FinalModel(location=f"pod/{pod.name}") if ctx.spec.storage is None else FinalModel(uri=answer.uri)
     model, tally = read_final_model(answer) | place, RestartTally.read(mapping(answer.card))
-    outcome = judge_model(model, ctx.spec.evaluation.min_return, fail_if_worse=bool(ctx.spec.evaluation.fail_if_worse))
+    outcome = judge_model(model, ctx.spec.evaluation)
     if not outcome.succeeded:
         return outcome
     message = outcome.message
@@ -509,13 +517,13 @@ def _read_outcome(ctx: ReconcileContext, pod: ObservedPod, answer: ResultsProgre
     return replace(outcome, message=f"{ctx.early_end.describe()}. {message}" if ctx.early_end else message)
 
 
-def judge_model(model: FinalModel, least: float | None, *, fail_if_worse: bool = False) -> RunOutcome:
-    """Return the outcome of a run with this model, `least` as its `evaluation.minReturn`, and its `failIfWorse`."""
-    greedy, checked = model.mean_return, model.checked_mean_return
+def judge_model(model: FinalModel, evaluation: Evaluation) -> RunOutcome:
+    """Return the outcome of a run with this model."""
+    greedy, checked, least = model.mean_return, model.checked_mean_return, evaluation.min_return
     if greedy is None:
         error = (model.evaluation_error or "its return is not finite").rstrip(". ")
         message = f"The final model is saved but has no score: {error}."
-        reason = "NoScore" if least is None and not fail_if_worse else "ScoreTooLow"
+        reason = "ScoreTooLow" if least is not None or evaluation.fail_if_worse else "NoScore"
         return RunOutcome(succeeded=False, reason=reason, message=message, final_model=model.to_json())
     message = f"The final model's mean return is {greedy:g}."
     if least is not None and greedy < least:
@@ -523,13 +531,11 @@ def judge_model(model: FinalModel, least: float | None, *, fail_if_worse: bool =
     elif least is not None and checked is not None and checked < least:  # in a status of 0.6.0 to 0.8.0
         greedy = checked
         message += f" With the episodes that failures cut off it is {checked:g}, below evaluation.minReturn {least:g}."
-    succeeded = least is None or greedy >= least
-    compared = model.controller.to_json() if model.controller else {}
-    is_refused = fail_if_worse and not comparison.passes(compared)
-    if is_refused or compared:
-        unmet = "does not meet evaluation.failIfWorse, since it " * is_refused
-        message += f" It {unmet}is {comparison.describe(compared).rstrip('. ')}."
-    succeeded = succeeded and not is_refused
+    if unmet := evaluation.describe_unmet(model.to_json()):
+        message += f" It does not meet {unmet}."
+    elif model.controller:
+        message += f" Verdict: {comparison.describe(model.controller.to_json())}."
+    succeeded = not unmet and (least is None or greedy >= least)
     reason = "Completed" if succeeded else "ScoreTooLow"
     return RunOutcome(succeeded=succeeded, reason=reason, message=message, final_model=model.to_json())
 
@@ -546,6 +552,7 @@ def read_final_model(answer: ResultsProgress) -> FinalModel:
         success_rate=number(card, "evaluation", "greedy", worker_status.SUCCESS_RATE),
         info=_read_info(mapping(card, "evaluation", "greedy")) if comparison.KEY in card else None,
         controller=_read_comparison(mapping(card, comparison.KEY)),
+        limits=_read_limits(card),
         evaluation_error=error if error and greedy is None else None,
         sha256=None if answer.sha256 is None else answer.sha256[:64],
         averaged=_parse_ranks(card.get("averaged")),
@@ -563,8 +570,15 @@ def _read_comparison(found: Mapping[str, Any]) -> ControllerComparison | None:
         {key: number(found, key) for key in numbers}
         | {key: text(found, key)[:length] or None for key, length in lengths.items()}
         | {key: each and min(each, 2**31 - 1) for key, each in counts.items()}
-        | {"info": _read_info(found)}
+        | {"info": _read_info(found), comparison.DELIVERED: found.get(comparison.DELIVERED)}
+        | {"summary": comparison.summarise(found)[:253]}
+        | {comparison.BROKEN_LIMITS: list(array(found, comparison.BROKEN_LIMITS))[:MAX_INFO_KEYS] or None}
     )
+
+
+def _read_limits(card: Mapping[str, Any]) -> list[MeasuredLimit] | None:
+    rows = list(items(card, limits.KEY))[:MAX_INFO_KEYS]
+    return [MeasuredLimit.read({**row, "key": text(row, "key")[:64]}) for row in rows] or None
 
 
 def _read_info(result: Mapping[str, Any]) -> dict[str, float] | None:

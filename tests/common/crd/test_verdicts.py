@@ -324,6 +324,10 @@ CASES = {
     "an adaptive rate without a target": {"algorithm": "PPO", "hyperparameters": {"learningRateSchedule": "adaptive"}},
     "patience without a periodic evaluation": {"evaluation": {"patience": 2, "everySteps": 0}},
     "a gate without a controller": {"evaluation": {"failIfWorse": True}},
+    "a gate without limits": {"evaluation": {"failIfLimitBroken": True, "limits": []}},
+    "a limit without a bound": {"evaluation": {"limits": [{"key": "peak"}]}},
+    "a limit that nothing keeps": {"evaluation": {"limits": [{"key": "peak", "atLeast": 2, "atMost": 1.5}]}},
+    "a limit twice": {"evaluation": {"limits": [{"key": "peak", "atMost": 1}, {"key": "peak", "atLeast": 0}]}},
     "hindsight with a correction": {
         "algorithm": "GALA-SAC",
         "hyperparameters": {"hindsight": True},

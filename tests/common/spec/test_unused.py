@@ -26,7 +26,8 @@ SAC = {"GALA-SAC"}
 ON_POLICY = POLICIES - SAC
 ALWAYS = (
     "algorithm trainer learners totalSteps seed worker code storage callbacks tracking checkpoint runPolicy gossip.tls"
-    " commonMetadata experience environment.controller evaluation.failIfWorse"
+    " commonMetadata experience environment.controller evaluation.failIfWorse evaluation.limits"
+    " evaluation.failIfLimitBroken"
 )
 """The fields and sections whose use depends neither on the algorithm nor on the network."""
 TABLE = [

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from action_names import deleted, made
-from gala.formats.comparison import compare_returns
 from gala.formats.worker_status import FinishRequest, Score
 from gala.remote.summary import summarise_run
 from gala.remote.view import RunView, format_details
@@ -144,14 +143,20 @@ def test_the_final_model_must_reach_min_return(scene: Any, score: float | None, 
     assert run.status["finalModel"]["sha256"] == "ab" * 32
 
 
+def compare_returns(verdict: str, difference: float) -> dict[str, Any]:
+    ends = {"differenceLow": difference - 0.5, "differenceHigh": difference + 0.5}
+    return {"verdict": verdict, "difference": difference, **ends, "pairedEpisodes": 6}
+
+
 @pytest.mark.parametrize("gate", [None, True])
 @pytest.mark.parametrize(
     ("compared", "passes", "words"),
     [
-        (compare_returns([(9, 8), (10, 9)]), True, "better than the controller: difference +1.00"),
-        (compare_returns([(9, 11), (10, 12)]), False, "worse than the controller: difference -2.00"),
-        (compare_returns([(9, 8), (10, 9)]) | {"differentStarts": 2}, True, "of which 2 began differently"),
-        ({"error": "it raised " * 200}, False, "not compared with the controller: it raised"),
+        (compare_returns("better", 1.0), True, "better than the controller: difference +1.00"),
+        (compare_returns("worse", -2.0), False, "worse than the controller: difference -2.00"),
+        (compare_returns("better", 1.0) | {"differentStarts": 2}, True, "of which 2 began differently"),
+        ({"error": "it raised " * 200}, False, "incomplete: it raised"),
+        (compare_returns("breaks limits", 1.0) | {"brokenLimits": ["peak"]}, False, "than the controller (peak)"),
     ],
 )
 def test_the_status_has_the_comparison_on_which_a_run_can_fail(scene: Any, gate, compared, passes, words) -> None:

@@ -15,7 +15,7 @@ from gala.report.read import read_run
 from gala.run_folder import summaries
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import format_status
-from gala.spec import parse
+from gala.spec import Evaluation, parse
 from gala_worker import evaluate, finalize
 from gala_worker.evaluation import command
 from gala_worker.evaluation.evaluators import make_evaluator
@@ -82,7 +82,7 @@ def test_both_play_the_same_episodes(tmp_path, name, options, episodes):
 )
 def test_episodes_that_begin_differently_are_not_called_the_same(tmp_path, name, options):
     card = finalize.finalize(end_run(tmp_path, name, evaluation={"episodes": 3}, environment=options))
-    assert comparison.describe(card["controller"]).endswith("over 3 episodes each, of which 3 began differently")
+    assert "over 3 episodes each, of which 3 began differently" in comparison.describe(card["controller"])
     assert any("began 3 of their episodes with different observations" in each for each in card["notices"])
 
 
@@ -102,7 +102,7 @@ def test_a_worse_model_is_shown_everywhere_on_the_evaluations_task(tmp_path, cap
     card = finalize.finalize(end_run(tmp_path, evaluation={"kwargs": {"bonus": -2.0, "scale": 0.0}}))
     verdict = "worse than the controller: difference -2.00, 95 % interval -2.00 to -2.00, over the same 10 episodes"
     assert (card["noticeKinds"], verdict in card["notices"][0]) == (["WorseThanController"], True)
-    assert verdict in summaries.check_controller(RunDirectory(tmp_path), "again")
+    assert verdict in summaries.check_gates(RunDirectory(tmp_path), Evaluation(failIfWorse=True), "again")
     assert summaries.format_models(RunDirectory(tmp_path))[2:4] == [
         "  controller      mean return 0.0 ± 0.0 over 10 episodes, wear 1 (zero)",
         f"  verdict         {verdict}",
@@ -163,7 +163,7 @@ def test_a_failing_controller_costs_no_score_and_does_not_pass(tmp_path, declare
     card = finalize.finalize(end_run(tmp_path, controller=declared, **options))
     assert [each["episodes"] for each in card["evaluation"].values()] == [10, 10]
     assert (card["noticeKinds"], words in card["notices"][0]) == (["ComparisonIncomplete"], True)
-    assert words in summaries.check_controller(RunDirectory(tmp_path), "again")
+    assert words in summaries.check_gates(RunDirectory(tmp_path), Evaluation(failIfWorse=True), "again")
     assert all(own - other == pytest.approx(1, abs=1e-4) for own, other in card["controller"].get("pairs", ()))
 
 

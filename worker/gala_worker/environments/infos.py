@@ -1,18 +1,21 @@
-"""The numbers that an episode takes from `info`: those of its last step, and sums and means over its steps.
+"""The numbers that an episode takes from `info`: those of its last step, and sums, means and extremes over its steps.
 
 A key is a path through nested dictionaries, joined with `/` or `.`. A key that names a dictionary stands for all the
-numbers in it. Missing values, and those that are not finite numbers, are left out.
+numbers in it. Missing values, and those that are not finite numbers, are left out, except that the latter make
+the extremes infinite.
 """
 
 from __future__ import annotations
 
+import itertools
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
 import numpy.typing as npt
 
+from gala.formats.limits import is_extreme, name_extremes
 from gala.spec import Environment
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.tensors import to_host
@@ -43,14 +46,19 @@ class InfoTally:
         self._last_keys = (*SUCCESS_KEYS, *(environment.info_keys or () if environment else ()))
         self._sum_keys = environment.info_sums or () if environment else ()
         self._mean_keys = environment.info_means or () if environment else ()
-        self.accumulates = bool(self._sum_keys or self._mean_keys)
+        self._limited_keys = environment.limited_keys if environment else ()
+        self.accumulates = bool(self._sum_keys or self._mean_keys or self._limited_keys)
         """Whether `add` must be called at every step."""
         self._totals: dict[tuple[str, bool], npt.NDArray[np.float64]] = {}
         """By name and whether the mean is wanted, the sums and counts [2, B]."""
+        self._extremes = {key: np.full((2, num), np.nan) for key in self._limited_keys}
+        """By key, the highest of the negated values and of the values [2, B]."""
 
     def restart(self) -> None:
         """Discard the episodes in progress."""
         self._totals.clear()
+        for extremes in self._extremes.values():
+            extremes.fill(np.nan)
 
     def add(self, infos: Any, *, valid: Flags | None = None, restarted: Flags | None = None) -> None:
         """Add a step of the simulators `valid`, or of all. Those that it `restarted` are read from `final_info`."""
@@ -61,10 +69,16 @@ class InfoTally:
                 counts = np.isfinite(values) if valid is None else np.isfinite(values) & valid
                 np.add(totals[0], values, out=totals[0], where=counts)
                 totals[1] += counts
+        for key, values in self._read(infos, self._limited_keys, restarted, _read_extremes).items():
+            np.fmax(self._extremes[key], values, out=self._extremes[key], where=True if valid is None else valid)
 
     def finish(self, infos: Any, rows: list[int], *, restarted: Flags | None = None) -> list[Numbers]:
         """Return the numbers of the episodes that end in these simulators, after `add` has seen their last step."""
-        columns = {name: values[rows] for name, values in self._read(infos, self._last_keys, restarted).items()}
+        columns: Columns = {}
+        for key, extremes in self._extremes.items():
+            columns |= zip(name_extremes(key), extremes[:, rows] * [[-1], [1]], strict=True)
+            extremes[:, rows] = np.nan
+        columns |= {name: values[rows] for name, values in self._read(infos, self._last_keys, restarted).items()}
         for (name, is_mean), totals in self._totals.items():
             sums, counts = totals[:, rows]
             values = np.where(counts > 0, sums / np.maximum(counts, 1) if is_mean else sums, np.nan)
@@ -73,21 +87,28 @@ class InfoTally:
         if not columns:
             return [()] * len(rows)
         return [
-            tuple(pair for pair in zip(columns, row, strict=True) if math.isfinite(pair[1]))[:MAX_NUMBERS]
+            tuple(
+                (name, value)
+                for name, value in zip(columns, row, strict=True)
+                if math.isfinite(value) or (math.isinf(value) and is_extreme(name))
+            )[: MAX_NUMBERS + 2 * len(self._extremes)]
             for row in np.stack(list(columns.values()), 1).tolist()
         ]
 
-    def _read(self, infos: Any, keys: Sequence[str], restarted: Flags | None) -> Columns:
-        columns = _read_columns(infos, keys, self._num)
+    def _read(
+        self, infos: Any, keys: Sequence[str], restarted: Flags | None, read: Callable[..., Columns] | None = None
+    ) -> Columns:
+        read = read or read_columns
+        columns = read(infos, keys, self._num)
         if restarted is None or not isinstance(infos, Mapping) or infos.get("final_info") is None:
             return columns
-        final = _read_columns(infos["final_info"], keys, self._num)
+        final = read(infos["final_info"], keys, self._num)
         return {
             name: np.where(restarted, final.get(name, np.nan), columns.get(name, np.nan)) for name in columns | final
         }
 
 
-def _read_columns(infos: Any, keys: Sequence[str], num: int) -> Columns:
+def read_columns(infos: Any, keys: Sequence[str], num: int) -> Columns:
     columns: Columns = {}
     if isinstance(infos, Mapping):
         for name, value, is_present in _select(infos, keys):
@@ -99,6 +120,24 @@ def _read_columns(infos: Any, keys: Sequence[str], num: int) -> Columns:
             for name, value, _ in _select(info, keys) if isinstance(info, Mapping) else ():
                 if (values := _to_floats(value)).size == 1:
                     columns.setdefault(name, np.full(num, np.nan))[index] = values[0]
+    return columns
+
+
+def _read_extremes(infos: Any, keys: Sequence[str], num: int) -> Columns:
+    """Return for each key the highest of the negated numbers and of the numbers [2, B] of one step."""
+    columns = {key: np.full((2, num), np.nan) for key in keys}
+    parts = [(slice(None), infos)] if isinstance(infos, Mapping) else []
+    if isinstance(infos, list | tuple | np.ndarray):
+        parts = [(slice(i, i + 1), info) for i, info in enumerate(infos[:num]) if isinstance(info, Mapping)]
+    for (rows, info), key in itertools.product(parts, keys):
+        extremes = columns[key][:, rows]
+        for _, value, is_present in _select(info, [key]):
+            values = np.array([[np.nan]])
+            if not isinstance(value, str | bytes) and (numbers := _to_floats(value)).size:
+                values = numbers.reshape(num if info is infos and np.shape(value)[:1] == (num,) else 1, -1)
+            found = np.where(np.isfinite(values).all(1), [-values.min(1), values.max(1)], np.inf)
+            has_mask = info is infos and is_present is not None
+            np.fmax(extremes, found, out=extremes, where=to_host(is_present) if has_mask else True)
     return columns
 
 

@@ -346,7 +346,7 @@ class VectorSimulators:
     def _read_episode_info(self, infos: Infos, index: int) -> tuple[bool | None, dict[str, float]]:
         """Return `Episode.success` and `Episode.info` of the episode that simulator `index` has ended."""
         pairs = infos[NUMBERS_KEY][index] if NUMBERS_KEY in infos else None
-        numbers = dict(pairs) if pairs else {}
+        numbers = {name: value for name, value in pairs or () if np.isfinite(value)}
         if self._unseen_keys:
             self._report_unseen_keys(numbers)
         return self._split_success(numbers)

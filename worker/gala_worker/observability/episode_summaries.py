@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from gala.formats import worker_status
+from gala.formats import limits, worker_status
 from gala.support.safe_json import at, number
 from gala_worker.environments import Episode
 
@@ -59,7 +59,8 @@ def summarise_info(episodes: Iterable[Episode], interrupted: int = 0) -> dict[st
         if episode.success is not None:
             successes.append(episode.success)
         for key, value in episode.info.items():
-            values[key].append(value)
+            if not limits.is_extreme(key):  # their mean would hide a broken limit
+                values[key].append(value)
     summary: dict[str, Any] = {}
     if successes:
         summary[worker_status.SUCCESS_RATE] = sum(successes) / (len(successes) + interrupted)

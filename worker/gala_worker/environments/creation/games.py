@@ -24,6 +24,7 @@ from gymnasium.vector import VectorEnv
 from gymnasium.vector.utils import batch_space, concatenate, create_empty_array
 
 from gala.errors import SimulatorError
+from gala.formats.limits import is_extreme
 from gala.spec import Environment
 from gala_worker.environments.attributes import iter_layers
 from gala_worker.environments.base import Flags
@@ -260,13 +261,16 @@ class GameEnv(gymnasium.Env[Any, Any]):
         }
 
     def _average_numbers(self, infos: list[Any]) -> Numbers:
-        """Return the means over the agents. Those that are still there have met a time limit from outside."""
+        """Return the means and extremes over the agents. Those that are still there have met an outer time limit."""
         values = defaultdict(list)
         unfinished = np.flatnonzero(self._acting & ~self._has_respawned).tolist()
         for numbers in self._numbers + self._tally.finish(infos, unfinished):
             for name, value in numbers:
                 values[name].append(value)
-        return tuple((name, sum(each) / len(each)) for name, each in values.items())
+        extremes = {name: min if name.startswith("min") else max for name in values if is_extreme(name)}
+        return tuple(
+            (name, extremes[name](each) if name in extremes else sum(each) / len(each)) for name, each in values.items()
+        )
 
 
 class GamesStep(NamedTuple):

@@ -6,9 +6,9 @@ import math
 from typing import Any
 
 from gala.formats import comparison
-from gala.formats.notices import Kind, Notice
 from gala.spec import RunSpec
 from gala.spec.environment import played_by_controller
+from gala_worker.evaluation.final import verdict
 from gala_worker.evaluation.results.result import EvaluationResult
 
 
@@ -29,11 +29,11 @@ def compare(
     controller = controller and controller.without_crashes()  # any model would beat one that raises errors
     found = {"id": spec.environment.controller.id, **(controller.document() if controller else {})}
     found.pop("mode", None)
+    finite = []
     if model is not None and controller is not None:
         own, other = (dict(zip(each.episode_ids, each.returns, strict=True)) for each in (model, controller))
         pairs = [(own[key], other[key]) for key in own if key in other]
         finite = [pair for pair in pairs if math.isfinite(pair[0] - pair[1])]
-        found |= comparison.compare_returns(finite) if finite else {}
         first, second = ({it.id: it.start for it in each.played} for each in (model, controller))
         if different := sum(len({first[key], second.get(key)} - {None}) > 1 for key in first):
             found[comparison.DIFFERENT_STARTS] = different
@@ -45,26 +45,15 @@ def compare(
             error = error or f"the return is not finite in {len(pairs) - len(finite):,} of {len(pairs):,} episodes"
         if unpaired := len(own.keys() ^ other.keys()):
             error = error or f"only one of the two has played {unpaired:,} of the episodes"
-    return found | ({comparison.ERROR: error} if error else {})
+    return found | verdict.judge(finite, measure_limits(spec, model, controller), error)
 
 
-def list_notices(found: dict[str, Any]) -> list[Notice]:
-    """Return the notices on a final model's comparison."""
-    notices = []
-    if comparison.is_behind(found):
-        words = comparison.describe(found | {comparison.ERROR: ""})
-        if found["verdict"] != comparison.WORSE:
-            words = f"below the controller in the only episode, by {-found['difference']:.3g}"
-        remedy = "train for longer, or try another spec.environment.controller.correction or reach"
-        notices.append(Notice(Kind.WORSE_THAN_CONTROLLER, f"the final model is {words}; {remedy}"))
-    if different := found.get(comparison.DIFFERENT_STARTS):
-        message = (
-            f"the model and the controller began {different:,} of their episodes with different observations, so luck "
-            "widens the interval of their difference; raise spec.evaluation.episodes or, unless the simulator is "
-            "batched, let it draw only from self.np_random after super().reset(seed=seed)"
-        )
-        notices.append(Notice(Kind.GENERAL, message))
-    if error := found.get(comparison.ERROR):
-        state = "incomplete" if "verdict" in found else "missing"
-        notices.append(Notice(Kind.COMPARISON_INCOMPLETE, f"the comparison with the controller is {state}: {error}"))
-    return notices
+def measure_limits(
+    spec: RunSpec, model: EvaluationResult | None, controller: EvaluationResult | None
+) -> list[dict[str, Any]]:
+    """Return the value of `limits.KEY`."""
+    own, other = (
+        [it.episode.info for it in each.played] + [{}] * each.crashed_episodes if each else []
+        for each in (model, controller)
+    )
+    return verdict.measure_limits(spec.evaluation.limits, own, other) if own else []

@@ -15,14 +15,14 @@ from typing import Any, Final
 
 from torch import Tensor
 
-from gala.formats import comparison, model_card, simulator_restarts, worker_status
+from gala.formats import comparison, limits, model_card, simulator_restarts, worker_status
 from gala.formats.notices import Kind, Notice, parse_notice
 from gala.plan import RunPlan
 from gala.scores import format_score
 from gala.support.safe_json import number
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.evaluation.evaluators import evaluation_modes
-from gala_worker.evaluation.final import agreement, controller
+from gala_worker.evaluation.final import agreement, controller, verdict
 from gala_worker.evaluation.models.loading import evaluation_seed, find_endless_steps
 from gala_worker.evaluation.process import EvaluationHung, EvaluationProcess, can_fork
 from gala_worker.evaluation.results.outcomes import EpisodeId, EvaluationFailed, PlayedEpisode
@@ -63,6 +63,7 @@ class FinalScores:
         self._compare(None, UNFINISHED)
         with closing(start(spec)) as process:
             self._add_models(process, tensors, best)
+            self._compare(None, UNFINISHED)
             self._save()  # closing may hang
         if spec.trainer is not None:
             self._compare(None, "a custom trainer's score has no episodes that the controller could play")
@@ -75,8 +76,9 @@ class FinalScores:
                     self._compare(self._play(process, CONTROLLER, "greedy", tensors))
                 except EvaluationFailed as error:
                     self._compare(None, f"the controller has no score: {error}")
-                self._notices[:0] = controller.list_notices(self._card[comparison.KEY])
                 self._save()
+        if "greedy" in self._results:
+            self._notices[:0] = verdict.list_notices(self._card)
         self._save()
         return self._notices
 
@@ -163,6 +165,8 @@ class FinalScores:
         self._progress({"event": "playing", "words": f"{name}: {update.description}"})
 
     def _compare(self, result: EvaluationResult | None, error: str = "") -> None:
+        if rows := controller.measure_limits(self._spec, self._results.get("greedy"), result):
+            self._card[limits.KEY] = rows
         if self._spec.environment.controller is not None:
             self._card[comparison.KEY] = controller.compare(self._spec, self._results.get("greedy"), result, error)
 
