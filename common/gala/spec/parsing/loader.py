@@ -7,7 +7,6 @@ file costs bounded time and memory.
 
 from __future__ import annotations
 
-import codecs
 import math
 import re
 import unicodedata
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import yaml
+from yaml.reader import Reader, ReaderError
 
 from gala.errors import MAX_SHOWN_VALUE, MISSING, Problem, SpecError
 from gala.spec.parsing import spellings
@@ -39,20 +39,16 @@ _FLOAT_TAG: Final = f"{_TAGS}float"
 _INT_TAG: Final = f"{_TAGS}int"
 _BOOL_TAG: Final = f"{_TAGS}bool"
 _NULL_TAG: Final = f"{_TAGS}null"
-_NODES: Final = {
-    **dict.fromkeys((_NULL_TAG, _BOOL_TAG, _INT_TAG, _FLOAT_TAG, _STRING_TAG), yaml.ScalarNode),
-    f"{_TAGS}seq": yaml.SequenceNode,
-    f"{_TAGS}map": yaml.MappingNode,
-}
-"""The supported tags, and the node type that each applies to."""
-_PATTERNS: Final[dict[str, re.Pattern[str]]] = {}
-"""The pattern of each scalar tag. A plain scalar that matches one gets its tag implicitly."""
+_FLOAT: Final = (
+    r"[-+]?(?:(?:[0-9][0-9_]*)?\.[0-9]+(?:e[-+]?[0-9]+)?|[0-9][0-9_]*\.?e[-+]?[0-9]+|[0-9][0-9_]*\.|\.inf)|\.nan"
+)
 _UNICODE_SPACES: Final = r"[\u00a0\u2000-\u200b\u202f\u205f\u2060\u3000]"
 _MISPLACED_SPACE: Final = re.compile(rf"(?<![^\s:-]){_UNICODE_SPACES}|{_UNICODE_SPACES}(?![^\s#])")
 """A Unicode space in a plain scalar at a position where a real space would be syntax, so not between two words."""
 _REMEDIES: Final = {
     "'\\t'": "indent with spaces, not tabs",
     "'`'": "remove the lines of ``` around the document, or put the value in quotes",
+    "constructor for the tag": "remove the tag, or put the value in quotes",
     "is not a space in YAML": "replace all of them by plain spaces; they often come from a web page or a chat",
 }
 """Remedies for syntax errors, keyed by a fragment of the error message."""
@@ -67,33 +63,23 @@ class _Loader(yaml.SafeLoader):
             f"{_TAGS}{kind}": yaml.SafeLoader.yaml_constructors[f"{_TAGS}{kind}"]
             for kind in ("null", "bool", "seq", "map")
         },
-        _STRING_TAG: lambda _, node: spellings.mark(node.value) if node.style is None else node.value,
-        _INT_TAG: lambda _, node: int(node.value.replace("_", ""), 0),
-        _FLOAT_TAG: lambda _, node: _parse_float(node.value),
+        _STRING_TAG: lambda self, node: self.construct_text(node),
+        _INT_TAG: lambda self, node: int(self.construct_scalar(node).replace("_", ""), 0),
+        _FLOAT_TAG: lambda self, node: _parse_float(self.construct_scalar(node)),
         None: yaml.SafeLoader.construct_undefined,
     }
 
-    def __init__(self, text: str, name: str) -> None:
-        super().__init__(text)
-        self._size = _ExpandedSize(name)
-        self._anchor_sizes: dict[str | None, tuple[int, int]] = {}
+    def construct_text(self, node: yaml.ScalarNode) -> str:
+        """Mark unquoted text that looks like Python, such as None."""
+        text = self.construct_scalar(node)
+        return spellings.mark(text) if node.style is None else text
 
     def compose_node(self, parent: yaml.Node | None, index: yaml.Node | int | None) -> yaml.Node:
-        """Count the expanded size, so that an oversized text is refused before all of it is parsed.
-
-        Also allow an anchor to be redefined, as the YAML specification does and PyYAML does not.
-        """
+        """Allow an anchor to be redefined, as the YAML specification does and PyYAML does not."""
         event = self.peek_event()  # type: ignore[no-untyped-call]
-        if isinstance(event, yaml.AliasEvent):
-            self._size.add(*self._anchor_sizes.get(event.anchor, (0, 0)))
-            return super().compose_node(parent, index)
-        self.anchors.pop(event.anchor, None)
-        values, characters = self._size.values, self._size.characters
-        is_key = parent is not None and index is None
-        self._size.add(0 if is_key else 1, len(event.value) if isinstance(event, yaml.ScalarEvent) else 0)
-        node = super().compose_node(parent, index)
-        self._anchor_sizes[event.anchor] = (self._size.values - values, self._size.characters - characters)
-        return node
+        if not isinstance(event, yaml.AliasEvent):
+            self.anchors.pop(event.anchor, None)
+        return super().compose_node(parent, index)
 
     def scan_plain(self) -> yaml.ScalarToken:
         """Refuse a no-break space as indentation. YAML reads it as a letter, which would give unknown fields."""
@@ -119,21 +105,17 @@ for _tag, _pattern, _first in (
     (_NULL_TAG, r"~|null|Null|NULL|", ["~", "n", "N", ""]),
     (_BOOL_TAG, r"(?:yes|no|true|false|on|off)", list("yYnNtTfFoO")),
     (_INT_TAG, r"[-+]?(?:0|[1-9][0-9_]*|0x[0-9a-fA-F]+|0o[0-7]+|0b[01]+)", list("-+0123456789")),
-    (
-        _FLOAT_TAG,
-        r"[-+]?(?:(?:[0-9][0-9_]*)?\.[0-9]+(?:e[-+]?[0-9]+)?|[0-9][0-9_]*\.?e[-+]?[0-9]+|[0-9][0-9_]*\.|\.inf)|\.nan",
-        list("-+.0123456789"),
-    ),
+    (_FLOAT_TAG, _FLOAT, list("-+.0123456789")),
     (_MERGE_TAG, r"<<", ["<"]),
 ):
     # ASCII: otherwise IGNORECASE takes the long s of falſe for an s.
-    _PATTERNS[_tag] = re.compile(rf"(?:{_pattern})\Z", re.IGNORECASE | re.ASCII)
-    _Loader.add_implicit_resolver(_tag, _PATTERNS[_tag], _first)
+    _Loader.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z", re.IGNORECASE | re.ASCII), _first)
 
 
 class _Dumper(yaml.SafeDumper):
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        is_misleading = isinstance(spellings.mark(text), spellings.PythonSpelling) or _PATTERNS[_FLOAT_TAG].match(text)
+        is_number = re.fullmatch(_FLOAT, text, re.IGNORECASE)
+        is_misleading = is_number or isinstance(spellings.mark(text), spellings.PythonSpelling)
         return self.represent_scalar(_STRING_TAG, text, style="'" if is_misleading else None)
 
 
@@ -163,9 +145,9 @@ def read_text(path: str | Path) -> str:
     if len(raw) > MAX_BYTES:
         _refuse(name, f"is larger than {MAX_BYTES // 1024} KiB", "is it the right file?")
     try:
-        return raw.decode("utf-16" if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
-    except UnicodeDecodeError as error:
-        _refuse(name, f"is not UTF-8 text (byte {error.start})", "save it as UTF-8", cause=error)
+        return Reader(raw).prefix(len(raw)).strip("\ufeff\0")  # it keeps the mark, and appends a zero
+    except ReaderError as error:
+        _refuse(name, f"is not UTF-8 text (position {error.position}: {error.reason})", "save it as UTF-8", cause=error)
 
 
 def parse(text: str, name: str) -> dict[str, Any]:
@@ -266,12 +248,12 @@ def _assign(target: dict[str, Any], keys: list[str], value: object) -> None:
 def _parse_value(text: str, name: str, within: str = "") -> Any:
     """Parse any YAML value; an empty text gives None. `within` is the field path that prefixes those of errors."""
     try:
-        loader = _Loader(text, name)
+        loader = _Loader(text)
         try:
             nodes = []
             while loader.check_node():
                 node = loader.get_node()
-                if node is not None and not _is_null(node):
+                if node is not None and node.tag != _NULL_TAG:
                     nodes.append(node)
                 if len(nodes) > 1:
                     line = nodes[1].start_mark.line + 1
@@ -292,18 +274,8 @@ def _parse_value(text: str, name: str, within: str = "") -> Any:
         _refuse(name, f"is not valid YAML: {str(error).splitlines()[0]}", cause=error)
     except RecursionError as error:
         _refuse(name, f"is nested deeper than {MAX_DEPTH} levels", cause=error)
-    except ValueError as error:  # a number with thousands of digits, an impossible character escape
+    except (ValueError, KeyError) as error:  # `!!bool maybe`, thousands of digits, an impossible character escape
         _refuse(name, f"holds a value that cannot be read: {error}", cause=error)
-
-
-def _is_null(node: yaml.Node) -> bool:
-    return isinstance(node, yaml.ScalarNode) and node.tag == _NULL_TAG and _matches_tag(node.value, _NULL_TAG)
-
-
-def _matches_tag(text: str, tag: str) -> bool:
-    """Return whether a scalar matches its tag, which may be explicit (`!!bool maybe`). Any number matches float."""
-    tags = (_FLOAT_TAG, _INT_TAG) if tag == _FLOAT_TAG else (tag,)
-    return tag not in _PATTERNS or any(_PATTERNS[one].match(text) for one in tags)
 
 
 class _ExpandedSize:
@@ -333,7 +305,7 @@ class _ExpandedSize:
 
 
 class _NodeChecker:
-    """Checks parsed nodes before they are constructed: size, depth, duplicate keys, tags and non-finite numbers."""
+    """Checks parsed nodes before they are constructed: size, depth, duplicate keys and non-finite numbers."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -346,19 +318,12 @@ class _NodeChecker:
             raise SpecError(self._problems)
 
     def _walk(self, node: yaml.Node, path: str, depth: int) -> None:
-        self._size.add_value("", depth)  # for recursive aliases, which the loader cannot count
-        tag = node.tag.replace(_TAGS, "!!", 1)
-        if node.tag not in _NODES:
-            self._add(path, "has a YAML tag that GALA does not read", tag, "remove it, or put the value in quotes")
-        elif not isinstance(node, _NODES[node.tag]):
-            self._add(path, f"does not match its YAML tag {tag}", MISSING, "remove the tag")
-        elif isinstance(node, yaml.MappingNode):
+        self._size.add_value(node.value if isinstance(node, yaml.ScalarNode) else "", depth)
+        if isinstance(node, yaml.MappingNode):
             self._check_mapping(node, path, depth)
         elif isinstance(node, yaml.SequenceNode):
             for index, item in enumerate(node.value):
                 self._walk(item, f"{path}[{index}]", depth + 1)
-        elif not _matches_tag(node.value, node.tag):
-            self._add(path, f"does not match its YAML tag {tag}", node.value, "remove the tag")
         elif node.tag == _FLOAT_TAG and not math.isfinite(_parse_float(node.value)):
             self._add(path, "must be a finite number", node.value, "")
 
@@ -366,6 +331,7 @@ class _NodeChecker:
         lines: dict[str, int] = {}
         for key, value in self._report_split_tuples(node, path):
             line = key.start_mark.line + 1
+            self._size.add(0, len(key.value))
             if key.tag == _MERGE_TAG:
                 self._walk(value, path, depth + 1)
                 continue
