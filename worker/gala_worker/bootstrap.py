@@ -20,6 +20,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, TypeVar
 
+import tenacity
+from humanize import naturalsize
+
 from gala import names, spec, storage
 from gala.code import Bundle, activation, bundle
 from gala.code.requirements import IndexUnavailableError
@@ -82,7 +85,7 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
     if (section := code.bundle) is not None:
         data = _read_mounted(section, mount) if section.object_names else _download(plan, section, deadline)
         packed, kept = Bundle(data=data), output_dir / bundle.locate(section.sha256)
-        log.info("code: %s, sha256 %s", bundle.format_size(len(data)), section.sha256)
+        log.info("code: %s, sha256 %s", naturalsize(len(data), binary=True), section.sha256)
         if not kept.is_file() or kept.read_bytes() != data:
             atomic.make_folder(kept.parent)
             # Pods may share this volume and all be process 1, so the usual temporary name would not be unique.
@@ -99,17 +102,18 @@ def set_up(plan_file: Path, output_dir: Path, mount: Path) -> dict[str, str]:
 
 def _outlast_outages(action: Callable[[], _Result], awaited: str, deadline: float) -> _Result:
     """Call `action` until it meets no outage. At the monotonic time `deadline`, raise the outage's error."""
-    failures = 0
-    while True:
-        try:
-            return action()
-        except (storage.StorageError, IndexUnavailableError) as error:
-            failures += 1
-            seconds = backoff_seconds(failures, MAX_BACKOFF_SECONDS)
-            if time.monotonic() + seconds >= deadline:
-                raise
-            log.warning("waiting for %s, next attempt in %.0f s: %s", awaited, seconds, error)
-        time.sleep(seconds)
+
+    def report(state: tenacity.RetryCallState) -> None:
+        error = state.outcome and state.outcome.exception()
+        log.warning("waiting for %s, next attempt in %.0f s: %s", awaited, state.upcoming_sleep, error)
+
+    return tenacity.Retrying(
+        retry=tenacity.retry_if_exception_type((storage.StorageError, IndexUnavailableError)),
+        wait=lambda state: backoff_seconds(state.attempt_number, MAX_BACKOFF_SECONDS),
+        stop=tenacity.stop_before_delay(deadline - time.monotonic()),
+        before_sleep=report,
+        reraise=True,
+    )(action)
 
 
 def _read_mounted(section: spec.Bundle, mount: Path) -> bytes:

@@ -18,6 +18,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
+from humanize import naturalsize
+
 from gala import names
 from gala.code import manifest
 from gala.code.manifest import Manifest
@@ -54,7 +56,7 @@ class Bundle:
     def describe(self) -> list[str]:
         """Return the lines that tell the user what the bundle holds and what it leaves out."""
         count = f"{len(self.files):,} file{'' if len(self.files) == 1 else 's'}"
-        facts = f"{format_size(len(self.data))}, sha256 {self.sha256[:12]}"
+        facts = f"{naturalsize(len(self.data), binary=True)}, sha256 {self.sha256[:12]}"
         lines = [f"code: {count}, {facts}: {_list(list(self.files))}" if self.files else f"code: as stored, {facts}"]
         for reason in dict.fromkeys(self.left_out.values()):
             lines.append(
@@ -66,11 +68,6 @@ class Bundle:
 def locate(sha256: str) -> str:
     """Return a bundle's path relative to its run's folder or storage."""
     return f"{names.CODE_DIRECTORY}/{sha256}.tar.gz"
-
-
-def format_size(size: int) -> str:
-    """Return a number of bytes in KiB or MiB."""
-    return f"{size / 2**20:,.1f} MiB" if size >= 2**20 else f"{size / 2**10:,.1f} KiB"
 
 
 def pack(files: Mapping[str, Path | bytes]) -> bytes:
@@ -110,10 +107,10 @@ def check_limits(sizes: Mapping[str, int]) -> None:
         totals: Counter[str] = Counter()
         for name, size in sizes.items():
             totals[name.partition("/")[0]] += size
-        largest = ", ".join(f"{name} ({format_size(size)})" for name, size in totals.most_common(3))
+        largest = ", ".join(f"{name} ({naturalsize(size, binary=True)})" for name, size in totals.most_common(3))
         raise UsageError(
-            f"spec.code: must be at most {format_size(MAX_BYTES)}, got {format_size(total)}; the largest parts are "
-            f"{largest}; {SIZE_REMEDY}"
+            f"spec.code: must be at most {naturalsize(MAX_BYTES, binary=True)}, got "
+            f"{naturalsize(total, binary=True)}; the largest parts are {largest}; {SIZE_REMEDY}"
         )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from humanize import naturalsize
 from rich.console import Group, RenderableType
 from rich.progress_bar import ProgressBar
 from rich.table import Table
@@ -271,11 +272,8 @@ def format_columns(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def format_duration(seconds: float | None) -> str:
-    """Format a duration as `45 s`, `12 min`, `3 h 05 min` or `2 d 04 h`; `-` for None."""
-    if seconds is None:
-        return "-"
-    (first, unit), *rest = durations.split_duration(seconds)
-    return " ".join([f"{first} {unit}", *(f"{number:02d} {unit}" for number, unit in rest)])
+    """Format a duration as `45 s`, `12 min`, `3 h 5 min` or `2 d 4 h`; `-` for None."""
+    return "-" if seconds is None else durations.format_duration(seconds)
 
 
 def format_count(value: float | None) -> str:
@@ -284,11 +282,8 @@ def format_count(value: float | None) -> str:
 
 
 def format_traffic(bytes_per_second: float | None) -> str:
-    """Format a data rate as `950 B/s`, `36.6 kB/s` or `1.2 GB/s`; `-` for None."""
-    if bytes_per_second is None:
-        return "-"
-    size, prefix = next((it for it in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if bytes_per_second >= it[0]), (1, ""))
-    return f"{round(bytes_per_second / size, 1):g} {prefix}B/s"
+    """Format a data rate as `36.6 kB/s` or `1.2 GB/s`; `-` for None."""
+    return "-" if bytes_per_second is None else f"{naturalsize(bytes_per_second)}/s"
 
 
 def format_score(value: float | None) -> str:

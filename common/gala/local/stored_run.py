@@ -12,6 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from humanize import naturalsize
+
 from gala import names, storage
 from gala.errors import SpecError, SupersededError, UsageError
 from gala.formats import conventions
@@ -137,7 +139,7 @@ class StoredRun:
             self._report(
                 f"{self.uri} is available again" if status.healthy else f"{status.message}; uploads are retried"
             )
-        return "" if status.healthy else f"storage outage: {status.pending_bytes / 1e6:,.1f} MB are waiting"
+        return "" if status.healthy else f"storage outage: {naturalsize(status.pending_bytes)} are waiting"
 
     def store_results(self, should_stop: Callable[[], bool]) -> bool:
         """Wait until the whole folder is stored, however long that takes, and stop mirroring.

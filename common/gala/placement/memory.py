@@ -12,6 +12,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from humanize import naturalsize
+
 from gala import topology
 from gala.algorithms import ALGORITHMS
 from gala.errors import UsageError
@@ -105,8 +107,8 @@ def check_disk(buffers: Need, room: int, place: str) -> str | None:
     Raises: UsageError if they exceed it by more than is tolerated.
     """
     message = (
-        f"{buffers.field}: the run needs {_format_bytes(buffers.size)} of disk for {buffers.subject}, but {place} "
-        f"has room for {_format_bytes(room)}; {buffers.remedy}, or provide more space"
+        f"{buffers.field}: the run needs {naturalsize(buffers.size)} of disk for {buffers.subject}, but {place} "
+        f"has room for {naturalsize(room)}; {buffers.remedy}, or provide more space"
     )
     if buffers.size - buffers.tolerated > room:
         raise UsageError(message)
@@ -148,9 +150,9 @@ def check_fit(needs: Sequence[Need], limit: int | None, place: str) -> str | Non
     if limit is None or total <= limit / 2:
         return None
     if total - sum(need.tolerated for need in needs) > limit:
-        has = _format_bytes(limit) if _format_bytes(limit) != _format_bytes(total) else "slightly less"
+        has = naturalsize(limit) if naturalsize(limit) != naturalsize(total) else "slightly less"
         raise UsageError(_describe(needs, f"but {place} has {has}"))
-    return _describe(needs, f"so the {_format_bytes(limit)} of {place} may not suffice")
+    return _describe(needs, f"so the {naturalsize(limit)} of {place} may not suffice")
 
 
 def check_beside_process(
@@ -161,11 +163,11 @@ def check_beside_process(
     That is if process + 2 * needs > limit, or process + needs > request, where 0 is no request. For example, a buffer
     of 0.4 GB and a process of 0.5 GB get one under a limit of 1 GiB. Needs below a tenth of the bound get none.
     """
-    total, beside = sum(need.size for need in needs), f"beside {_format_bytes(process)} for its processes"
+    total, beside = sum(need.size for need in needs), f"beside {naturalsize(process)} for its processes"
     if limit is not None and process + 2 * total > limit and 10 * total > limit:
-        return _describe(needs, f"{beside}, so the {_format_bytes(limit)} of {place} may not suffice")
+        return _describe(needs, f"{beside}, so the {naturalsize(limit)} of {place} may not suffice")
     if 0 < request < min(process + total, 10 * total):
-        evicted = f"but {place} requests {_format_bytes(request)}, and may be evicted"
+        evicted = f"but {place} requests {naturalsize(request)}, and may be evicted"
         return _describe(needs, f"{beside}, {evicted}") + ", or raise spec.worker.resources.requests.memory"
     return None
 
@@ -185,7 +187,7 @@ def list_warnings(spec: RunSpec) -> list[str]:
     if (peers := _count_peers(spec)) > MANY_PEERS:
         warnings.append(
             f"spec.topology: each learner keeps {2 * peers:,} connections and, in a cluster, at least {peers:,} copies "
-            f"of the network ({_format_bytes(4 * 10**6 * peers)} for a million parameters), and the run sends "
+            f"of the network ({naturalsize(4 * 10**6 * peers)} for a million parameters), and the run sends "
             f"{peers * spec.learners:,} messages for each update; {_suggest_fewer_peers(spec)}"
         )
     return warnings
@@ -195,8 +197,8 @@ def _describe(needs: Iterable[Need], consequence: str) -> str:
     largest = max(needs := list(needs))
     total = sum(need.size for need in needs)
     return (
-        f"{largest.field}: the run needs at least {_format_bytes(total)} of memory, {consequence}; "
-        f"{_format_bytes(largest.size)} are for {largest.subject}; {largest.remedy}"
+        f"{largest.field}: the run needs at least {naturalsize(total)} of memory, {consequence}; "
+        f"{naturalsize(largest.size)} are for {largest.subject}; {largest.remedy}"
     )
 
 
@@ -206,8 +208,3 @@ def _count_peers(spec: RunSpec) -> int:
 
 def _suggest_fewer_peers(spec: RunSpec) -> str:
     return f"use fewer peers: the type Exponential has {(spec.learners - 1).bit_length()}"
-
-
-def _format_bytes(size: int) -> str:
-    unit, scale = ("TB", 1e12) if size >= 1e12 else ("GB", 1e9) if size >= 1e9 else ("MB", 1e6)
-    return f"{size / scale:,.1f} {unit}"

@@ -12,10 +12,11 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
+from humanize import naturalsize
 
 from gala import names, spec, storage
 from gala.code import Bundle, modules, pack_run, pod_checks, requirements
-from gala.code.bundle import SIZE_REMEDY, format_size, locate
+from gala.code.bundle import SIZE_REMEDY, locate
 from gala.code.manifest import Manifest
 from gala.errors import Problem, SpecError, UsageError
 from gala.names import LABEL_CODE
@@ -96,7 +97,7 @@ class Shipment:
 
     def describe_size(self) -> str:
         """Return the start of a message about a bundle that is too large for Secrets."""
-        size, limit = format_size(len(self.bundle.data)), format_size(MAX_SECRET_BYTES)
+        size, limit = naturalsize(len(self.bundle.data), binary=True), naturalsize(MAX_SECRET_BYTES, binary=True)
         return f"spec.code: the bundle has {size}, and Secrets take at most {limit}"
 
     def refuse_without_storage(self) -> UsageError:

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+import tenacity
+
 from gala import names, spec, storage
 from gala.code import Bundle
 from gala.errors import ForbiddenError, GalaError, Problem, RunError, SpecError, UnreachableError, UsageError
@@ -432,11 +434,5 @@ def _wait_until_deleted(cluster: RemoteCluster, run: RunView) -> None:
 
 def _retry_while_unreachable(request: Callable[[], T], seconds: float) -> T:
     """Call `request`, retrying for up to `seconds` while the cluster is unreachable."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            return request()
-        except UnreachableError:
-            if time.monotonic() >= deadline:
-                raise
-            time.sleep(POLL_SECONDS)
+    outage, stop = tenacity.retry_if_exception_type(UnreachableError), tenacity.stop_after_delay(seconds)
+    return tenacity.Retrying(retry=outage, stop=stop, wait=tenacity.wait_fixed(POLL_SECONDS), reraise=True)(request)

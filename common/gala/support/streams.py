@@ -16,10 +16,7 @@ def prepare() -> None:
         if getattr(sys, name) is None:  # after `>&-`, the next file opened would get this descriptor
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115, PTH123 - open for the process lifetime
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # Python uses "surrogateescape" in the C locale, for file names. It too raises on other characters.
-        refusing = ("strict",) if sys.stdout.encoding.lower() == "utf-8" else ("strict", "surrogateescape")
-        if sys.stdout.errors in refusing:
-            sys.stdout.reconfigure(errors="replace")
+        sys.stdout.reconfigure(errors="replace")
 
 
 @contextlib.contextmanager

@@ -124,9 +124,9 @@ def test_unknown_values_are_shown_as_dashes() -> None:
         (119, "119 s"),
         (119.6, "2 min"),
         (3599, "60 min"),
-        (7200, "2 h 00 min"),
-        (11_100, "3 h 05 min"),
-        (187_200, "2 d 04 h"),
+        (7200, "2 h"),
+        (11_100, "3 h 5 min"),
+        (187_200, "2 d 4 h"),
     ],
 )
 def test_durations_read_well(seconds: float | None, text: str) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 from datetime import UTC, datetime
 
+from humanize import naturalsize
+
 from gala import scores
 from gala.support import durations
 
@@ -68,10 +70,7 @@ def format_count(value: float) -> str:
 
 def format_size(value: float) -> str:
     """Format a number of bytes: 3.5 GB."""
-    shown = format_compact(value)
-    if shown == DASH:
-        return DASH
-    return f"{shown}B" if THIN in shown else f"{shown}{THIN}B"
+    return naturalsize(value).replace(" ", THIN) if math.isfinite(value) else DASH
 
 
 def format_percent(value: float, decimals: int = 0) -> str:
@@ -83,10 +82,7 @@ def format_percent(value: float, decimals: int = 0) -> str:
 
 def format_duration(seconds: float) -> str:
     """Format seconds with at most two units: 7505 -> 2 h 5 min; 7200 -> 2 h."""
-    if not 0 <= seconds < math.inf:
-        return DASH
-    parts = durations.split_duration(seconds)
-    return " ".join(f"{number}{THIN}{unit}" for number, unit in parts if number or len(parts) == 1)
+    return durations.format_duration(seconds, THIN) if 0 <= seconds < math.inf else DASH
 
 
 def format_timestamp(unix_seconds: float) -> str:

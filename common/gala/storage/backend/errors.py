@@ -52,17 +52,20 @@ def retry(
 
     Raises: the last StorageError, once `should_stop` returns True.
     """
-    failures, reported = 0, ""
-    while True:
-        try:
-            return action()
-        except StorageError as error:
-            failures += 1
-            if str(error) != reported:
-                reported = str(error)
-                report(f"{reported}; retrying")
-            if not pause(backoff_seconds(failures), should_stop):
-                raise
+    import tenacity  # slow to import, and most commands need no storage
+
+    reported = ""
+
+    def report_and_wait(state: tenacity.RetryCallState) -> bool:
+        """Return whether to give up. The pause is made here, so that no request follows a stop."""
+        nonlocal reported
+        if (message := str(state.outcome and state.outcome.exception())) != reported:
+            report(f"{message}; retrying")
+        reported = message
+        return not pause(backoff_seconds(state.attempt_number), should_stop)
+
+    outage = tenacity.retry_if_exception_type(StorageError)
+    return tenacity.Retrying(retry=outage, stop=report_and_wait, reraise=True)(action)
 
 
 def pause(seconds: float, should_stop: Callable[[], bool]) -> bool:

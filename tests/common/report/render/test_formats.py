@@ -62,8 +62,8 @@ def test_sizes_percentages_scores_and_moments() -> None:
         return text.replace(THIN, " ")
 
     assert [spaced(format_size(value)) for value in (0, 512, 3_500_000_000, math.nan)] == [
-        "0 B",
-        "512 B",
+        "0 Bytes",
+        "512 Bytes",
         "3.5 GB",
         "–",
     ]
