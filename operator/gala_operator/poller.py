@@ -273,9 +273,7 @@ class Poller:
         run = self._cache.run(key)  # it may have been recreated meanwhile
         if answer is None or run is None:
             return False
-        # Pod IPs are reused, so check the run's uid. Older learners do not report one.
-        uid = answer.get(worker_status.UID, None if pod.role == names.ROLE_RESULTS else pod.run_uid)
-        if uid != run.identity:
+        if answer.get(worker_status.UID) != run.identity:  # pod IPs are reused
             return False
         if pod.role == names.ROLE_RESULTS:
             results = parse_results_progress(answer, pod_uid=pod.uid)

@@ -32,10 +32,6 @@ def test_episodes_that_ended_together_are_not_chosen_by_their_return():
     assert mean_of(*({"recentReturns": [[7, value]] * 100} for value in (0.0, 10.0))) == 5.0
 
 
-def test_older_workers_count_with_their_mean_return():
-    assert mean_of({"meanReturn": 1.0, "globalSteps": 5}, {"meanReturn": 3.0}, {"meanReturn": None}) == 2.0
-
-
 @pytest.mark.parametrize("found", [None, "x", [], [None, [1], [1, None], ["a", 2], [1, 2, 3], {"a": 1, "b": 2}]])
 def test_malformed_returns_are_ignored(found):
     assert mean_of({"recentReturns": found}) is None

@@ -34,6 +34,7 @@ def run(scenario: Callable[[], Awaitable[None]]) -> None:
 def status(rank: int, **changes: Any) -> dict[str, Any]:
     return {
         "run": "pong",
+        "uid": RUN_UID,
         "rank": rank,
         "state": "training",
         "epoch": 3,

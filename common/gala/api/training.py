@@ -86,7 +86,7 @@ def train(
     console = create_console() if progress else Console(quiet=True)
     given = source if isinstance(source, str | os.PathLike) else read().data
     command = JobCommand([given, name, overrides, fields], Path(output))
-    if recalled := command.recall(lambda: read().data, partial(print_line, console), keeps_generated=False):
+    if recalled := command.recall(lambda: read().data, partial(print_line, console)):
         document, run = Document(data=recalled.data, asked=(), files={}, objects={}), recalled.run
         with suppress(GalaError):  # the file may be gone
             document = replace(read(), data=recalled.data)

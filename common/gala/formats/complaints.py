@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from gala.formats.notices import GENERAL, Notice, parse_notice
-from gala.support.safe_json import at, items
+from gala.formats.notices import Notice, parse_notice
+from gala.support.safe_json import items
 
 COMPLAINTS: Final = "complaints"
 """The key in /status of the list of complaints."""
@@ -39,11 +39,9 @@ def write_complaints(messages: Mapping[str, str]) -> dict[str, Any]:
 
 
 def read_complaints(answer: Mapping[str, Any]) -> tuple[Notice, ...]:
-    """Return the complaints in a /status response. A worker before 0.3.0 reports only its latest, without a kind."""
+    """Return the complaints in a /status response."""
     found = items(answer, COMPLAINTS)[:MAX_COMPLAINTS]
-    pairs = [(each.get("kind"), each.get("message")) for each in found]
-    parsed = (parse_notice(*pair) for pair in pairs or [(GENERAL, at(answer, COMPLAINT))])
-    return tuple(filter(None, parsed))
+    return tuple(filter(None, (parse_notice(each.get("kind"), each.get("message")) for each in found)))
 
 
 def find_unsaved(complaints: Iterable[tuple[str, str]]) -> str:

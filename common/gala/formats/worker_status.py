@@ -171,7 +171,7 @@ class WorkerStatus:
     state: str = ""
     """starting, training, waiting, stopping or finished."""
     start: Start | None = None
-    """None while it is starting, and before 0.3.0."""
+    """None while it is starting."""
     epoch: int = 0
     """Of the plan that the learner follows."""
     steps: int = 0
@@ -317,11 +317,8 @@ def network(answer: Mapping[str, Any]) -> str:
 
 
 def recent_returns(answer: Mapping[str, Any]) -> RecentReturns:
-    """Return the last `RECENT_EPISODES` episodes in a response. An older worker's `MEAN_RETURN` counts as one."""
-    found = answer.get("recentReturns")
-    if not isinstance(found, list):
-        found = [[count(answer, GLOBAL_STEPS) or 0, at(answer, MEAN_RETURN)]]
-    return _read_pairs(found, RECENT_EPISODES)
+    """Return the last `RECENT_EPISODES` episodes in a response."""
+    return _read_pairs(answer.get("recentReturns"), RECENT_EPISODES)
 
 
 def _read_pairs(found: object, limit: int) -> tuple[tuple[int, float], ...]:

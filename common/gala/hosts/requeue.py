@@ -16,7 +16,7 @@ import hashlib
 import os
 import re
 import signal
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -122,7 +122,7 @@ def requeue_if_last(run_dir: Path, report: Callable[[str], None], *, leads: bool
     """Requeue the job if it has an unfinished run and no live one. For a task that ends, and may outlive the script."""
 
     def list_runs(*states: str) -> list[Path]:
-        attempts = list_attempts([find_folder(run_dir)])
+        attempts = filter(None, map(_read, find_folder(run_dir).glob("[!.]*")))
         return [each.run_dir for each in attempts if each.restart == count_restarts() and each.state in states]
 
     if not (find_job() and list_runs("running", "stopped")) or _is_batch_host():
@@ -140,11 +140,6 @@ def _is_batch_host() -> bool:
     """Return whether this node runs the job's script. If Slurm does not say, it is taken to be the first."""
     host, own = slurm_commands.find_batch_host(find_job()), os.environ.get("SLURMD_NODENAME")
     return host == own if host and own else os.environ.get("SLURM_NODEID", "0") == "0"
-
-
-def list_attempts(folders: Iterable[Path]) -> list[Attempt]:
-    """Return the lines of all runs in a job's folders."""
-    return [attempt for folder in folders for file in folder.glob("[!.]*") if (attempt := _read(file))]
 
 
 def list_folders(output: Path) -> list[Path]:

@@ -6,7 +6,7 @@ Every task records its commands in the job's folder (`gala.hosts.requeue`):
     .used-<restart>-<task><that name>                                   the task has repeated it in that start
 
 `data` is the document as read, and `metadata` has its generated name. `found` is the uid of the run that had that name,
-and the optional `epoch` that of its plan: while both are unchanged, the command has not begun.
+and `epoch` that of its plan: while both are unchanged, the command has not begun.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class Recalled(NamedTuple):
     """The document as the command first read it."""
     run: spec.GalaRun
     """With the run's present spec, if the command has begun it."""
-    has_begun: bool = True
-    files: dict[str, bytes] | None = None
+    has_begun: bool
+    files: dict[str, bytes] | None
     """The run's pickled classes, if those of today's command may be for another document or an earlier stage."""
 
 
@@ -53,7 +53,7 @@ class JobCommand:
         text = json.dumps([arguments, str(Path.cwd()), str(self._output)], default=_spell, skipkeys=True)
         self._prefix = f".command-{hashlib.sha256(text.encode()).hexdigest()[:16]}"
 
-    def record(self, data: dict[str, Any], run: spec.GalaRun, *, force: bool = False, has_begun: bool = False) -> None:
+    def record(self, data: dict[str, Any], run: spec.GalaRun, *, force: bool = False) -> None:
         """Record the first meaning of the command: its document `data`, and the result of parsing that.
 
         Raises: UsageError if `force` would delete the next experiment, for which the job's program was edited.
@@ -68,16 +68,11 @@ class JobCommand:
             if not directory.is_foreign():
                 atomic.make_folder(folder := requeue.find_folder(directory.path))
                 record = {"data": data, "metadata": run.document()["metadata"], "found": _read_record(directory).uid}
-                record["epoch"] = None if has_begun else directory.read_plan_epoch()
+                record["epoch"] = directory.read_plan_epoch()
                 atomic.replace(folder / name, loader.dump(record).encode(), private=True)
 
-    def recall(
-        self, read: Callable[[], dict[str, Any]], report: Callable[[str], None], *, keeps_generated: bool = True
-    ) -> Recalled | None:
+    def recall(self, read: Callable[[], dict[str, Any]], report: Callable[[str], None]) -> Recalled | None:
         """Return what the command meant before a requeue; None if it is new. `read` gives its document of today.
-
-        Args:
-            keeps_generated: False if each call with a generated name is a new run, and so is not recorded.
 
         Raises: UsageError if another run has taken the name.
         """
@@ -86,8 +81,7 @@ class JobCommand:
         today = None
         with contextlib.suppress(GalaError):
             today = read()
-        may_adopt = keeps_generated or today is None or spec.with_generated_name(today) is today
-        if (found := self._repeat(today) or (self._adopt(today) if may_adopt else None)) is None:
+        if (found := self._repeat(today)) is None:
             return None
         data, run = found.data, found.run
         if spec.with_generated_name(data) is not data:
@@ -164,35 +158,13 @@ class JobCommand:
         epochs = [each.get("epoch") or 0 for each in map(loader.read, files) if each["found"] == uid]
         return max(epochs, default=-1) > ((record.get("epoch") or 0) if record["found"] == uid else -1)
 
-    def _adopt(self, today: dict[str, Any] | None) -> Recalled | None:
-        """Find the unfinished run of a job that 0.7.0 began, which recorded its runs but not their commands."""
-        if self._list_earlier("*", ".command-*"):
-            return None
-        attempts = requeue.list_attempts(requeue.list_folders(self._output))
-        waiting = [it.run_dir for it in attempts if it.state != "ended" and it.restart < requeue.count_restarts()]
-        named = None
-        with contextlib.suppress(GalaError):
-            named = None if today is None else spec.parse(today)
-        for folder in (each for each in waiting if each.parent == self._output):
-            is_named = named is not None and named.metadata.name == folder.name
-            if (is_named or len(attempts) == 1) and (run := self._read_present(folder.name, named)):
-                self.record(
-                    data := today
-                    if today and (is_named or spec.with_generated_name(today) is not today)
-                    else run.document(),
-                    run,
-                    has_begun=True,
-                )
-                return Recalled(data, run)
-        return None
-
-    def _read_present(self, name: str, first: spec.GalaRun | None) -> spec.GalaRun | None:
+    def _read_present(self, name: str, first: spec.GalaRun) -> spec.GalaRun | None:
         """Return a run with its present spec, if the job began it before this start, and began no other of its name."""
         directory = RunDirectory(self._output / name)
         starts = {f"{requeue.find_job()}.{each}" for each in range(requeue.count_restarts())}
         if starts.isdisjoint(_read_record(directory).jobs) or (run := read_present_run(directory)) is None:
             return None
-        if run.spec.code is None or (first and first.spec.code and first.spec.code.bundle):
+        if run.spec.code is None or (first.spec.code and first.spec.code.bundle):
             return run
         code = run.spec.code.model_copy(update={"bundle": None})  # it trains in the user's folder, as before
         return run.model_copy(update={"spec": run.spec.model_copy(update={"code": code})})

@@ -47,7 +47,6 @@ from gala.run_folder.changes import Changes, changed_fields, describe_changes, n
 from gala.run_folder.rundir import RunDirectory
 from gala.spec import GalaRun
 from gala.spec.checks.advice import list_training_advice
-from gala.support import safe_json
 from gala.support.arguments import spell_option, spell_override, spell_switch
 
 MAX_JOBS: Final = 100
@@ -216,9 +215,7 @@ def _record_command(directory: RunDirectory, run: GalaRun, *, force: bool) -> tu
     record = None
     with contextlib.suppress(RunError):
         record = directory.read_record()
-    # 0.6.0 recorded only the job of a leader.
-    entries = record.jobs if record and record.jobs else [safe_json.text(directory.read_leader(), "job")]
-    jobs = {each.partition(".")[0]: each for each in entries if each}
+    jobs = {each.partition(".")[0]: each for each in (record.jobs if record else ()) if each}
     job, restarts = requeue.find_job(), requeue.count_restarts()
     is_known = requeue.is_count_known()  # if not, every later command counts as one after a requeue
     start, last = f"{job}.{restarts if is_known else 0}", jobs.get(job, "")

@@ -210,14 +210,10 @@ class ClusterBackend:
             self._blocked.discard(name)
 
     def _find_capacity_limit(self, existing: RunView) -> str:
-        """Return the place that has no room for the run's pods, or "".
-
-        The messages of operators up to 0.2.0 stand in for the fields that these do not write.
-        """
-        if OVER_QUOTA in (text(existing.status, "refusal", "message") or existing.message):
+        """Return the place that has no room for the run's pods, or ""."""
+        if OVER_QUOTA in text(existing.status, "refusal", "message"):
             return f"the quota of namespace {self._cluster.namespace}"
         results = text(existing.status, "results", "waitingReason")
-        results = results or next((reason for reason in CAPACITY_REASONS if f"{reason}: " in existing.message), "")
         return CAPACITY_REASONS.get(existing.not_ready_reason) or CAPACITY_REASONS.get(results, "")
 
     def _forget(self, name: str) -> None:

@@ -38,20 +38,12 @@ def train_until_warned(machine, *arguments, meanwhile=lambda: None):
     return machine.wait_for_exit(launcher, 138)
 
 
-def forget_commands(folder):
-    """Leave what 0.7.0 recorded."""
-    (record,) = folder.glob(".gala-job-7/.command-*")
-    record.unlink()
-
-
-@pytest.mark.parametrize("origin", ["gala.sbatch", "own script", "0.7.0"])
+@pytest.mark.parametrize("origin", ["gala.sbatch", "own script"])
 def test_a_file_that_was_edited_for_the_next_experiment_is_not_read_again(machine, slurm, monkeypatch, origin):
     if origin == "own script":
         monkeypatch.delenv("GALA_JOB_FOLDER")
     train_until_warned(machine, "--force")
     uid = machine.uid()
-    if origin == "0.7.0":
-        forget_commands(machine.folder)
     edit(machine, "name: pole", "name: next")
     machine.script("all", "finish")
     slurm.set(JOB_ID=8)
@@ -83,8 +75,7 @@ def test_an_inherited_restart_count_does_not_let_an_edited_file_replace_a_run(ma
     assert record.read_text() == finished
 
 
-@pytest.mark.parametrize("origin", ["gala.sbatch", "0.7.0"])
-def test_a_requeue_keeps_the_changes_that_the_run_has_accepted(machine, slurm, origin):
+def test_a_requeue_keeps_the_changes_that_the_run_has_accepted(machine, slurm):
     def extend():
         with pytest.MonkeyPatch.context() as login_node:
             login_node.delenv("SLURM_JOB_ID")
@@ -92,8 +83,6 @@ def test_a_requeue_keeps_the_changes_that_the_run_has_accepted(machine, slurm, o
         machine.wait_for_start(2)
 
     train_until_warned(machine, meanwhile=extend)
-    if origin == "0.7.0":
-        forget_commands(machine.folder)
     slurm.set(RESTART_COUNT=1)
     train_until_warned(machine)
     planned = RunDirectory(machine.run).read_plan()
@@ -113,8 +102,7 @@ def test_a_requeued_program_keeps_more_steps_too(machine, slurm):
     assert train() == 3_000_000
 
 
-@pytest.mark.parametrize("origin", ["gala.sbatch", "0.7.0"])
-def test_a_run_that_was_suspended_trains_on(machine, slurm, origin):
+def test_a_run_that_was_suspended_trains_on(machine, slurm):
     def suspend():
         with pytest.MonkeyPatch.context() as login_node:
             login_node.delenv("SLURM_JOB_ID")
@@ -122,8 +110,6 @@ def test_a_run_that_was_suspended_trains_on(machine, slurm, origin):
         machine.eventually(lambda: machine.record()["state"] == "suspended")
 
     train_until_warned(machine, meanwhile=suspend)
-    if origin == "0.7.0":
-        forget_commands(machine.folder)
     slurm.set(RESTART_COUNT=1)
     machine.script("all", "finish")
     assert "no longer suspended" in machine.wait_for_exit(machine.gala(), 0)

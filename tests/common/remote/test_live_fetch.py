@@ -112,15 +112,6 @@ def test_a_pod_that_answers_as_another_learner_is_left_out(gala: Gala, learners:
     assert not (RUN / "learner-2").exists()
 
 
-def test_an_older_worker_image_is_named_as_the_cause(gala: Gala, learners: ServingLearners) -> None:
-    for server in learners._servers:
-        server._learner_dir = None
-    code, _, err = gala("fetch", "pole")
-    assert code == 2
-    assert "learner 0, 1, 2: the worker image is too old" in err
-    assert not RUN.exists()
-
-
 @pytest.mark.usefixtures("without_report")
 def test_frozen_weights_arrive_once(gala: Gala, learners: ServingLearners) -> None:
     path = f"frozen/{'a' * 64}.safetensors"

@@ -103,13 +103,10 @@ def test_a_writer_beats_only_when_asked_and_a_silent_one_is_given_up_soon_after(
         take_lease(uri, "second", times=storage.LeaseTimes(expiry=0.1, poll=0.02)).release()
 
 
-def test_a_claim_of_format_1_is_raised_in_place_and_its_processes_keep_other_writers_out(uri, tmp_path):
+def test_a_claim_of_format_1_is_raised_in_place(uri, tmp_path):
     store_run(uri)
     claim = tmp_path / "pole/.gala/claims/000001.json"
     claim.write_text(json.dumps(json.loads(claim.read_text()) | {"format": 1}))
-    storage.open_store(uri).write(".gala/heartbeats/1-learner-1", b"")
-    with pytest.raises(storage.StorageError, match="stopped while waiting"):
-        take_lease(uri, "second", should_stop=lambda: True)
     with take_lease(uri) as lease:
         assert (lease.claim.generation, json.loads(claim.read_text())["format"]) == (1, 2)
 

@@ -63,7 +63,6 @@ def rollback(run: Any) -> tuple[int, int, str]:
     [
         (write_complaints({"A": "a", "B": "b"}), [("A", "a"), ("B", "b")]),
         (write_complaints({}), []),
-        ({"complaint": "of an old worker"}, [("General", "of an old worker")]),
         ({"complaints": [3, {"kind": "not a reason", "message": "x" * 999}, {"kind": "A"}]}, [("General", "x" * 600)]),
     ],
 )

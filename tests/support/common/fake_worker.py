@@ -53,7 +53,8 @@ class FakeWorker:
         status["state"] = "starting" if "mute" in script or not steps else "training"
         status |= {"globalSteps": steps * len(plan["learners"]), "stepsPerSecond": 100.0, "meanReturn": -20.5}
         status |= {"stalenessUpdates": 2, "relativeDisagreement": 0.01, "totalSteps": plan["spec"]["totalSteps"]}
-        status["complaint"] = next((line[9:] for line in script if line.startswith("complain ")), "")
+        status["recentReturns"] = [[status["globalSteps"], -20.5]]
+        status["complaints"] = [{"message": line[9:]} for line in script if line.startswith("complain ")][:1]
         scores = [float(line[6:]) for line in script if line.startswith("score ")]
         status["bestEvaluation"] = {"meanReturn": max(scores), "globalSteps": 300} if scores else None
         return status | next((json.loads(line[7:]) for line in script if line.startswith("status ")), {})

@@ -10,7 +10,6 @@ import shutil
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from pathlib import Path
 from typing import IO, Any, Final
 from urllib.parse import quote, urlencode
@@ -21,7 +20,7 @@ from gala.formats import frozen_files, live_files
 from gala.placement import pods
 from gala.remote.archive import MAX_BYTES
 from gala.remote.client import RemoteCluster
-from gala.remote.files.pod_http import PodConnection, PodResponseError, connect_to_pod
+from gala.remote.files.pod_http import PodConnection, connect_to_pod
 from gala.remote.view import RunView
 from gala.spec import GalaRun
 from gala.support.safe_json import count, items, json_object, text
@@ -121,12 +120,7 @@ def _download_learner(
 def list_files(connection: PodConnection, run: RunView, rank: int) -> dict[str, Mapping[str, Any]]:
     """Return the entries of the files that a learner serves, by path. Raises: ClusterError."""
     body = io.BytesIO()
-    try:
-        connection.download(live_files.ROUTE, body, max_bytes=MAX_LISTING_BYTES)
-    except PodResponseError as error:
-        if error.status == HTTPStatus.NOT_FOUND:
-            raise ClusterError("the worker image is too old to serve files during training; upgrade it") from error
-        raise
+    connection.download(live_files.ROUTE, body, max_bytes=MAX_LISTING_BYTES)
     listing = json_object(body.getvalue())
     if text(listing, "uid") != run.identity or count(listing, "rank") != rank:
         raise ClusterError(f"pod {connection.pod} does not answer as this learner of {run.name}")

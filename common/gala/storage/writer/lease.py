@@ -40,8 +40,6 @@ log = logging.getLogger(__name__)
 
 KNOCK: Final = ".gala/knock"
 """The file that a waiting writer rewrites to request a heartbeat from every live process."""
-FORMER_HEARTBEATS: Final = ".gala/heartbeats"
-"""The folder of the heartbeats of claim format 1, which are named `<generation>-<member>`."""
 MAX_CONFLICTS: Final = 20
 """A run's learners may all write the same file at their start."""
 
@@ -279,7 +277,6 @@ def acquire(
         if claim.writer != writer:  # it has no heartbeat yet, but is certainly alive
             raise _second_writer_error(store, name)
     if claim.format < FORMAT:
-        # In place, because a new generation would end this run's pods that still have the earlier release.
         claim = dataclasses.replace(claim, format=FORMAT)
         store.write(claim_path(claim.generation), claim.to_json())
     lease = Lease(store, conditional, claim, _name_session(store, claim, member, incarnation), times)
@@ -327,11 +324,7 @@ def _wait_for_expiry(
 
 def _list_heartbeats(store: Store, generation: int) -> list[float]:
     """Return the times of the last heartbeats of a claim's processes that have not ended."""
-    former = store.list(FORMER_HEARTBEATS).items()
-    return [
-        *(beat for session, beat in list_sessions(store).open.items() if session.generation == generation),
-        *(file.modified for path, file in former if path.startswith(f"{FORMER_HEARTBEATS}/{generation}-")),
-    ]
+    return [beat for session, beat in list_sessions(store).open.items() if session.generation == generation]
 
 
 def _knock(store: Store) -> float:

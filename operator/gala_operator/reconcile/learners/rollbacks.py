@@ -98,7 +98,7 @@ def _has_ended(ctx: ReconcileContext, rank: int, answer: LearnerProgress | None)
 def _find_source(answers: Sequence[LearnerProgress], *, are_new: bool) -> tuple[LearnerProgress, int]:
     """Return the process from whose state the run continues, and that state's steps.
 
-    One that began with a peer's state has it from another of these. A worker before 0.3.0 does not report its start.
+    One that began with a peer's state has it from another of these.
     """
     starts = [(each, each.start.global_steps) for each in answers if each.start and each.start.origin != "peer"]
     found = starts if are_new and starts else [(each, each.global_steps) for each in answers]

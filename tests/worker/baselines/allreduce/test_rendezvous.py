@@ -163,7 +163,7 @@ def test_a_participant_behind_a_sidecar_proxy_uses_its_own_address(
     clients = [RendezvousClient(loop, address, hello(rank)) for rank in (1, 2)]
     quorum = rank0.wait_for_quorum(hello(0), 20)
     assert quorum is not None
-    assert [participant.remote_host for participant in quorum._participants.values()] == ["127.0.0.6"] * 2
+    assert [each.writer.get_extra_info("peername")[0] for each in quorum._participants.values()] == ["127.0.0.6"] * 2
     quorum.announce(1234)
     assert [client.result(20).own_host for client in clients] == ["127.0.0.1"] * 2
     eventually(lambda: len(relayed) == 2)

@@ -69,7 +69,7 @@ class RendezvousHello:
     pace_ms: Annotated[int, Field(ge=0, le=MAX_PACE_MS)] = 0
     """The duration of one rollout and its gradient in milliseconds; 0 before the first."""
     frozen: Text = ""
-    """The checksum of its frozen tensors; empty up to 0.6.0."""
+    """The checksum of its frozen tensors."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -236,7 +236,7 @@ class _Participant:
     def __init__(self, hello: RendezvousHello, writer: asyncio.StreamWriter) -> None:
         self.hello = hello
         self.writer = writer
-        self.local_host, self.remote_host = _endpoint_host(writer, "sockname"), _endpoint_host(writer, "peername")
+        self.local_host = _endpoint_host(writer, "sockname")
 
 
 class Quorum:
@@ -269,11 +269,9 @@ class Quorum:
             store_host=first.local_host,
             own_host=first.local_host,
         )
-        content = asdict(local)
-        for participant in self._participants.values():
-            # A participant replaces both with what its own socket says, but those of earlier releases use `own_host`.
-            content["store_host"], content["own_host"] = participant.local_host, participant.remote_host
-            self._loop.call_soon(_write, participant.writer, json.dumps({"welcome": content}).encode() + b"\n")
+        line = json.dumps({"welcome": asdict(local)}).encode() + b"\n"
+        for participant in self._participants.values():  # each replaces both hosts with what its own socket says
+            self._loop.call_soon(_write, participant.writer, line)
         return local
 
     def disconnect(self) -> None:

@@ -35,8 +35,7 @@ class StateSync:
         self.source = most_advanced.rank
         self._rank, self._flat = setup.me.rank, setup.flat
         self._targets = [setup.flat.vector, *optimizer_state.values()]
-        checksums = {member.frozen for member in group.welcome.members}
-        self._sends_frozen = len(checksums) > 1 and "" not in checksums  # an earlier release would not expect them
+        self._sends_frozen = len({member.frozen for member in group.welcome.members}) > 1
         if self._sends_frozen:
             self._targets.append(setup.flat.gather())
         numbers = torch.zeros(1 + names.MAX_LEARNERS, dtype=torch.int64)

@@ -61,7 +61,7 @@ class HubHeader:
     finished: bool = False
     """Parameters only: whether they are the run's final ones."""
     frozen: tuple[float, ...] = ()
-    """Parameters only: the fingerprint of the hub's frozen ones. Empty without any, and up to 0.6.0."""
+    """Parameters only: the fingerprint of the hub's frozen ones. Empty without any."""
 
 
 @dataclass(frozen=True, slots=True)
