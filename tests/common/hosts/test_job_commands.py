@@ -1,5 +1,7 @@
 """A requeued job continues the runs that it began, with their present specs."""
 
+import json
+import os
 import shutil
 import signal
 import sys
@@ -298,3 +300,34 @@ def test_a_program_that_exits_while_it_trains_leaves_its_run_stopped(machine, sl
 
     python(lambda: train_endlessly(machine, "pole.yaml", callback=leave))
     assert machine.record()["state"] == "stopped"
+
+
+def test_a_requeued_job_reads_a_new_document_from_a_pipe(tmp_path, monkeypatch):
+    """As in a sweep with `gala run <(envsubst < run.yaml)`."""
+    monkeypatch.chdir(tmp_path)
+    FakeSlurm(tmp_path, monkeypatch).set(RESTART_COUNT=1)
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "piped"}}
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "w") as pipe:
+        json.dump(document | {"spec": {"environment": {"id": "CartPole-v1"}}}, pipe)
+
+    monkeypatch.setattr(sys, "argv", ["gala", "run", f"/dev/fd/{reader}"])
+    with os.fdopen(reader), mock.patch("gala.local.start", return_value=0) as start, pytest.raises(SystemExit) as end:
+        cli.main()
+
+    assert not end.value.code
+    assert start.call_args.args[0].metadata.name == "piped"
+
+
+def test_a_requeued_job_names_the_mistake_in_a_document_from_a_pipe(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    FakeSlurm(tmp_path, monkeypatch).set(RESTART_COUNT=1)
+    reader, writer = os.pipe()
+    with os.fdopen(writer, "w") as pipe:
+        pipe.write("kind: GalaRun\nspec: {")
+
+    monkeypatch.setattr(sys, "argv", ["gala", "run", f"/dev/fd/{reader}"])
+    with os.fdopen(reader), pytest.raises(SystemExit) as end:
+        cli.main()
+
+    assert (end.value.code, "not valid YAML" in capsys.readouterr().err) == (2, True)

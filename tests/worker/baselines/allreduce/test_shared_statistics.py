@@ -95,3 +95,15 @@ def test_huge_observations_are_merged_without_overflow() -> None:
         shared.merge(2 * part, 2 * shared.rescale(2 * part))
     normalised = policy.normalisation(seen.flatten(0, 1))
     torch.testing.assert_close(normalised.std(0), torch.ones(4), atol=0.01, rtol=0)
+
+
+def test_a_replaced_rank_of_a2c_or_ppo_sums_the_same_statistics_as_the_older_ranks():
+    """An all-reduce of two sizes aborts the process."""
+    policy = make_policy(spaces.Box(-9, 9, (2,)), spaces.Discrete(2), Policy(normalize_observations=True), seed=1)
+    shared = SharedStatistics(policy)
+    shared.begin()
+    policy.observe(torch.tensor([[1.0, 2.0], [3.0, 4.0]]))
+    shared.write(summand := torch.empty(shared.num_elements))
+
+    assert summand.tolist() == [2, 4, 6, 10, 20]  # the count, the sums, and the sums of squares
+    assert shared.rescale(summand) is None

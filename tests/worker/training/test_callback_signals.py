@@ -1,4 +1,4 @@
-"""Programs that worked with 387e7f80, and that 0.3.0 broke."""
+"""A callback's own signal handlers."""
 
 import os
 import signal
