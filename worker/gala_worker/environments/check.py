@@ -16,6 +16,8 @@ import os
 import pkgutil
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import numpy as np
@@ -25,11 +27,13 @@ from gala.errors import SimulatorError, describe_exception
 from gala.spec import Environment, Evaluation, RunSpec
 from gala.spec.environment import played_by_controller
 from gala_worker.environments.atari.atari_ids import is_atari
-from gala_worker.environments.base import Simulators
-from gala_worker.environments.creation.control.leaks import watch_for_leaks
+from gala_worker.environments.base import Simulators, Transition
+from gala_worker.environments.creation.control.controller import RunningController
+from gala_worker.environments.creation.control.trial import Trial
 from gala_worker.environments.creation.readiness import is_outage
 from gala_worker.environments.creation.registry import has_vector_entry, with_task
 from gala_worker.environments.factory import make_simulators
+from gala_worker.environments.limit_check import find_limited_keys
 from gala_worker.environments.spaces.masks import sample_legal_actions
 from gala_worker.system.lifecycle.slow_imports import exit_now
 from gala_worker.system.notices import Channel, notify
@@ -64,7 +68,7 @@ def check_run(spec: RunSpec, rank: int = 0) -> None:
         spec = with_task(spec, rank * spec.environment.simulators)
     # First, since this process may keep a licence once it has had a simulator. The environment's own errors go first.
     refusal = None if rank else _check_controller(spec)
-    check_environment(spec.environment, spec.seed)
+    check_environment(spec.environment if spec.evaluation.kwargs else spec.evaluation_environment, spec.seed)
     if spec.evaluation.kwargs:
         try:
             if has_vector_entry(spec.environment, spec.seed):
@@ -98,13 +102,15 @@ def _check_controller(spec: RunSpec) -> str | None:
 
 
 def _play_controller(spec: RunSpec) -> tuple[str | None, list[str]]:
-    """Return the error and the notices of a few steps of the controller."""
+    """Return the error and the notices of a short play of the controller."""
     logging.disable(logging.WARNING)  # the environment's check logs the same warnings
     environment = played_by_controller(spec.evaluation_environment)
-    assert environment.controller is not None
+    trial = Trial()
+    RunningController.listener = trial.listen
     try:
-        with Channel() as channel, watch_for_leaks(environment.controller.id):
-            check_environment(environment, spec.seed)
+        with Channel() as channel:
+            check_environment(environment, spec.seed, trial.play)
+            trial.judge()
     except SimulatorError as error:
         return str(error), []
     return None, [each.message for each in channel.pending if each.message.startswith("spec.environment.controller")]
@@ -115,16 +121,31 @@ def _check_in_new_interpreter(spec: RunSpec) -> None:
     environment = spec.evaluation_environment
     alone = {
         "environment": environment.model_copy(update={"controller": environment.corrected}),
-        "evaluation": Evaluation(),
+        "evaluation": Evaluation(limits=spec.evaluation.limits),
     }
     check_in_subprocess(spec.model_copy(update=alone), may_fork=False)
 
 
-def check_environment(environment: Environment, seed: int = 0) -> None:
+def _play_briefly(environment: Environment, simulators: Simulators, step: Callable[[], Transition], seed: int) -> None:
+    find_limited_keys(environment.limited_keys, simulators, step)
+    deadline = time.monotonic() + STEPPING_SECONDS
+    for _ in range(STEPS):
+        step()
+        if time.monotonic() > deadline:
+            break
+
+
+def check_environment(
+    environment: Environment,
+    seed: int = 0,
+    play: Callable[[Simulators, Callable[[], Transition], int], None] | None = None,
+) -> None:
     """Create one simulator in this process, play a few random legal actions, and close it.
 
     One whose server is not ready passes with a warning, since the learners wait for it.
 
+    Args:
+        play: takes other steps than those few, given the simulators, a function for one step, and the reset's seed.
     Raises:
         SimulatorError: the environment cannot be created, returns invalid data, or never completes a step.
     """
@@ -134,18 +155,20 @@ def check_environment(environment: Environment, seed: int = 0) -> None:
         subject = f"spec.environment.controller: {environment.id} under {environment.controller.id}"
     environment = environment.in_sync_mode()  # an exception's location would be lost in a subprocess
     attempts = 1 if has_vector_entry(environment, seed) else ATTEMPTS  # a process may be able to create only one scene
+    has_stepped = False
+
+    def step(simulators: Simulators, rng: np.random.Generator) -> Transition:
+        nonlocal has_stepped
+        transition, has_stepped = simulators.step(sample_actions(simulators, rng)), True
+        return transition
+
     for attempt in range(attempts):
-        simulators, has_stepped = None, False
+        simulators = None
         try:
             simulators = make_simulators(environment, 1, seed=seed + attempt)
             simulators.reset(seed + attempt)
             rng = np.random.default_rng(seed + attempt)
-            deadline = time.monotonic() + STEPPING_SECONDS
-            for _ in range(STEPS):
-                simulators.step(sample_actions(simulators, rng))
-                has_stepped = True
-                if time.monotonic() > deadline:
-                    break
+            (play or partial(_play_briefly, environment))(simulators, partial(step, simulators, rng), seed + attempt)
         except Exception as error:  # a custom environment can raise anything
             if is_outage(error) and not has_stepped:
                 cause = describe_exception(

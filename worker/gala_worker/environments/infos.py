@@ -10,7 +10,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import numpy as np
 import numpy.typing as npt
@@ -39,6 +39,9 @@ class InfoTally:
 
     Its methods take one step's `infos`: a list with each simulator's dictionary, or one dictionary of batches.
     """
+
+    listener: ClassVar[Callable[[Any, Columns], None] | None] = None
+    """In the check before training, gets each step's `infos` and the extremes of its limited keys."""
 
     def __init__(self, num: int, environment: Environment | None = None) -> None:
         """Without an `environment`, only `SUCCESS_KEYS` are read."""
@@ -69,7 +72,10 @@ class InfoTally:
                 counts = np.isfinite(values) if valid is None else np.isfinite(values) & valid
                 np.add(totals[0], values, out=totals[0], where=counts)
                 totals[1] += counts
-        for key, values in self._read(infos, self._limited_keys, restarted, _read_extremes).items():
+        extremes = self._read(infos, self._limited_keys, restarted, _read_extremes)
+        if InfoTally.listener is not None:
+            InfoTally.listener(infos, extremes)
+        for key, values in extremes.items():
             np.fmax(self._extremes[key], values, out=self._extremes[key], where=True if valid is None else valid)
 
     def finish(self, infos: Any, rows: list[int], *, restarted: Flags | None = None) -> list[Numbers]:
@@ -139,6 +145,12 @@ def _read_extremes(infos: Any, keys: Sequence[str], num: int) -> Columns:
             has_mask = info is infos and is_present is not None
             np.fmax(extremes, found, out=extremes, where=to_host(is_present) if has_mask else True)
     return columns
+
+
+def list_names(infos: Any) -> list[str]:
+    """Return the paths of all values in one step's `infos`."""
+    parts = (each for each in (infos if isinstance(infos, list) else [infos]) if isinstance(each, Mapping))
+    return [name for info in parts for key in info for name, _, _ in _expand(str(key), info, key) if name[:1] != "_"]
 
 
 def _to_floats(value: Any) -> npt.NDArray[np.float64]:

@@ -112,25 +112,27 @@ def _list_required(function: Any, given: Mapping[str, Any]) -> list[str]:
 class RunningController:
     """The controller of one simulator. Call `reset` after each reset of that."""
 
-    listener: ClassVar[Callable[[RunningController, Any, Any], None] | None] = None
-    """Gets each observation and action of the user's code, in the check before training."""
+    listener: ClassVar[Callable[[RunningController, Any, Any], Any] | None] = None
+    """In the check before training, gets each observation and action of the user's code, and returns the action."""
 
     def __init__(self, declared: DeclaredController, action_space: gymnasium.Space[Any], env: Any) -> None:
-        self._declared, self._space, self._env = declared, copy.deepcopy(action_space), env
+        self.declared, self.space, self.env = declared, copy.deepcopy(action_space), env
         self._act: Any = None
         self._reset: Any = None
         self.episodes = 0
         """Those that it has begun."""
+        self.unclipped: list[tuple[Any, spaces.Box]] = []
+        """The parts of the latest action that belong to a Box, as the user's code gave them."""
 
     def reset(self, seed: int | None = None) -> None:
         """Begin an episode. `seed` is the simulator's, from which the random actions follow."""
         self.episodes += 1
-        if self._declared.id == "random" and seed is not None:
-            self._space.seed(int(np.random.SeedSequence(seed, spawn_key=(2,)).generate_state(1)[0]))
-        if ":" not in self._declared.id:
+        if self.declared.id == "random" and seed is not None:
+            self.space.seed(int(np.random.SeedSequence(seed, spawn_key=(2,)).generate_state(1)[0]))
+        if ":" not in self.declared.id:
             return
         if self._reset is None:
-            self._act, self._reset = self._declared.create(self._env)
+            self._act, self._reset = self.declared.create(self.env)
         if self._reset is not None:
             self._reset()
 
@@ -141,24 +143,23 @@ class RunningController:
             SimulatorError: the action does not fit the space.
             RuntimeError: it is not finite. A solver may fail now and then, so that counts as a crash.
         """
-        if self._declared.id == "zero":
-            return _make_zero(self._space)
-        if self._declared.id == "random":
+        if self.declared.id == "zero":
+            return _make_zero(self.space)
+        if self.declared.id == "random":
             return self._draw(observation, info)
-        action = self._conform(self._act(copy.deepcopy(observation)), self._space)  # it may change its argument
-        if RunningController.listener is not None and not self._declared.reads_simulator:
-            RunningController.listener(self, observation, spaces.flatten(self._space, action))
-        return action
+        self.unclipped = []
+        action = self._conform(self._act(copy.deepcopy(observation)), self.space)  # it may change its argument
+        return action if RunningController.listener is None else RunningController.listener(self, observation, action)
 
     def _draw(self, observation: Any, info: Any) -> Any:
-        checker = MaskChecker(self._declared.id, self._space)
-        method = None if self._env is None else read_attribute(self._env, "action_masks")
+        checker = MaskChecker(self.declared.id, self.space)
+        method = None if self.env is None else read_attribute(self.env, "action_masks")
         given = [each[MASK_KEY] for each in (observation, info) if isinstance(each, Mapping) and MASK_KEY in each]
         if not checker.sizes or not (given or callable(method)):
-            return self._space.sample()
+            return self.space.sample()
         masks = np.logical_and.reduce([*map(checker.convert_one, given + ([method()] if callable(method) else []))])
-        flat, convert = adapt_actions(self._declared.id, self._space)
-        return select_action(convert(sample_legal_actions(masks[None], flat, self._space.np_random)), 0)
+        flat, convert = adapt_actions(self.declared.id, self.space)
+        return select_action(convert(sample_legal_actions(masks[None], flat, self.space.np_random)), 0)
 
     def _conform(self, action: Any, space: Any) -> Any:
         try:
@@ -176,11 +177,12 @@ class RunningController:
                 return whole[()]
         except (LookupError, TypeError, ValueError):
             raise SimulatorError(
-                f"{FIELD}.id: {self._declared.id} returned {action!r:.80}, which is not in {abbreviate_space(space)}; "
+                f"{FIELD}.id: {self.declared.id} returned {action!r:.80}, which is not in {abbreviate_space(space)}; "
                 "return only the action, as the environment's step takes it"
             ) from None
         if np.isnan(numbers).any():
-            raise RuntimeError(f"the controller {self._declared.id} returned {action!r:.80}; return numbers")
+            raise RuntimeError(f"the controller {self.declared.id} returned {action!r:.80}; return numbers")
+        self.unclipped.append((numbers, space))
         return fit_to_box(numbers, space)
 
 

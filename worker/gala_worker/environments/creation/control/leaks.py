@@ -3,46 +3,70 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import numpy as np
+from gymnasium import spaces
 
+from gala_worker.environments.base import Transition
 from gala_worker.environments.creation.control.controller import FIELD, RunningController
 from gala_worker.system.notices import notify
 
 TOLERANCE: Final = 0.01
 """The share of its largest size by which an action may differ: a solver's warm start changes the last digits."""
+MAX_STEPS: Final = 20
 
 
-@contextmanager
-def watch_for_leaks(name: str) -> Iterator[None]:
-    """Record the controller's first episode. Then give it those observations again, and notify of other actions."""
-    calls: list[tuple[RunningController, Any, Any]] = []
+class LeakTest:
+    """Records the start of a controller's first episode, and repeats it in a later one."""
 
-    def record(controller: RunningController, observation: Any, action: Any) -> None:
-        if controller.episodes == 1 and (not calls or calls[0][0] is controller):
-            calls.append((controller, copy.deepcopy(observation), np.array(action, np.float64)))
+    def __init__(self, controller: RunningController) -> None:
+        self._controller = controller
+        self._calls: list[tuple[Any, Any]] = []
+        self._steps: list[bytes] = []
+        self._repeated: list[Any] | None = None
 
-    RunningController.listener = record
-    try:
-        yield
-        if not calls:
-            return
-        first, (controller, _, _) = calls[:], calls[0]
-        calls.clear()
+    def note_call(self, observation: Any, action: Any) -> Any:
+        """Return the action to take: in the repetition the recorded one, so that the simulator repeats itself too."""
+        if self._repeated is not None and len(self._repeated) < len(self._calls):
+            self._repeated.append(action)
+            return self._calls[len(self._repeated) - 1][1]
+        if self._controller.episodes == 1 and len(self._calls) <= MAX_STEPS:
+            self._calls.append(copy.deepcopy((observation, action)))
+        return action
+
+    def note_step(self, transition: Transition) -> None:
+        """Record how the simulator has answered, if the controller reads it."""
+        is_recorded = self._controller.episodes == 1 and len(self._steps) < MAX_STEPS
+        if is_recorded and self._controller.declared.reads_simulator:
+            self._steps.append(_digest(transition))
+
+    def repeat(self, reset: Callable[[], object], step: Callable[[], Transition]) -> None:
+        """Notify if the controller now acts otherwise. `reset` begins the simulator's first episode again."""
+        controller, self._repeated = self._controller, []
         with suppress(Exception):  # the run itself reports what the controller raises
-            controller.episodes = 0
-            controller.reset()
-            for _, observation, _ in first:
-                controller(observation)
-            before, after = (np.array([action for _, _, action in each]) for each in (first, calls))
+            if controller.declared.reads_simulator:
+                reset()
+                if [_digest(step()) for _ in self._steps] != self._steps:
+                    return  # the simulator has not repeated itself, so the controller may have read something else
+            else:
+                controller.reset()
+                for observation, _ in self._calls:
+                    controller(observation)
+            before, after = (
+                np.array([spaces.flatten(controller.space, action) for action in actions], np.float64)
+                for actions in ([action for _, action in self._calls][: len(self._repeated)], self._repeated)
+            )
             if (np.abs(after - before) > TOLERANCE * np.abs(before).max(0)).any():
                 notify(
-                    f"{FIELD}: {name} gave other actions for the same observations in a new episode. Unless it is "
-                    "random, it reads the clock or keeps a state from earlier episodes, which falsifies its score; "
-                    "keep the state in an instance of a class, not in a global variable, and clear all of it in reset()"
+                    f"{FIELD}: {controller.declared.id} gave other actions for the same observations in a new episode. "
+                    "Unless it is random, it reads the clock or keeps a state from earlier episodes, which falsifies "
+                    "its score; keep the state in an instance of a class, not in a global variable, and clear all of "
+                    "it in reset()"
                 )
-    finally:
-        RunningController.listener = None
+
+
+def _digest(transition: Transition) -> bytes:
+    return transition.observations.tobytes() + transition.rewards.tobytes()
