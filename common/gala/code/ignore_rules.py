@@ -1,4 +1,8 @@
-"""The rules of .gitignore and .galaignore files, applied to one entry of a folder at a time, as git does."""
+"""The rules of .gitignore and .galaignore files, applied to one entry of a folder at a time, as git does.
+
+git may be missing, so pathspec translates the patterns. Its own matching also applies a folder's pattern to the files
+in it, so that `!data` in a nested file would ship a `data/key.log` that git ignores.
+"""
 
 from __future__ import annotations
 

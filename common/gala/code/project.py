@@ -1,4 +1,8 @@
-"""Project metadata from a folder's pyproject.toml, setup.cfg or setup.py. The files are parsed, never run."""
+"""Project metadata from a folder's pyproject.toml, setup.cfg or setup.py. The files are parsed, never run.
+
+Asking the build backend would not do. A pod lacks the project unless `spec.code.path` ships it, many projects cannot be
+built (scripts side by side, Poetry's `package-mode = false`), and built metadata omits `tool.uv.sources`.
+"""
 
 from __future__ import annotations
 
