@@ -150,7 +150,7 @@ async def _lead(
     parts = _build_components(settings, cluster, metrics, health)
     async with parts.poller:
         watches_stop = asyncio.Event()
-        watches = asyncio.create_task(_watch(parts, settings, cluster, metrics, stop, watches_stop))
+        watches = asyncio.create_task(_watch(parts, settings, metrics, stop, watches_stop))
         # These tasks must not run without the Lease or the watches, so they start last and stop first.
         duties = {asyncio.create_task(_reconcile(parts, settings, health), name="reconcile")}
         if settings.leader_election:
@@ -187,7 +187,6 @@ async def _reconcile(parts: _Components, settings: OperatorSettings, health: Hea
 async def _watch(
     parts: _Components,
     settings: OperatorSettings,
-    cluster: KubeClient,
     metrics: Metrics,
     stop: asyncio.Event,
     watches_stop: asyncio.Event,
@@ -201,10 +200,9 @@ async def _watch(
             add_urgent=parts.queue.add_urgent,
             relisted=parts.resync.wake,
             metrics=metrics,
-            resource=cluster.resource,
             configuration=load_configuration,
         ),
-        settings=handlers.build_watch_settings(cluster.resource),
+        settings=handlers.build_watch_settings(),
         clusterwide=not settings.namespaces,
         namespaces=settings.namespaces,
         standalone=True,

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import heapq
 import logging
 import random
 from collections import deque
@@ -68,14 +67,11 @@ class WorkQueue(Generic[K]):
         """Keys that are being processed."""
         self._deferred: dict[K, tuple[float, DeferredWork]] = {}
         """Keys with deferred work, and the time at which it was deferred. They are both busy and ready."""
-        self._due: dict[K, float] = {}
-        """Delayed keys and their due times."""
-        self._heap: list[tuple[float, int, K]] = []
-        self._count = 0
+        self._due: dict[K, asyncio.TimerHandle] = {}
+        """Delayed keys and their timers."""
         self._failures: dict[K, int] = {}
         self._logged: dict[K, str] = {}
         """The last expected error of each failing key; it is logged once, however often it repeats."""
-        self._timer: asyncio.TimerHandle | None = None
         self._wakeups: deque[asyncio.Future[None]] = deque()
         self._debouncer = Debouncer(self._wake_all)
 
@@ -117,16 +113,18 @@ class WorkQueue(Generic[K]):
 
     def add_after(self, key: K, seconds: float) -> None:
         """Add a key after a delay, unless it is already due earlier."""
-        at = asyncio.get_running_loop().time() + seconds
-        if at >= self._due.get(key, float("inf")):
-            return
-        self._due[key] = at
-        self._count += 1
-        heapq.heappush(self._heap, (at, self._count, key))
-        if len(self._heap) > 2 * len(self._due) + 64:  # drop superseded entries
-            self._heap = [entry for entry in self._heap if self._due.get(entry[2]) == entry[0]]
-            heapq.heapify(self._heap)
-        self._set_timer()
+        loop = asyncio.get_running_loop()
+        if key not in self._due or loop.time() + seconds < self._due[key].when():
+            self._drop_delay(key)
+            self._due[key] = loop.call_later(seconds, self._end_delay, key)
+
+    def _end_delay(self, key: K) -> None:
+        del self._due[key]
+        self.add(key)
+
+    def _drop_delay(self, key: K) -> None:
+        if timer := self._due.pop(key, None):
+            timer.cancel()
 
     def retry(self, key: K) -> float:
         """Requeue a failed key and return its back-off, which doubles until `forget`."""
@@ -157,7 +155,7 @@ class WorkQueue(Generic[K]):
         key = self._next()
         if key not in self._deferred:
             self._waited(asyncio.get_running_loop().time() - self._added.pop(key)[0])
-            self._due.pop(key, None)
+            self._drop_delay(key)
             self._busy.add(key)
         return key
 
@@ -246,22 +244,3 @@ class WorkQueue(Generic[K]):
             if not wakeup.done():
                 wakeup.set_result(None)
                 return
-
-    def _set_timer(self) -> None:
-        while self._heap and self._due.get(self._heap[0][2]) != self._heap[0][0]:
-            heapq.heappop(self._heap)  # processed, or superseded by an earlier entry
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        if self._heap:
-            self._timer = asyncio.get_running_loop().call_at(self._heap[0][0], self._on_timer)
-
-    def _on_timer(self) -> None:
-        self._timer = None
-        now = asyncio.get_running_loop().time()
-        while self._heap and self._heap[0][0] <= now:
-            at, _, key = heapq.heappop(self._heap)
-            if self._due.get(key) == at:
-                del self._due[key]
-                self.add(key)
-        self._set_timer()

@@ -288,8 +288,9 @@ def test_superseded_deadlines_do_not_accumulate() -> None:
             queue.add("pong")
             await queue.get()
             queue.done("pong")
-        assert len(queue._heap) < 200
-        assert "earlier" in {key for _, _, key in queue._heap}, "it is still to come"
+        await asyncio.sleep(0)
+        assert len(asyncio.get_running_loop()._scheduled) < 200
+        assert not queue._due["earlier"].cancelled(), "it is still to come"
 
     run(scenario)
 

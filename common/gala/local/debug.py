@@ -85,7 +85,7 @@ class InProcessWorker(GuardedProcess):
         """Do what `terminate` does: the process is the caller's."""
         self.terminate()
 
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         return ""
 
     def _on_created(self, stop: Callable[[], None]) -> None:

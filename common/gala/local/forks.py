@@ -116,7 +116,7 @@ class ForkServer(GuardedProcess):
                 reply.settimeout(FORK_SECONDS)
                 pid = int(reply.recv(32))
                 with contextlib.suppress(OSError):  # a full disk
-                    os.write(log.fileno(), self._tail().encode())  # the imports' warnings belong in every log
+                    os.write(log.fileno(), self.log_tail().encode())  # the imports' warnings belong in every log
                 reply.send(b".")
         except (OSError, ValueError):
             self.close()
@@ -130,7 +130,7 @@ class ForkServer(GuardedProcess):
         self.wait()
         self._files.close()
 
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         self._output.seek(0)
         return self._output.read().decode(errors="replace")
 

@@ -55,7 +55,7 @@ class WorkerProcess(GuardedProcess):
                 cwd=cwd,
             )
 
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         try:
             with self._log.open("rb") as log:
                 end = log.seek(0, os.SEEK_END)

@@ -74,7 +74,7 @@ class StatusPoller:
         for learner in learners:
             if learner.rank not in self._pending:
                 with contextlib.suppress(RuntimeError):  # the thread limit may be reached only temporarily
-                    self._pending[learner.rank] = self._pool.submit(_request, learner.address.http, TIMEOUT_SECONDS)
+                    self._pending[learner.rank] = self._pool.submit(fetch_status, learner.address.http, TIMEOUT_SECONDS)
 
     def close(self) -> None:
         """Cancel queued requests. Those in flight end by their timeout."""
@@ -82,13 +82,7 @@ class StatusPoller:
 
 
 def fetch_status(address: str, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any] | None:
-    """GET a worker's /status. Return None unless it responds with a JSON object in time."""
-    with contextlib.suppress(ConnectionRefusedError):
-        return _request(address, timeout_seconds)
-    return None
-
-
-def _request(address: str, timeout_seconds: float) -> dict[str, Any] | None:
+    """GET a worker's /status; None unless it responds with a JSON object in time. Raises: ConnectionRefusedError."""
     # Unlike urllib, http.client ignores proxy environment variables, which must not apply to loopback requests.
     connection, body = http.client.HTTPConnection(address, timeout=timeout_seconds), bytearray()
     try:

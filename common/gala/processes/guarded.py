@@ -98,19 +98,15 @@ class GuardedProcess(ABC):
 
     def last_line(self, beginning: str = "") -> str:
         """Return this process's last log line that starts with `beginning`; empty if there is none or no log."""
-        lines = (line.strip() for line in reversed(self._tail().split("\n")))
+        lines = (line.strip() for line in reversed(self.log_tail().split("\n")))
         return next((line for line in lines if line and line.startswith(beginning)), "")
 
     def last_lines(self) -> list[str]:
         """Return the complete lines near the end of this process's log."""
-        return self._tail().split("\n")[:-1]
-
-    def log_tail(self) -> str:
-        """Return the last `LOG_TAIL` bytes of this process's log."""
-        return self._tail()
+        return self.log_tail().split("\n")[:-1]
 
     @abstractmethod
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         """Return the last `LOG_TAIL` bytes of this process's log."""
 
 

@@ -19,6 +19,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from humanize import naturalsize
+
 from gala import names
 from gala.crd.status_schema import COPIED, RESTORING, RESULT_GONE, SERVED
 from gala.display.remarks import list_remarks
@@ -203,7 +205,7 @@ def download_served(cluster: RemoteCluster, run: RunView, content: Path, echo: E
             echo(f"{error}; retrying")
             source = _wait_for_source(cluster, _refresh(cluster, run), echo)
         else:
-            echo(f"received {size / 1e6:,.1f} MB from {source.pod or 'their copy in the cluster'}")
+            echo(f"received {naturalsize(size)} from {source.pod or 'their copy in the cluster'}")
             return
 
 
@@ -313,4 +315,4 @@ def _format_unfinished(directory: RunDirectory, report: tuple[Path | None, str])
 
 
 def _format_size(folder: Path) -> str:
-    return f"{sum(path.stat().st_size for path in folder.rglob('*') if path.is_file()) / 1e6:,.1f} MB"
+    return naturalsize(sum(path.stat().st_size for path in folder.rglob("*") if path.is_file()))

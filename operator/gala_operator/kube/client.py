@@ -119,7 +119,6 @@ class KubeClient:
         self._slots = asyncio.Semaphore(concurrency)
         self._observe = observe
         self.clock = ClusterClock()
-        self.disruption_budgets: Resource = RESOURCES["PodDisruptionBudget"]
 
     async def close(self) -> None:
         """Close the connections."""
@@ -139,10 +138,6 @@ class KubeClient:
             served = {}  # the API group does not exist
         if names.PLURAL not in {resource.get("name") for resource in served.get("resources", [])}:
             raise ApiError(404, "NotFound", f"{names.PLURAL}.{names.GROUP} is not installed")
-
-    def resource(self, kind: str) -> Resource:
-        """Return the API resource of a kind."""
-        return RESOURCES[kind]
 
     async def get(self, kind: str, namespace: str, name: str) -> Raw | None:
         """Return an object, or None if it does not exist."""
@@ -334,7 +329,7 @@ class KubeClient:
         self, verb: str, kind: str, namespace: str | None, name: str = "", subresource: str = "", **arguments: Any
     ) -> Raw:
         """Send a request for a collection, an object or a subresource. `arguments` are passed to `_request`."""
-        resource = self.resource(kind)
+        resource = RESOURCES[kind]
         asked = f"{resource.plural}/{subresource}" if subresource else resource.plural
         return await self._request(verb, asked, resource.path(namespace, name, subresource), **arguments)
 

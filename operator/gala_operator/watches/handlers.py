@@ -14,7 +14,7 @@ import kopf
 from kubernetes.aio.client.configuration import Configuration
 
 from gala import names
-from gala_operator.kinds import POD, RUN, WATCHED_KINDS, Resource
+from gala_operator.kinds import POD, RESOURCES, RUN, WATCHED_KINDS
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics
@@ -54,13 +54,11 @@ def register(
     add_urgent: Callable[[Key], None],
     relisted: Callable[[], None],
     metrics: Metrics,
-    resource: Callable[[str], Resource],
     configuration: Callable[[], Awaitable[Configuration]],
 ) -> kopf.OperatorRegistry:
     """Return a registry with a handler for every watched kind.
 
-    `add_urgent` receives the runs that have lost a pod, and `add` all others. `resource` maps a kind to its API
-    resource.
+    `add_urgent` receives the runs that have lost a pod, and `add` all others.
 
     `relisted` is called when a watch lists its objects: at the start, and after 410 Gone, when deletions may have been
     missed. An empty list produces no event, and so no call.
@@ -72,7 +70,7 @@ def register(
         return _build_connection_info(await configuration())
 
     async def on_event(event: Any, param: Any = None, **_: Any) -> None:
-        metrics.watch_last_event.labels(resource(param).plural).set(time.time())
+        metrics.watch_last_event.labels(RESOURCES[param].plural).set(time.time())
         if event["type"] is None:
             relisted()
         is_gone = event["type"] == "DELETED"
@@ -81,7 +79,7 @@ def register(
             (add_urgent if is_gone and param == POD else add)(key)
 
     for kind in WATCHED_KINDS:
-        place = resource(kind)
+        place = RESOURCES[kind]
         watch = kopf.on.event(
             place.group, place.version, place.plural, registry=registry, id=f"watch-{place.plural}", param=kind
         )
@@ -89,7 +87,7 @@ def register(
     return registry
 
 
-def build_watch_settings(resource: Callable[[str], Resource]) -> kopf.OperatorSettings:
+def build_watch_settings() -> kopf.OperatorSettings:
     """Return kopf settings with timeouts, under which it writes nothing to the cluster."""
     settings = kopf.OperatorSettings()
     settings.persistence.finalizer = f"{names.GROUP}/unused"
@@ -107,7 +105,7 @@ def build_watch_settings(resource: Callable[[str], Resource]) -> kopf.OperatorSe
     settings.queueing.idle_timeout = 1.0  # do not keep a task for each of thousands of idle objects
     for kind in WATCHED_KINDS:
         if kind != RUN:
-            place = resource(kind)
+            place = RESOURCES[kind]
             settings.watching.label_selectors[place.group, place.version, place.plural] = names.LABEL_RUN
     return settings
 

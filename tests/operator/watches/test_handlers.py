@@ -16,17 +16,13 @@ from kubernetes.aio.client.configuration import Configuration
 
 from api_objects import pod_raw, run_raw
 from gala_operator import logs
-from gala_operator.kinds import RESOURCES, WATCHED_KINDS, Resource
+from gala_operator.kinds import RESOURCES, WATCHED_KINDS
 from gala_operator.kube.cache import Cache
 from gala_operator.kube.parse import Key
 from gala_operator.metrics import Metrics
 from gala_operator.watches import handlers
 
 KEY = ("lab", "pong")
-
-
-def resource_of(kind: str) -> Resource:
-    return RESOURCES[kind]
 
 
 def registered(
@@ -42,7 +38,6 @@ def registered(
         add_urgent=urgent.append,
         relisted=relisted,
         metrics=metrics,
-        resource=resource_of,
         configuration=configuration,
     )
     return registry, metrics
@@ -55,7 +50,7 @@ def test_every_kind_is_watched_and_no_other_handler_is_registered() -> None:
         for handler in registry._watching.get_all_handlers()
         if handler.selector is not None
     }
-    expected = {resource_of(kind) for kind in WATCHED_KINDS}
+    expected = {RESOURCES[kind] for kind in WATCHED_KINDS}
     assert watched == {(resource.group, resource.version, resource.plural) for resource in expected}
     assert not list(registry._changing.get_all_handlers()), "they would put annotations and finalizers on objects"
     assert not list(registry._spawning.get_all_handlers())
@@ -97,15 +92,15 @@ def test_only_listed_objects_signal_a_relist() -> None:
 
 
 def test_everything_but_runs_is_selected_by_label_on_the_server() -> None:
-    settings = handlers.build_watch_settings(resource_of)
+    settings = handlers.build_watch_settings()
     selected = {selector.any_name: labels for selector, labels in settings.watching.label_selectors.items()}
-    assert selected == {resource_of(kind).plural: "gala.dev/run" for kind in WATCHED_KINDS if kind != "GalaRun"}
+    assert selected == {RESOURCES[kind].plural: "gala.dev/run" for kind in WATCHED_KINDS if kind != "GalaRun"}
     assert not settings.posting.enabled
     assert settings.scanning.disabled
 
 
 def test_kopf_keeps_no_copy_of_an_object_and_compares_nothing() -> None:
-    storage = handlers.build_watch_settings(resource_of).persistence.diffbase_storage
+    storage = handlers.build_watch_settings().persistence.diffbase_storage
     body = kopf.Body(pod_raw(0))
     assert storage.build(body=body) == {}
     assert storage.fetch(body=body) is None

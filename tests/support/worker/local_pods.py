@@ -80,7 +80,7 @@ class LocalPods(contextlib.ExitStack):
 
     def status(self, pod: int) -> dict:
         """Return the supervisor's /status; empty while it does not answer."""
-        return fetch_status(f"127.0.0.1:{self._supervisor_ports[pod]}") or {}
+        return _read_status(f"127.0.0.1:{self._supervisor_ports[pod]}")
 
     def learners(self, pod: int) -> dict[int, pod_status.LearnerState]:
         return {each.rank: each for each in pod_status.parse_learners(self.status(pod))}
@@ -90,7 +90,7 @@ class LocalPods(contextlib.ExitStack):
 
     def learner_status(self, rank: int) -> dict:
         """Return a learner's /status; empty while it does not answer."""
-        return fetch_status(self._ports.address(rank).http) or {}
+        return _read_status(self._ports.address(rank).http)
 
     def request(self, pod: int, method: str, path: str, token: str = OPERATOR_TOKEN) -> int:
         """Send a request to the supervisor and return the status code."""
@@ -108,3 +108,10 @@ class LocalPods(contextlib.ExitStack):
         except urllib.error.HTTPError as error:
             with error:
                 return error.code
+
+
+def _read_status(address):
+    try:
+        return fetch_status(address) or {}
+    except ConnectionRefusedError:
+        return {}

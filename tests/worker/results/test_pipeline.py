@@ -25,10 +25,10 @@ import torch
 from finished_learners import QUICK, Run, finished_run
 from gala.errors import UsageError
 from gala.formats import conventions, model_card
+from gala.formats.model_card import hash_model
 from gala.report.read import read_run
 from gala.run_folder.rundir import RunDirectory
 from gala_worker import evaluate
-from gala_worker.observability.downloads import checksum
 from gala_worker.results import pipeline
 from gala_worker.results.archive import Archive
 from gala_worker.results.server import ResultsServer, ResultsStatus
@@ -230,7 +230,7 @@ def test_a_result_is_reused_only_for_the_parameters_that_it_was_made_from(run: R
         learner.hold()
     assert run.gather()
     assert torch.allclose(run.final_vector(), run.start + 2.0)
-    hashes = {str(each.rank): checksum(each.directory / "final/model.safetensors") for each in run.learners}
+    hashes = {str(each.rank): hash_model(each.directory / "final/model.safetensors") for each in run.learners}
     assert read_run(run.directory).card["learnerModels"] == hashes
     assert not list(run.directory.rglob("best"))
 

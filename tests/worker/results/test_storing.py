@@ -16,9 +16,9 @@ from ended_run import write_learner
 from finished_learners import QUICK, finished_run
 from gala import storage
 from gala.errors import SupersededError
+from gala.formats.model_card import hash_model
 from gala.spec import Storage
 from gala_worker.checkpointing import model_file
-from gala_worker.observability.downloads import checksum
 from gala_worker.results import pipeline, report_process, storing
 from gala_worker.results.hosted import HostedResults
 from gala_worker.results.server import ResultsServer, ResultsStatus
@@ -94,7 +94,7 @@ def test_the_result_is_ready_only_after_an_outage_and_the_learners_last_uploads(
     ready = results.status()
     assert (ready["state"], ready["uri"]) == ("ready", f"{s3.uri}/tiny/final/model.safetensors")
     assert release(run, results) == (204, True)
-    assert checksum(storage.download_model(ready["uri"], tmp_path / "model")) == ready["sha256"]
+    assert hash_model(storage.download_model(ready["uri"], tmp_path / "model")) == ready["sha256"]
     assert json.loads(run.store.read("final/card.json")) == ready["card"]
     assert json.loads(run.store.read("run.json"))["state"] == "finished"
     assert run.store.list().keys() >= {"best/model.safetensors", "report.html", "plan.json", "code/ab12.tar.gz"}
@@ -123,7 +123,7 @@ def test_a_stored_result_is_replaced_if_the_learners_have_trained_on(run, tmp_pa
     assert pipeline.make_result(run.directory, run.plan, results, QUICK)
     card = json.loads(run.store.read("final/card.json"))
     assert (card["globalSteps"], card["averaged"], card) == (1100, [0, 1], results.status()["card"])
-    assert first["sha256"] != card["sha256"] == checksum(storage.download_model(run.store.uri, tmp_path / "model"))
+    assert first["sha256"] != card["sha256"] == hash_model(storage.download_model(run.store.uri, tmp_path / "model"))
 
 
 def test_the_stored_checkpoint_of_a_late_learner_that_trained_apart_can_be_the_final_model(run, monkeypatch):
@@ -168,7 +168,7 @@ def test_a_lost_rank_is_not_awaited_its_old_model_is_left_out_and_it_stores_noth
     card = json.loads(run.store.read("final/card.json"))
     assert (card["averaged"], card["sha256"]) == (
         [0, 2],
-        checksum(storage.download_model(run.store.uri, run.directory)),
+        hash_model(storage.download_model(run.store.uri, run.directory)),
     )
 
 
@@ -203,7 +203,7 @@ def test_a_pod_that_dies_of_the_report_has_stored_the_result_and_the_next_writes
         learner.hold()
     with pytest.raises(SystemExit):
         pipeline.make_result(run.directory, run.plan, ResultsStatus(run.plan), QUICK)
-    stored = checksum(storage.download_model(run.store.uri, run.directory / "stored"))
+    stored = hash_model(storage.download_model(run.store.uri, run.directory / "stored"))
 
     results = ResultsStatus(run.plan)
     assert pipeline.make_result(run.directory.with_name("replacement"), run.plan, results, QUICK)

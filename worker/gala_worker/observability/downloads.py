@@ -56,12 +56,6 @@ def list_event_files(directory: Path) -> list[str]:
     return sorted(filter(live_files.is_event_file, paths))[-live_files.MAX_EVENT_FILES :]
 
 
-def checksum(path: Path) -> str:
-    """Return the SHA-256 of a file, in hexadecimal."""
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
-
-
 async def read_chunks(path: Path, num_bytes: int) -> AsyncGenerator[bytes, None]:
     """Yield the first `num_bytes` of a file in chunks, reading on another thread."""
     with path.open("rb") as file:

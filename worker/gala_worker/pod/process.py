@@ -68,7 +68,7 @@ class PipedProcess(GuardedProcess):
         self._reader.join(DRAIN_SECONDS)
         return code
 
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         return self._output.decode(errors="replace")
 
 

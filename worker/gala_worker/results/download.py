@@ -26,12 +26,13 @@ import aiohttp
 from gala import names
 from gala.errors import RunError
 from gala.formats import frozen_files, live_files, model_card
+from gala.formats.model_card import hash_model
 from gala.plan import LearnerPlan, RunPlan
 from gala.support import http_client
 from gala.support.safe_json import count, json_file, mapping
 from gala.support.tar import ArchiveError
 from gala_worker.checkpointing import best_model
-from gala_worker.observability.downloads import SERVED, checksum
+from gala_worker.observability.downloads import SERVED
 from gala_worker.results import archive
 from gala_worker.system.network.access import NOBODY, Access
 
@@ -305,6 +306,6 @@ def _is_valid_entry(entry: dict[str, Any]) -> bool:
 
 def _matches(path: Path, announced: dict[str, Any]) -> bool:
     try:
-        return bool(path.stat().st_size == announced["bytes"] and checksum(path) == announced["sha256"])
+        return bool(path.stat().st_size == announced["bytes"] and hash_model(path) == announced["sha256"])
     except FileNotFoundError:
         return False

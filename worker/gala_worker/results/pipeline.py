@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final
 from gala import names
 from gala.errors import GalaError, RunError
 from gala.formats import comparison, conventions, model_card, worker_status
+from gala.formats.model_card import hash_model
 from gala.formats.notices import Kind, Notice
 from gala.formats.ring_split import name_learners
 from gala.plan import RunPlan
@@ -27,7 +28,6 @@ from gala_worker import plan_file
 from gala_worker.checkpointing import model_file
 from gala_worker.environments.creation.registry import count_within_pod
 from gala_worker.finalize import finalize
-from gala_worker.observability.downloads import checksum
 from gala_worker.results.archive import Archive
 from gala_worker.results.download import UNFINISHED, DownloadTimeouts, copy_result, download_all
 from gala_worker.results.server import ResultsServer, ResultsStatus
@@ -125,7 +125,7 @@ def make_result(
     if not is_complete:  # before the result is ready, after which the operator may delete this pod
         _report_to_trackers(run_dir, plan)
     model = run_dir / names.FINAL_DIRECTORY / names.MODEL_FILE
-    results.mark_ready(card, checksum(model), Archive(run_dir), None if stored is None else stored.model_uri)
+    results.mark_ready(card, hash_model(model), Archive(run_dir), None if stored is None else stored.model_uri)
     log.info("the result is %s: %s", "stored" if stored else "served", results.status()[worker_status.MESSAGE])
     return True
 

@@ -110,7 +110,7 @@ class RemoteWorker(GuardedProcess):
         line = super().last_line(beginning)
         return line and f"on {self.host}: {line}"
 
-    def _tail(self) -> str:
+    def log_tail(self) -> str:
         return self._log
 
 
