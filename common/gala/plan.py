@@ -20,79 +20,23 @@ from gala.errors import MAX_SHOWN_VALUE, Problem, SpecError
 from gala.formats.worker_status import Score
 from gala.placement import pods
 from gala.spec import GalaRun, RunSpec, Topology, parse
+from gala.spec.parsing.problems import has_field
 from gala.support.safe_json import at, count
 
 log = logging.getLogger(__name__)
 
-FORMAT: Final = 1
-"""Format version of a plan.json that uses none of `FEATURES`."""
-FEATURES_FORMAT: Final = 5
-"""Format version of a plan.json that lists the features it uses, in `features`. A new feature needs no new version."""
-FEATURES: Final[Mapping[str, int]] = {
-    "environment.wrappers": 2,
-    "environment.infoKeys": 2,
-    "evaluation.kwargs": 2,
-    "storage": 3,
-    "code": 3,
-    "worker.cpuRoles": 3,
-    "worker.learnersPerPod": 3,
-    "hyperparameters.momentumWeight": 4,
-    "environment.controller": FEATURES_FORMAT,
-    "environment.infoSums": FEATURES_FORMAT,
-    "environment.infoMeans": FEATURES_FORMAT,
-    "policy.critic": FEATURES_FORMAT,
-    "policy.rawObservations": FEATURES_FORMAT,
-    "policy.encoders": FEATURES_FORMAT,
-    "policy.encoders.weightsFrom": FEATURES_FORMAT,
-    "policy.memory": FEATURES_FORMAT,
-    "policy.memory.weightsFrom": FEATURES_FORMAT,
-    "policy.headSizes": FEATURES_FORMAT,
-    "policy.valueHeadSizes": FEATURES_FORMAT,
-    "policy.initialization": FEATURES_FORMAT,
-    "policy.stateDependentExploration": FEATURES_FORMAT,
-    "evaluation.maxTimeShare": FEATURES_FORMAT,
-    "evaluation.patience": FEATURES_FORMAT,
-    "evaluation.failIfWorse": FEATURES_FORMAT,
-    "evaluation.limits": FEATURES_FORMAT,
-    "experience": FEATURES_FORMAT,
-    "callbacks": FEATURES_FORMAT,
-    "tracking": FEATURES_FORMAT,
-    "hyperparameters.entropyCoefficientSchedule": FEATURES_FORMAT,
-    "hyperparameters.targetKl": FEATURES_FORMAT,
-    "hyperparameters.recomputeAdvantages": FEATURES_FORMAT,
-    "hyperparameters.rollingWindow": FEATURES_FORMAT,
-    "hyperparameters.valueClipRange": FEATURES_FORMAT,
-    "hyperparameters.auxiliaryCoefficient": FEATURES_FORMAT,
-    "hyperparameters.stepsPerUpdate": FEATURES_FORMAT,
-    "hyperparameters.gradientStepsPerStep": FEATURES_FORMAT,
-    "hyperparameters.minibatchSteps": FEATURES_FORMAT,
-    "hyperparameters.bufferSteps": FEATURES_FORMAT,
-    "hyperparameters.rewardRange": FEATURES_FORMAT,
-    "hyperparameters.targetEntropy": FEATURES_FORMAT,
-    "hyperparameters.dropStaleSteps": FEATURES_FORMAT,
-    "hyperparameters.hindsight": FEATURES_FORMAT,
-    "code.bundle.secretName": FEATURES_FORMAT,
-    "environment.totalSimulators": FEATURES_FORMAT,
-    "environment.independent": FEATURES_FORMAT,
-    "environment.processes": FEATURES_FORMAT,
-    "gossip.maxBytesPerSecond": FEATURES_FORMAT,
-    "gossip.relay": FEATURES_FORMAT,
-    "environment.threadsPerProcess": FEATURES_FORMAT,
-    "evaluation.servers": FEATURES_FORMAT,
-    "evaluation.parallel": FEATURES_FORMAT,
-    "supervision": FEATURES_FORMAT,
-    "supervision.failurePenalty": FEATURES_FORMAT,
-    # Only pods are built from these, but an older worker would report a variable or a volume without a source.
-    "worker.env.valueFrom.fieldRef": FEATURES_FORMAT,
-    "worker.podTemplate.spec.volumes.nfs": FEATURES_FORMAT,
-    "worker.podTemplate.spec.volumes.csi": FEATURES_FORMAT,
-    "worker.podTemplate.spec.volumes.downwardAPI": FEATURES_FORMAT,
-    "worker.podTemplate.spec.volumes.projected": FEATURES_FORMAT,
-    "worker.env.valueFrom.resourceFieldRef": FEATURES_FORMAT,
-    "worker.podTemplate.spec.initContainers.env.valueFrom.resourceFieldRef": FEATURES_FORMAT,
-}
-"""The optional spec fields that a worker must not ignore, each with the oldest format that can hold it. A plan has the
-oldest format that holds its fields, so an older worker reads every plan that it can follow, and refuses the others."""
+FORMAT: Final = 5
+"""Format version of plan.json. A worker refuses a plan whose `features` name a spec field that it does not have, so a
+new field needs no new version."""
+OLDEST_WORKER: Final = "0.8.0"
+BASE_FEATURE: Final = "environment.controller"
+"""A field that `OLDEST_WORKER` has introduced. Every plan lists it, so that older workers refuse to start."""
+FEATURES: Final = (
+    "evaluation.limits",
+    "code.bundle.secretName",
+    "environment.totalSimulators",
+)
+"""The later fields that a worker must not ignore. A plan lists those that its spec sets."""
 
 SEEDS_PER_LEARNER: Final = 8192
 """Width of a learner's seed range. Its simulators take consecutive seeds from the first half. All evaluations take
@@ -212,7 +156,8 @@ class RunPlan:
 
     def to_json(self) -> str:
         document = {
-            **_describe_format(self.spec),
+            "format": FORMAT,
+            "features": _list_features(self.spec),
             "runName": self.run_name,
             "runUid": self.run_uid,
             "epoch": self.epoch,
@@ -233,8 +178,7 @@ class RunPlan:
         Raises: SpecError for a text that is not a plan of a known format, or whose spec is not acceptable.
         """
         try:
-            document = json.loads(text)
-            _check_format(document)
+            document = migrate(json.loads(text))
             if not document["learners"]:
                 raise _plan_error("has no learners")
             run = _parse_run(document["runName"], document["spec"])
@@ -246,7 +190,7 @@ class RunPlan:
                 spec=run.spec,
                 learners=tuple(_parse_learner(entry) for entry in document["learners"]),
                 ends_at=count(document, "endsAtSteps"),
-                given_up=tuple(map(int, document.get("givenUp", ()))),
+                given_up=tuple(map(int, document["givenUp"])),
             )
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as error:
             raise _plan_error(f"cannot be read ({type(error).__name__}: {error})") from error
@@ -360,34 +304,29 @@ def evaluation_index(simulators: int, rank: int | None) -> int:
     return 0 if rank is None else training_index(simulators, rank) + simulators
 
 
-def _describe_format(spec: RunSpec) -> dict[str, Any]:
-    """Return the keys `format` and, from `FEATURES_FORMAT` on, `features` of a plan with this spec."""
+def _list_features(spec: RunSpec) -> list[str]:
     fields = spec.model_dump(mode="json", by_alias=True)
-    if pods.pod_capacity(spec) == 1:
-        fields["worker"].pop("learnersPerPod", None)
     if spec.environment.total_simulators == spec.environment.simulators:
         del fields["environment"]["totalSimulators"]
-    used = [path for path in FEATURES if _is_set(fields, path.split("."))]
-    version = max((FEATURES[path] for path in used), default=FORMAT)
-    return {"format": version, "features": used} if version == FEATURES_FORMAT else {"format": version}
+    return [BASE_FEATURE, *(path for path in FEATURES if at(fields, *path.split(".")) is not None)]
 
 
-def _is_set(value: Any, path: list[str]) -> bool:
-    """Return whether a JSON value has the field at `path`. A list has it if one of its entries does."""
-    if not path:
-        return value is not None
-    if isinstance(value, list):
-        return any(_is_set(entry, path) for entry in value)
-    return _is_set(at(value, path[0]), path[1:])
-
-
-def _check_format(document: Mapping[str, Any]) -> None:
-    """Raise SpecError if the plan has a format or a feature that this version does not know."""
-    if document["format"] not in range(FORMAT, FEATURES_FORMAT + 1):
-        raise _plan_error(f"is of format {document['format']!r}, this GALA reads {FORMAT} to {FEATURES_FORMAT}")
-    if unknown := [str(path) for path in document.get("features", ()) if path not in FEATURES]:
+def migrate(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the plan.json of any release with today's keys. Raises: SpecError if it needs a newer release."""
+    if document["format"] not in range(1, FORMAT + 1):
+        raise _plan_error(f"is of format {document['format']!r}, this GALA reads 1 to {FORMAT}")
+    found = {"features": (), "givenUp": (), **document}
+    if unknown := [path for path in map(str, found["features"]) if not has_field(RunSpec, path)]:
         listed = ", ".join(unknown)[:MAX_SHOWN_VALUE]
         raise _plan_error(f"uses {listed}, which this GALA does not know; upgrade it, or the workers' image")
+    return found
+
+
+def explain_refusal(message: str) -> str:
+    """Return a worker's last words, or their true cause if they are those of one before `OLDEST_WORKER`."""
+    if names.PLAN_FILE in message and (f"uses {BASE_FEATURE}" in message or f"is of format {FORMAT}," in message):
+        return f"the worker image is older than {OLDEST_WORKER}; set spec.worker.image to a newer one, or remove it"
+    return message
 
 
 def _parse_run(name: Any, spec: Any) -> GalaRun:

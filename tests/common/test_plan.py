@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from gala import names, topology
 from gala.errors import SpecError
 from gala.formats.worker_status import Score
-from gala.plan import SEEDS_PER_LEARNER, Address, RunPlan, early_end, plan, simulator_seed
+from gala.plan import FEATURES, SEEDS_PER_LEARNER, Address, RunPlan, early_end, plan, simulator_seed
 from gala.spec import GalaRun, parse
 
 
@@ -128,38 +128,20 @@ def test_a_damaged_plan_is_refused(damage: Any) -> None:
         RunPlan.from_json(json.dumps(document))
 
 
-@pytest.mark.parametrize(
-    ("fields", "expected"),
-    [
-        ({"worker": {"learnersPerPod": 1}}, {"format": 1}),
-        ({"evaluation": {"kwargs": {"level": 2}}}, {"format": 2}),
-        ({"worker": {"learnersPerPod": 2}}, {"format": 3}),
-        ({"hyperparameters": {"momentumWeight": 0}}, {"format": 4}),
-        (
-            {"evaluation": {"maxTimeShare": 1}, "storage": {"uri": "s3://bucket"}},
-            {"format": 5, "features": ["storage", "evaluation.maxTimeShare"]},
-        ),
-        ({"worker": {"env": [{"name": "A", "value": ""}], "envFrom": [{"secretRef": {"name": "a"}}]}}, {"format": 1}),
-        (
-            {
-                "worker": {
-                    "env": [{"name": "A"}, {"name": "B", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]
-                }
-            },
-            {"format": 5, "features": ["worker.env.valueFrom.fieldRef"]},
-        ),
-        (
-            {"worker": {"podTemplate": {"spec": {"volumes": [{"name": "a", "csi": {"driver": "a"}}]}}}},
-            {"format": 5, "features": ["worker.podTemplate.spec.volumes.csi"]},
-        ),
-    ],
-)
-def test_a_plan_has_the_oldest_format_that_holds_its_features(fields, expected) -> None:
-    made = plan(a_run(**fields))
-    assert {
-        key: value for key, value in json.loads(made.to_json()).items() if key in ("format", "features")
-    } == expected
+def test_a_plan_lists_only_the_features_that_tell_workers_apart() -> None:
+    made = plan(a_run(learners=1, evaluation={"maxTimeShare": 1}, storage={"uri": "s3://bucket"}))
+    document = json.loads(made.to_json())
+    assert (document["format"], document["features"]) == (5, ["environment.controller"])
     assert RunPlan.from_json(made.to_json()) == made
+
+
+@pytest.mark.parametrize(
+    "feature",
+    [*FEATURES, "policy.encoders.weightsFrom", "worker.podTemplate.spec.initContainers.env.valueFrom.resourceFieldRef"],
+)
+def test_a_feature_is_known_if_the_spec_has_its_field(feature: str) -> None:
+    document = json.loads((made := plan(a_run())).to_json()) | {"features": [feature]}
+    assert RunPlan.from_json(json.dumps(document)) == made
 
 
 def test_a_plan_with_an_unknown_feature_is_refused_by_its_name() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -11,7 +10,7 @@ from hypothesis import strategies as st
 
 from gala import names, spec
 from gala.placement import pods
-from gala.plan import RunPlan, plan
+from gala.plan import plan
 from run_documents import with_spec
 
 
@@ -45,19 +44,3 @@ def test_every_rank_has_one_pod_and_its_own_ports_and_keeps_them(learners: int, 
 def test_a_pod_has_gpus_if_one_of_its_roles_needs_them(algorithm: str, worker: dict[str, Any], gpus: list[int]) -> None:
     run = spec.parse(with_spec(algorithm=algorithm, worker={"gpus": 2, **worker})).spec
     assert [pods.pod_gpus(run, first) for first in pods.first_ranks(run)] == gpus
-
-
-@pytest.mark.parametrize(
-    ("fields", "version"),
-    [
-        ({"worker": {"learnersPerPod": 1, "gpuResourceName": "a.b/c", "cpuRoles": []}}, 1),
-        ({"worker": {"learnersPerPod": 2}}, 3),
-        ({"algorithm": "A3C", "worker": {"cpuRoles": ["server"]}}, 3),
-        ({"storage": {"uri": "s3://runs"}}, 3),
-        ({"code": {"requirements": ["minigrid"]}}, 3),
-    ],
-)
-def test_only_a_plan_that_an_older_worker_would_misread_has_format_3(fields: dict[str, Any], version: int) -> None:
-    planned = plan(spec.parse(with_spec(**fields)))
-    assert json.loads(planned.to_json())["format"] == version
-    assert RunPlan.from_json(planned.to_json()) == planned

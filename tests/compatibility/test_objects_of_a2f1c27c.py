@@ -1,5 +1,6 @@
 """The operator takes over a run that the operator of a2f1c27c has started, and keeps it as it is."""
 
+import json
 from datetime import datetime, timedelta
 from pathlib import Path
 
@@ -41,11 +42,14 @@ def lose(world, pod):
     world.cache.remove("Pod", world.cluster.objects.pop(("Pod", "lab", pod)))
 
 
-def test_the_upgrade_touches_neither_the_pods_nor_the_plan(world):
+def test_the_upgrade_touches_no_pod_and_only_the_format_of_the_plan(world):
+    before = json.loads(read(world, "ConfigMap", "pole-plan")["data"]["plan.json"])
     world.reconcile()
     world.reconcile()
     writes = {(verb, kind) for verb, kind, _ in world.cluster.writes}
-    assert writes - {("patch", "GalaRun/status")} == {("apply", "NetworkPolicy")}, "which gets Linkerd's port"
+    assert writes - {("patch", "GalaRun/status")} == {("apply", "NetworkPolicy"), ("apply", "ConfigMap")}
+    after = json.loads(read(world, "ConfigMap", "pole-plan")["data"]["plan.json"])
+    assert after == before | {"format": 5, "features": ["environment.controller"]}
     status = read(world, "GalaRun", "pole")["status"]
     assert (status["state"], status["epoch"], status.get("protections")) == ("Running", 0, None)
 

@@ -79,9 +79,10 @@ def load_checkpoint(run, schema):
 
 
 @each_run
-def test_the_plan_is_read_and_written_back_unchanged(run):
+def test_the_plan_is_written_back_unchanged_but_for_its_format(run):
     stored = read_json(run / "plan.json")
-    assert json.loads(RunPlan.from_json(json.dumps(stored)).to_json()) == stored
+    today = {"format": 5, "features": ["environment.controller"]}
+    assert json.loads(RunPlan.from_json(json.dumps(stored)).to_json()) == stored | today
 
 
 @each_run

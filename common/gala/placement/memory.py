@@ -29,8 +29,6 @@ STEP_BYTES: Final = 12
 """A transition besides its observation: action, reward and value."""
 STORED_STEP_BYTES: Final = 25
 """A step in a replay buffer besides its observations and its action: two rewards, its end, and its origin."""
-EPISODE_BYTES: Final = 12
-"""Those of them for its episode, which 0.7.0 did not store. They refuse no run, since that release accepted it."""
 TRAINING_COPIES: Final = 3
 """The parameters, their gradient, and the optimiser's state."""
 LARGE_BYTES: Final = 64 * 10**9
@@ -47,8 +45,6 @@ class Need(NamedTuple):
     """The setting that it grows with."""
     subject: str
     remedy: str
-    tolerated: int = 0
-    """The bytes of `size` that may exceed a limit with only a warning."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -98,21 +94,16 @@ def estimate_buffers(spec: RunSpec, learners: int, observation_bytes: int, actio
     size = 2 * observation_bytes + 4 * action_size + STORED_STEP_BYTES
     subject = f"replay buffers of {learners:,} x {steps:,} steps of {size:,} bytes"
     field, remedy = "spec.hyperparameters.bufferSteps", f"set it below {steps:,}, in proportion"
-    return Need(learners * steps * size, field, subject, remedy, learners * steps * EPISODE_BYTES)
+    return Need(learners * steps * size, field, subject, remedy)
 
 
-def check_disk(buffers: Need, room: int, place: str) -> str | None:
-    """Return a warning if the buffers exceed `room`, the bytes of `place` that are free or hold them already.
-
-    Raises: UsageError if they exceed it by more than is tolerated.
-    """
-    message = (
-        f"{buffers.field}: the run needs {naturalsize(buffers.size)} of disk for {buffers.subject}, but {place} "
-        f"has room for {naturalsize(room)}; {buffers.remedy}, or provide more space"
-    )
-    if buffers.size - buffers.tolerated > room:
-        raise UsageError(message)
-    return message if buffers.size > room else None
+def check_disk(buffers: Need, room: int, place: str) -> None:
+    """Raise UsageError if the buffers exceed `room`, the bytes of `place` that are free or hold them already."""
+    if buffers.size > room:
+        raise UsageError(
+            f"{buffers.field}: the run needs {naturalsize(buffers.size)} of disk for {buffers.subject}, but {place} "
+            f"has room for {naturalsize(room)}; {buffers.remedy}, or provide more space"
+        )
 
 
 def estimate_messages(spec: RunSpec, sizes: Sizes) -> Need:
@@ -144,12 +135,12 @@ def count_mlp_weights(spec: RunSpec, inputs: int = 0) -> int:
 def check_fit(needs: Sequence[Need], limit: int | None, place: str) -> str | None:
     """Return a warning if the needs exceed half of `limit`, the bytes of `place`. None is an unknown limit.
 
-    Raises: UsageError if they exceed it by more than is tolerated.
+    Raises: UsageError if they exceed it.
     """
     total = sum(need.size for need in needs)
     if limit is None or total <= limit / 2:
         return None
-    if total - sum(need.tolerated for need in needs) > limit:
+    if total > limit:
         has = naturalsize(limit) if naturalsize(limit) != naturalsize(total) else "slightly less"
         raise UsageError(_describe(needs, f"but {place} has {has}"))
     return _describe(needs, f"so the {naturalsize(limit)} of {place} may not suffice")

@@ -35,24 +35,19 @@ from gala_operator.observed import ObservedPod, ResultsProgress
 from gala_operator.reconcile.base import conditions, failure_policy, pod_diagnosis
 from gala_operator.reconcile.base.context import ReconcileContext
 from gala_operator.reconcile.base.failure_policy import FailureHistory
-from gala_operator.reconcile.base.pod_diagnosis import FULL_NODES
 from gala_operator.reconcile.children import children
 from gala_operator.reconcile.learners import shared_pods
 from gala_operator.reconcile.learners.learners import FAILED, FINISHED, LOST, WORKING, LearnerAssessment
 
 STRAGGLER_TIMEOUT: Final = timedelta(seconds=60)
-"""Time from the first finished learner until unfinished ones are left out of the final model.
-
-Only ranks that keep state are waited for. With worker images that cannot host, the results pod waits as long for room.
-"""
+"""Time from the first finished learner until unfinished ones are left out of the final model. Only ranks
+that keep state are waited for."""
 HOST_DELAY: Final = timedelta(seconds=10)
 """Time that the results pod may wait for the scheduler or a queue before a finished learner takes over its job."""
 START_TIMEOUT: Final = timedelta(minutes=5)
 """The same for any other wait, such as for its image or a sidecar."""
 SIDECAR_TIMEOUT: Final = timedelta(minutes=30)
 """Time after which a results pod gives up sidecars that neither start nor exit. Their images may be large."""
-FREE_ROOM_INTERVAL: Final = timedelta(minutes=5)
-"""Interval at which further learners are dropped, if other pods took the room freed for the results pod."""
 FINISHING: Final = "Finishing"
 """Reason of Progressing in this phase."""
 MAX_FAILURES: Final = 3
@@ -158,19 +153,11 @@ def assess_finish(ctx: ReconcileContext, learners: Sequence[LearnerAssessment]) 
             message=f"{len(finished)} of {len(stateful)} learners have finished; {active[0].name} has not yet.",
             requeue_at=since + STRAGGLER_TIMEOUT,
         )
-    # A supervisor restarts its learners at any time, and every image that has one can host.
+    # A supervisor restarts its learners at any time.
     late = [learner for learner in learners if _has_not_started(ctx, learner)] if pod is None or ctx.is_shared else []
-    needs_room = finish.host is None and not ctx.is_shared and _lacks_room(ctx, pod)
-    places = _count_places_to_free(ctx.now, since if pod is None else pod.created) if needs_room else 0
-    leaving = late or _pick_learner_to_drop(learners, places)
-    if leaving:
-        delete, stops = shared_pods.plan_stops(ctx, leaving)
+    if late:
+        delete, stops = shared_pods.plan_stops(ctx, late)
         finish = replace(finish, delete=(*finish.delete, *delete), requests=(*finish.requests, *stops))
-    if pod is not None and finish.requeue_at is not None and ctx.now < pod.created + HOST_DELAY:
-        has_candidate = any(_hosted_results(learner) for learner in finished)
-        finish = (
-            replace(finish, requeue_at=min(finish.requeue_at, pod.created + HOST_DELAY)) if has_candidate else finish
-        )
     return _append_note(finish, RAISED_TOO_LATE) if short else finish
 
 
@@ -264,7 +251,7 @@ def _identify_host(ctx: ReconcileContext, learner: LearnerAssessment) -> tuple[s
 
 
 def _hosted_results(learner: LearnerAssessment) -> ResultsProgress | None:
-    """Return the learner's progress with the final model; None if it cannot make one, as with an older image."""
+    """Return the learner's progress with the final model; None if it does not offer to make one."""
     return learner.progress.results if learner.ready and learner.progress is not None else None
 
 
@@ -301,37 +288,6 @@ def _has_not_started(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
         return False
     has_begun = (learner.progress or ctx.entry(learner.rank)).state in (*WORKING, "stopping", FINISHED)
     return pod.phase == "Pending" or (pod.phase == "Running" and not has_begun)
-
-
-def _lacks_room(ctx: ReconcileContext, pod: ObservedPod | None) -> bool:
-    """Return whether a quota, a queue or the nodes have no room for the results pod."""
-    if pod is not None:
-        return _waits_for_room(pod)
-    status = ctx.recorded
-    refusal = conditions.get_refusal(status)
-    is_full = refusal.startswith(f'pods "{names.results_name(ctx.run.name)}"') and "exceeded quota" in refusal
-    return is_full and choose_pod_size(status) == _read_last_size(status)
-
-
-def _waits_for_room(pod: ObservedPod) -> bool:
-    return pod.phase == "Pending" and bool(pod.gates or FULL_NODES.search(pod.scheduling_problem or ""))
-
-
-def _count_places_to_free(now: datetime, waiting_since: datetime) -> int:
-    """Return the number of learners that should by now have made room for a waiting results pod."""
-    return (now - waiting_since - STRAGGLER_TIMEOUT) // FREE_ROOM_INTERVAL + 1
-
-
-def _pick_learner_to_drop(learners: Sequence[LearnerAssessment], places: int) -> Sequence[LearnerAssessment]:
-    """Return a finished learner to delete, or none if `places` learners are gone already.
-
-    This is the last resort for worker images that cannot host. Learners hold their resources until the result exists,
-    so the run would never end; one model less barely changes the average. The last rank is picked, because in A3C and
-    IMPALA only the first has a model.
-    """
-    finished = [learner for learner in learners if learner.state == FINISHED]
-    gone = sum(learner.pod is None or learner.pod.deleting for learner in learners)
-    return finished[-1:] if gone < places and len(finished) > 1 else ()
 
 
 def _falls_short(ctx: ReconcileContext, learner: LearnerAssessment) -> bool:
@@ -451,12 +407,12 @@ def _assess_results_pod(ctx: ReconcileContext, since: datetime, pod: ObservedPod
     problem = ctx.losses.problems.get(pod.name) or pod_diagnosis.diagnose_startup(pod, now)
     if problem is not None:
         message = f"The final model cannot be made yet: {problem.reason}: {problem.message}"
-    next_place = pod.created + STRAGGLER_TIMEOUT + _count_places_to_free(now, pod.created) * FREE_ROOM_INTERVAL
+    host_at = pod.created + HOST_DELAY if now < pod.created + HOST_DELAY else None
     finish = FinishState(
         since=since,
         message=message,
         history=before,
-        requeue_at=None if pod.phase != "Pending" else deadline if is_placed else next_place,
+        requeue_at=None if pod.phase != "Pending" else deadline if is_placed else host_at,
         problem=problem,
     )
     return _with_answer(ctx, finish, pod, ctx.observed.results)

@@ -7,7 +7,7 @@ import pytest
 from gala import spec
 from gala.formats.mode import Batch
 from gala.placement import memory
-from gala.plan import RunPlan, plan
+from gala.plan import BASE_FEATURE, RunPlan, plan
 from gala.spec.batch import Seen
 from gala.spec.checks.changes import changed_common_fields
 from gala.spec.checks.former_defaults import keep_former_defaults
@@ -143,9 +143,8 @@ def test_scaling_changes_no_field_that_synchronous_ranks_share():
 
 
 def test_an_older_worker_refuses_the_plan():
-    assert json.loads(plan(parse()).to_json())["features"] == ["hyperparameters.stepsPerUpdate"]
-    assert json.loads(plan(parse(**UNSET)).to_json())["features"] == ["environment.totalSimulators"]
-    assert "features" not in json.loads(plan(parse(1, **UNSET)).to_json())
+    assert json.loads(plan(parse(**UNSET)).to_json())["features"] == [BASE_FEATURE, "environment.totalSimulators"]
+    assert json.loads(plan(parse(1, **UNSET)).to_json())["features"] == [BASE_FEATURE]
 
 
 def test_the_warning_about_few_updates_counts_the_runs_batch_and_names_the_field():

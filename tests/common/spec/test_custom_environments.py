@@ -29,20 +29,20 @@ def test_ids_as_people_type_them_are_accepted(id_):
 
 
 @pytest.mark.parametrize(
-    ("text", "version"),
+    ("text", "has_new_field"),
     [
-        ("environment: {id: a}", 1),
-        ("environment: {id: a, wrappers: [], infoKeys: []}\n  evaluation: {kwargs: {}}", 1),
-        ("environment: {id: a, wrappers: [{id: 'b:C', kwargs: {d: null}}]}", 2),
-        ("environment: {id: a, infoKeys: [fuel]}", 2),
-        ("environment: {id: a}\n  evaluation: {kwargs: {split: test}}", 2),
+        ("environment: {id: a}", False),
+        ("environment: {id: a, wrappers: [], infoKeys: []}\n  evaluation: {kwargs: {}}", False),
+        ("environment: {id: a, wrappers: [{id: 'b:C', kwargs: {d: null}}]}", True),
+        ("environment: {id: a, infoKeys: [fuel]}", True),
+        ("environment: {id: a}\n  evaluation: {kwargs: {split: test}}", True),
     ],
 )
-def test_only_a_plan_that_uses_a_new_field_has_format_2(text, version):
+def test_a_plan_has_only_the_optional_fields_that_are_in_use(text, has_new_field):
     planned = plan(spec.parse(read(text)))
     stored = json.loads(planned.to_json())
     new_keys = stored["spec"]["environment"].keys() - {"id", "simulators", "totalSimulators", "preset", "kwargs"}
-    assert (stored["format"], bool(new_keys) or "kwargs" in stored["spec"]["evaluation"]) == (version, version == 2)
+    assert (bool(new_keys) or "kwargs" in stored["spec"]["evaluation"]) == has_new_field
     assert RunPlan.from_json(planned.to_json()) == planned
     assert planned.with_conventions(1).to_json() == planned.to_json()
 

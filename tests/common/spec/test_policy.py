@@ -1,7 +1,5 @@
 """`spec.policy`'s optional fields, and the remedy for algorithms that are custom trainers."""
 
-import json
-
 import pytest
 
 from gala import names
@@ -32,7 +30,6 @@ def test_raw_observations_false_is_stored_like_unset():
     assert plan(make(policy={"rawObservations": False})).to_json() == plan(make()).to_json()
 
 
-def test_an_older_worker_refuses_the_new_fields_and_the_critics_module_is_shipped():
+def test_the_critics_module_is_shipped():
     run = make(policy={"network": "one:Actor", "rawObservations": True, "critic": {"network": "two:Critic"}})
-    assert set(json.loads(plan(run).to_json())["features"]) == {"policy.critic", "policy.rawObservations"}
     assert list_named_modules(run.spec) == ["one", "two"]

@@ -142,6 +142,13 @@ def test_a_misconfigured_learner_is_not_restarted(scene: Any) -> None:
     assert run.decide(after=1000).delete == ()
 
 
+def test_a_worker_image_that_is_too_old_is_named_as_the_cause(scene: Any) -> None:
+    run = scene().create()
+    fail(run, 1, exit_code=2, termination_message="plan.json: uses environment.controller, which this GALA does not")
+    assert run.condition("PodsReady")["reason"] == "Misconfigured"
+    assert "older than 0.8.0; set spec.worker.image" in run.status["message"]
+
+
 def test_an_error_that_repeats_before_the_first_update_is_a_misconfiguration(scene: Any) -> None:
     run, message = scene().create(), f"RuntimeError: {'x' * 300}; set spec.environment.processes: 2; {'y' * 300}{EARLY}"
     fail(run, 1, exit_code=1, termination_message=message)

@@ -1,4 +1,4 @@
-"""Admission of the results pod: its size, and the room made for it with worker images that cannot host."""
+"""Admission of the results pod: its size, and its wait for room."""
 
 from __future__ import annotations
 
@@ -122,51 +122,8 @@ def test_refusals_by_a_quota_and_a_limit_range_are_both_heeded(
     assert run.condition("Progressing")["message"] == usual
 
 
-@pytest.mark.parametrize("algorithm", ["GALA-A2C", "IMPALA"])
-def test_under_a_full_quota_one_finished_learner_is_dropped(scene: Any, algorithm: str) -> None:
-    run = scene(algorithm=algorithm).start()
-    for rank in range(3):
-        run.answer(rank, state="finished")
-    assert deleted(run.step()) == []
-    refuse(run, NO_PLACE)
-    assert deleted(run.step(after=59)) == [], "room may still become free"
-    refuse(run, NO_PLACE)
-    actions = run.step(after=1)
-    assert (deleted(actions), made(actions)) == (["pong-2"], ["pong-results"])
-    run.pod(2, deleting=True, ready=False)
-    for _ in range(2):
-        refuse(run, NO_PLACE)
-        assert deleted(run.step(after=1)) == [], "one is enough, as soon as the quota has heard of it"
-        run.pods.pop("pong-2", None)
-
-
-@pytest.mark.parametrize(
-    ("why", "gone"),
-    [
-        ({"gates": ("kueue.x-k8s.io/admission",)}, ["pong-2"]),
-        ({"scheduling_problem": "0/3 nodes are available: 3 Insufficient cpu."}, ["pong-2"]),
-        ({"scheduling_problem": "0/3 nodes are available: 3 Too many pods."}, ["pong-2"]),
-        ({"scheduling_problem": 'persistentvolumeclaim "pong-results" not found'}, []),
-    ],
-    ids=["a queue", "nodes", "places", "a claim"],
-)
-def test_for_an_unschedulable_results_pod_one_finished_learner_is_dropped(
-    scene: Any, why: dict[str, Any], gone: list[str]
-) -> None:
-    run = scene().start()
-    for rank in range(3):
-        run.answer(rank, state="finished")
-    run.step()
-    run.pod(None, phase="Pending", ready=False, **why)
-    assert deleted(run.step()) == []
-    assert deleted(run.step(after=59)) == [], "room may still become free"
-    assert deleted(run.step(after=1)) == gone
-    run.pods.pop("pong-2")
-    assert deleted(run.step(after=1)) == [], "one is enough"
-
-
 @pytest.mark.parametrize("queue", [True, False], ids=["a queue", "a quota"])
-def test_if_another_pod_takes_the_freed_room_a_further_learner_is_dropped(scene: Any, queue: bool) -> None:
+def test_no_learner_is_deleted_to_make_room(scene: Any, queue: bool) -> None:
     run = scene().start()
     for rank in range(3):
         run.answer(rank, state="finished")
@@ -174,52 +131,11 @@ def test_if_another_pod_takes_the_freed_room_a_further_learner_is_dropped(scene:
     if queue:
         run.pod(None, phase="Pending", ready=False, gates=("kueue.x-k8s.io/admission",))
 
-    def gone(after: float) -> list[str]:
+    for after in (60, 3600):
         if not queue:
             refuse(run, NO_PLACE)
-        actions = run.step(after=after)
-        assert not queue or actions.requeue_at is not None, "nothing else may happen that would wake the operator"
+        assert deleted(run.step(after=after)) == []
         assert run.status["results"].get("waitingReason") == ("SchedulingGated" if queue else None)
-        return deleted(actions)
-
-    assert gone(60) == ["pong-2"]
-    del run.pods["pong-2"]
-    assert gone(299) == []
-    assert gone(1) == ["pong-1"]
-    del run.pods["pong-1"]
-    assert gone(3600) == [], "the last one has the model"
-
-
-def test_no_learner_is_dropped_while_a_smaller_results_pod_may_fit(scene: Any) -> None:
-    run = scene(worker={"resources": {"limits": LEARNERS}}).start()
-    for rank in range(3):
-        run.answer(rank, state="finished")
-    run.step()
-    refuse(run, f"{FORBIDDEN}{QUOTA}")
-    assert deleted(run.step(after=60)) == []
-    refuse(run, f"{FORBIDDEN}{QUOTA}")
-    assert deleted(run.step(after=1)) == ["pong-2"]
-
-
-@pytest.mark.parametrize(
-    ("learners", "refusal"),
-    [
-        (1, NO_PLACE),
-        (3, f"{FORBIDDEN}denied by a policy"),
-        (
-            3,
-            'persistentvolumeclaims "pong-results" is forbidden: exceeded quota: team, requested: requests.storage=1Gi',
-        ),
-    ],
-    ids=["the only one", "no quota", "a claim"],
-)
-def test_no_learner_is_dropped_if_that_would_not_help(scene: Any, learners: int, refusal: str) -> None:
-    run = scene(learners=learners).start()
-    for rank in range(learners):
-        run.answer(rank, state="finished")
-    run.step()
-    refuse(run, refusal)
-    assert deleted(run.step(after=60)) == []
 
 
 @pytest.mark.parametrize("after_the_end", [False, True])

@@ -190,6 +190,14 @@ def _unwrap_annotation(annotation: Any) -> type:
     return annotation
 
 
+def has_field(model: type, path: str) -> bool:
+    """Return whether a section has a field at a dotted path. The entries of a list are not numbered in it."""
+    name, _, rest = path.partition(".")
+    fields = model.model_fields.values() if issubclass(model, Section) else ()
+    found = next((field for field in fields if field.alias == name), None)
+    return found is not None and (not rest or has_field(_unwrap_annotation(found.annotation), rest))
+
+
 def _find_section(model: type, data: Any, loc: tuple[int | str, ...]) -> tuple[type[Section] | None, Any]:
     """Return the section class at `loc` and the document's value there; (None, None) if it is not a section."""
     for part in loc:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from gala import names
 from gala.crd.status_schema import LastFailure, LearnerStatus, ResultsStatus, Termination
 from gala.formats import pod_status
+from gala.plan import explain_refusal
 from gala.processes import restarts
 from gala_operator.observed import ObservedPod
 from gala_operator.settings import OperatorSettings
@@ -235,7 +236,7 @@ def record_disruption(pod: ObservedPod, now: datetime) -> Failure:
 
 def _failure_message(log: str | None, exit_code: int | None, rank: int) -> str:
     is_detailed = restarts.may_be_misconfigured(exit_code, log or "") and rank < DETAILED_RANKS
-    parts = [extract_last_line(log, MAX_USAGE_LINE if is_detailed else MAX_LINE)]
+    parts = [explain_refusal(extract_last_line(log, MAX_USAGE_LINE if is_detailed else MAX_LINE))]
     if exit_code is not None:
         signal = f" ({_SIGNALS[exit_code]})" if exit_code in _SIGNALS else ""
         parts.append(f"exit code {exit_code}{signal}")

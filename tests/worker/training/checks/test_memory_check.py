@@ -167,9 +167,9 @@ def test_a_buffer_must_fit_beside_the_process_into_the_limit_or_else_the_request
 
 
 @pytest.mark.parametrize("kind", ["memory", "recorded", "disk", "ephemeral-storage"])
-def test_the_bytes_that_name_a_steps_episode_give_a_notice_and_no_refusal(monkeypatch, caplog, tmp_path, kind):
+def test_all_bytes_of_a_stored_step_count(monkeypatch, tmp_path, kind):
     def check(room):
-        """A million steps of 45 bytes, of which 0.7.0 counted 33."""
+        """A million steps of 45 bytes."""
         limits = {"ephemeral-storage": str(room)} if kind == "ephemeral-storage" else {}
         total = 10 if kind == "recorded" else 10**6
         run = a_run(algorithm="GALA-SAC", learners=1, totalSteps=total, worker={"resources": {"limits": limits}})
@@ -182,7 +182,6 @@ def test_the_bytes_that_name_a_steps_episode_give_a_notice_and_no_refusal(monkey
         if kind == "recorded":
             checked.add_recorded(Box(-1, 1, (1,)), 10**6)
 
-    check(35 * 10**6)
-    assert ["1,000,000" in each and "35.0 MB" in each for each in caplog.messages] == [True]
-    with pytest.raises(UsageError, match=r"32\.9 MB"):
-        check(32_900_000)
+    check(10**8)
+    with pytest.raises(UsageError, match=r"44\.9 MB"):
+        check(44_900_000)

@@ -68,10 +68,10 @@ class MemoryCheck:
         has_all = plan.ranks[0] in here if is_host else volume is not None and volume.claim_name is not None
         buffers = memory.estimate_buffers(spec, len(plan.ranks if has_all else here), *sizes)
         place = "this pod's volume (spec.checkpoint.volume)" if is_pod else f"the disk of {run_dir}"
-        _warn(memory.check_disk(buffers, _measure_room(run_dir), place))
+        memory.check_disk(buffers, _measure_room(run_dir), place)
         if is_pod and volume is None and (limit := spec.worker.resources.limits.get("ephemeral-storage")):
             place = "spec.worker.resources.limits.ephemeral-storage"
-            _warn(memory.check_disk(buffers, int(parse_quantity(limit)), place))
+            memory.check_disk(buffers, int(parse_quantity(limit)), place)
 
     def add_recorded(self, actions: gymnasium.Space[Any], steps: int) -> None:
         """Check the steps of `spec.experience`, of which every learner holds all."""
@@ -79,8 +79,8 @@ class MemoryCheck:
         here = sum(self._is_local or each in pods.local_ranks(plan.spec, rank) for each in plan.ranks)
         size = 2 * self._sizes.observation_bytes + 4 * gymnasium.spaces.flatdim(actions) + memory.STORED_STEP_BYTES
         subject = f"{here:,} x {steps:,} recorded steps of {size:,} bytes"
-        remedy, tolerated = "list fewer or smaller ones", here * steps * memory.EPISODE_BYTES
-        self._buffers.append(memory.Need(here * steps * size, "spec.experience", subject, remedy, tolerated))
+        remedy = "list fewer or smaller ones"
+        self._buffers.append(memory.Need(here * steps * size, "spec.experience", subject, remedy))
         _warn(*self._check())
 
     def add_network(self, network: torch.nn.Module) -> None:
