@@ -7,7 +7,7 @@ import html
 import math
 import os
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from gala import names, spec
 from gala.api.loading import Model, load
@@ -17,8 +17,15 @@ from gala.errors import RunError, UsageError
 from gala.formats.worker_status import LATEST_RETURN
 from gala.report import facts, metrics, read
 from gala.run_folder.rundir import RunDirectory
-from gala.run_folder.snapshot import read_live_snapshot, read_snapshot
-from gala.run_folder.summaries import describe_controller, format_evaluation
+from gala.run_folder.snapshot import read_snapshot
+from gala.run_folder.summaries import describe_judgement, format_evaluation
+
+_STATES: Final = {
+    "Succeeded": "finished",
+    "Failed": "failed",
+    "Suspended": "suspended",
+    **dict.fromkeys(("Stopped", "Interrupted", "Unknown"), "stopped"),
+}
 
 
 class TrainingRun:
@@ -43,8 +50,8 @@ class TrainingRun:
         dots = [(read.get_number(each, metrics.STEPS), read.get_number(each, "meanReturn")) for each in evaluations]
         lines = [
             *(f"{mode} actions: {format_evaluation(each)}" for mode, each in facts.get_final_evaluation(run).items()),
-            *(f"{label}: {words}" for label, words in describe_controller(facts.get_comparison(run))),
-            *(format_notice(notice.message) for notice in facts.read_notices(run)),
+            *(f"{label}: {words}" for label, words in describe_judgement(facts.get_final_card(run))),
+            *map(format_notice, facts.get_notices(run)),
         ]
         return (
             f"<div><p><b>{html.escape(self.name)}</b>: {self.state}, {self.steps:,} steps</p>"
@@ -58,10 +65,7 @@ class TrainingRun:
     @property
     def state(self) -> str:
         """`running`, `suspended`, `stopped`, `finished` or `failed`."""
-        run = self._read()
-        # The card exists before the final evaluation has ended.
-        is_active = run.state.get("state") == "running" and read_live_snapshot(RunDirectory(self.path)) is not None
-        return "running" if is_active else facts.get_run_state(run)
+        return _STATES.get(read_snapshot(self._read()).state, "running")
 
     @property
     def steps(self) -> int:

@@ -15,7 +15,7 @@ from gala import plan
 from gala.crd.status_schema import FinalModel
 from gala.dashboard.history import MAX_EVENTS, build_history
 from gala.dashboard.mirror import Answer, RunMirror
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, is_report_old, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
 from gala.errors import ForbiddenError, GalaError, NotFoundError
@@ -30,6 +30,7 @@ from gala.report.comparison import flatten
 from gala.report.events import Event
 from gala.report.metrics import RETURN, STEPS
 from gala.report.read import Run
+from gala.report.verdict import read_verdict
 from gala.run_folder.logs import show_crashes
 from gala.support.safe_json import iso_time, text
 
@@ -94,6 +95,7 @@ class ClusterSource:
             history,
             events=sorted(events, key=lambda event: -event.time)[:MAX_EVENTS],
             results=list_results(mirror.folder),
+            is_report_old=not run.ended or (records is not None and is_report_old(records)),
             video_command=command if run.final_model and not run.has_trainer else "",
             problem=mirror.problem,
         )
@@ -151,10 +153,12 @@ class ClusterSource:
         row = RunRow.from_snapshot(
             snapshot,
             id=run.name,
+            uid=run.identity,
             start_time=run.created.timestamp() if run.created else 0.0,
             experiment=run.experiment,
             score=model.mean_return,
             sampled_score=model.sampled_mean_return,
+            verdict=read_verdict(run.final_model),
         )
         state = f"{run.state} (old)" if run.describe_old_figures(now) else run.state
         return replace(row, state=state, steps=max(row.steps, model.global_steps or 0))

@@ -12,23 +12,23 @@ from typing import Final
 
 from gala import names
 from gala.dashboard.history import build_history
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
+from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, is_report_old, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import FAULTY_STATES, LOST_STATES, RunSnapshot
 from gala.errors import GalaError, NotFoundError
 from gala.formats.experiment_index import INDEX_FILE
 from gala.formats.run_events import read_events
-from gala.remote.files.destination import CHECKSUMS_FILE
 from gala.report.clock import load_run
 from gala.report.comparison import flatten
-from gala.report.facts import get_final_evaluation
+from gala.report.facts import get_final_card, get_final_evaluation
 from gala.report.metrics import RETURN, STEPS
 from gala.report.read import Run, read_latest
 from gala.report.thinning import iter_lines_backwards
+from gala.report.verdict import read_verdict
 from gala.run_folder.rundir import RunDirectory
 from gala.run_folder.snapshot import read_snapshot
 from gala.run_folder.summaries import format_path
-from gala.support.safe_json import number
+from gala.support.safe_json import number, text
 
 MAX_DEPTH: Final = 3
 """Runs are found this many levels below a folder; those of an experiment are in subfolders."""
@@ -85,7 +85,8 @@ class FolderSource:
         return replace(
             build_history(run, read_events(run.directory), metric, x),
             results=list_results(run.directory),
-            video_command=command if run.card and not run.has_trainer else "",
+            is_report_old=is_report_old(run),
+            video_command=command if get_final_card(run) and not run.has_trainer else "",
         )
 
     def read_records(self, run_id: str) -> Run:
@@ -137,16 +138,16 @@ def _name_faults(snapshot: RunSnapshot) -> str:
 def _read(run_id: str, folder: Path) -> tuple[Run, RunSnapshot, RunRow]:
     run = read_latest(folder)
     snapshot = read_snapshot(run)
-    if snapshot.state == "Interrupted" and (folder / CHECKSUMS_FILE).exists():
-        snapshot = replace(snapshot, state="Fetched")
-    # A run that is trained further keeps the card of its earlier end.
-    scores = get_final_evaluation(run) if snapshot.state in ("Succeeded", "Failed") else {}
+    card = get_final_card(run) if snapshot.state in ("Succeeded", "Failed") else {}
+    scores = get_final_evaluation(run) if card else {}
     row = RunRow.from_snapshot(
         snapshot,
         id=run_id,
+        uid=text(run.state, "uid"),
         start_time=number(run.state, "startTime") or 0.0,
         experiment=folder.parent.name if (folder.parent / INDEX_FILE).exists() else "",
         score=number(scores, "greedy", "meanReturn"),
         sampled_score=number(scores, "sampled", "meanReturn"),
+        verdict=read_verdict(card),
     )
     return run, snapshot, row

@@ -12,14 +12,12 @@ from typing import Final, NamedTuple
 from gala.dashboard.model import History, Mark, RunDetail, RunRow
 from gala.display.bottleneck import find_bottleneck
 from gala.formats.run_events import RunEvent
-from gala.formats.worker_status import LATEST_RETURN
 from gala.report import comparison, metrics
 from gala.report.events import RunEvents
-from gala.report.facts import average_usage, count_simulator_restarts, evaluation_records
-from gala.report.metrics import Point
+from gala.report.facts import average_usage, count_simulator_restarts, evaluation_records, get_code
+from gala.report.metrics import MAX_POINTS, Point
 from gala.report.read import Run, get_number
 
-MAX_POINTS: Final = 600
 MAX_EVENTS: Final = 200
 MAX_LABEL_FIELDS: Final = 3
 _EVALUATED: Final = {metrics.RETURN: "meanReturn", "successRate": "successRate"}
@@ -61,6 +59,8 @@ class Comparison:
     metrics: Mapping[str, str]
     verdicts: Sequence[Sequence[str]]
     """`comparison.name_best` for each environment that has a choice. The page shows the ranks instead."""
+    missing: Sequence[str] = ()
+    """The ids of the selected runs that their source does not have."""
 
 
 def build_history(run: Run, reported: Sequence[RunEvent], metric: str, x: str) -> History:
@@ -88,11 +88,16 @@ def build_comparison(runs: Sequence[Compared], metric: str, x: str) -> Compariso
     """Group the runs by setting, and average the curves and scores of each over its seeds."""
     settings: list[Setting] = []
     scores: dict[str, dict[int, comparison.Scores]] = {}
-    for fields, members in comparison.group_seeds((run, run.detail.settings) for run in runs):
+    described = ({**it.detail.settings, comparison.CODE: get_code(it.records) if it.records else ""} for it in runs)
+    groups = comparison.group_seeds(zip(runs, described, strict=True))
+    names = [run.detail.row.name for run in runs]
+    for fields, members in groups:
         rows = [run.detail.row for run in members]
         label = ", ".join(f"{path.rpartition('.')[2]} {value or 'unset'}" for path, value in fields.items())
-        if not 0 < len(fields) <= MAX_LABEL_FIELDS:
-            label = rows[0].name + (f" and {len(rows) - 1} more" if rows[1:] else "")
+        is_ambiguous = sum(fields == other for other, _ in groups) > 1
+        if is_ambiguous or comparison.CODE in fields or not 0 < len(fields) <= MAX_LABEL_FIELDS:
+            label = rows[0].name if names.count(rows[0].name) == 1 else rows[0].id
+            label += f" and {len(rows) - 1} more" if rows[1:] else ""
         greedy = [row.score for row in rows if row.score is not None]
         sampled = [row.sampled_score for row in rows if row.sampled_score is not None]
         scores.setdefault(rows[0].environment, {})[len(settings)] = comparison.Scores(label, greedy, sampled)
@@ -128,8 +133,7 @@ def _list_metrics(runs: Sequence[Run]) -> dict[str, str]:
 
 def _build_curve(run: Run, metric: str, x: str) -> list[Point]:
     if metric not in _SCORES:
-        key = LATEST_RETURN if metric == metrics.RETURN else metric
-        return [it for it in metrics.combine_learners(run.learners, x, key, MAX_POINTS) if not math.isnan(it.mean)]
+        return [it for it in metrics.build_run_curve(run.learners, x, metric) if not math.isnan(it.mean)]
     # The final model's evaluation has no time.
     records = (
         {metrics.SECONDS: run.wall_seconds, **each} for each in evaluation_records(run)[metric.partition(".")[2]]

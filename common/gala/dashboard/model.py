@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,10 +11,12 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from gala import names
-from gala.display.table import RunSnapshot
+from gala.display.table import RunSnapshot, format_duration
 from gala.report.events import Event
+from gala.report.facts import get_final_card
 from gala.report.metrics import RETURN, STEPS, Point
 from gala.report.read import Run
+from gala.report.verdict import Verdict
 
 LOG_LINES: Final = 500
 RESULT_TYPES: Final = {".html": "text/html; charset=utf-8", ".gif": "image/gif", ".mp4": "video/mp4"}
@@ -25,6 +29,10 @@ class RunRow:
 
     id: str
     """Identifies it within its source."""
+    uid: str
+    """Identifies it from anywhere, and tells it from a later run with its name."""
+    source: str = ""
+    """Its source's name, in a comparison."""
     name: str
     state: str
     algorithm: str
@@ -38,16 +46,19 @@ class RunRow:
     mean_return: float | None
     seconds: float
     """The time for which it has been active."""
+    duration: str
+    """The same, in the terminal's words."""
     start_time: float
     """Unix time."""
     experiment: str
     score: float | None = None
     """The final model's, with greedy actions."""
     sampled_score: float | None = None
+    verdict: Verdict | None = None
 
     @classmethod
     def from_snapshot(cls, snapshot: RunSnapshot, **known: Any) -> RunRow:
-        """Return the row. `known` are `id`, and the fields from `start_time` on."""
+        """Return the row. `known` are `id`, `uid` and the fields from `start_time` on."""
         is_training = snapshot.state in ("Running", "Degraded")
         sent = [row.sent_bytes_per_second for row in snapshot.learners if row.sent_bytes_per_second]
         return cls(
@@ -63,6 +74,7 @@ class RunRow:
             sent_bytes_per_second=sum(sent) if sent and is_training and not snapshot.blockers else None,
             mean_return=snapshot.mean_return,
             seconds=snapshot.wall_seconds,
+            duration=format_duration(snapshot.wall_seconds),
             **known,
         )
 
@@ -144,6 +156,7 @@ class History:
     """The share of the training episodes that those have cut off."""
     results: Mapping[str, str] = field(default_factory=dict)
     """See `list_results`."""
+    is_report_old: bool = False
     video_command: str = ""
     """A command that records a video which the page then shows."""
     problem: str = ""
@@ -172,6 +185,15 @@ class Source(Protocol):
 
     def find_folder(self, run_id: str) -> Path:
         """Return the folder that has the run's `History.results`."""
+
+
+def is_report_old(run: Run) -> bool:
+    """Return whether the run has trained since its report was written. One of 0.8.0 does not say when that was."""
+    with contextlib.suppress(OSError), (run.directory / names.REPORT_FILE).open("rb") as file:
+        if stamp := re.search(rb'name="trained-until" content="(\d+\.\d+)"', file.read(1024)):
+            return run.trained_until > float(stamp[1]) + 1e-3
+        return bool(run.card) and not get_final_card(run)
+    return False
 
 
 def list_results(folder: Path) -> dict[str, str]:

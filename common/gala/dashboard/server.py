@@ -7,9 +7,9 @@ Its routes are private to its page:
     /api/runs?source=S                         these five answer {value, error}; see `Reading`
     /api/run?source=S&run=ID
     /api/history?source=S&run=ID&metric=M&axis=A
-    /api/compare?runs=S:ID&runs=S:ID&metric=M&axis=A
+    /api/compare?runs=S:ID@UID&runs=S:ID@UID&metric=M&axis=A
     /api/log?source=S&run=ID&rank=N
-    /result?source=S&run=ID&name=NAME          the report or a video
+    /result?source=S&run=ID&name=NAME&theme=T  the report or a video
 
 It is built on the standard library, because the command line does not depend on aiohttp.
 """
@@ -24,6 +24,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -133,17 +134,22 @@ class _Handler(BaseHTTPRequestHandler):
             metrics.SECONDS if query.get("axis") == "time" else metrics.STEPS,
         )
         if path == "/api/compare":
-            ids = [value.partition(":") for name, value in dict.fromkeys(pairs) if name == "runs"]
-            runs = [(self._find_source(source), run) for source, _, run in ids]
-            seconds = max((source.refresh_seconds for source, _ in runs), default=0.0)
-            self._send_reading(lambda: _compare(runs, metric, x), seconds)
+            keys = [value for name, value in dict.fromkeys(pairs) if name == "runs"]
+            named = {key.partition(":")[0] for key in keys}
+            sources = {name: source for name, source in self.server.sources.items() if name in named}
+            seconds = max((source.refresh_seconds for source in sources.values()), default=0.0)
+            self._send_reading(lambda: _compare(sources, keys, metric, x), seconds)
             return
         source, run, rank = self._find_source(query.get("source", "")), query.get("run", ""), query.get("rank", "")
         if path == "/result":
             folder, name = source.find_folder(run), query.get("name", "")
             if name not in list_results(folder):
                 raise NotFoundError(f"{run} has no report or video of this name")
-            self._send_file(folder / name, RESULT_TYPES[Path(name).suffix.lower()], _RESULT_POLICY)
+            content_type = RESULT_TYPES[Path(name).suffix.lower()]
+            if name == names.REPORT_FILE and (theme := query.get("theme")) in ("light", "dark"):
+                self._send_body(HTTPStatus.OK, _read_report(folder / name, theme), content_type, _RESULT_POLICY)
+            else:
+                self._send_file(folder / name, content_type, _RESULT_POLICY)
             return
         reads: dict[str, Callable[[], object]] = {
             "/api/runs": source.list_runs,
@@ -172,8 +178,8 @@ class _Handler(BaseHTTPRequestHandler):
     def _send_text(self, status: HTTPStatus, message: str) -> None:
         self._send_body(status, f"{message}\n".encode(errors="replace"), "text/plain; charset=utf-8")
 
-    def _send_body(self, status: HTTPStatus, body: bytes, content_type: str) -> None:
-        self._begin(status, content_type, len(body), _PAGE_POLICY)
+    def _send_body(self, status: HTTPStatus, body: bytes, content_type: str, policy: str = _PAGE_POLICY) -> None:
+        self._begin(status, content_type, len(body), policy)
         self.end_headers()
         self.wfile.write(body)
 
@@ -203,12 +209,27 @@ class _Handler(BaseHTTPRequestHandler):
             self.send_header("Set-Cookie", self._cookie)
 
 
-def _compare(runs: Sequence[tuple[Source, str]], metric: str, x: str) -> Comparison:
-    compared = []
-    for source, run in runs:
-        with contextlib.suppress(NotFoundError):  # it was deleted after the user had selected it
-            compared.append(Compared(source.read_run(run), source.read_records(run)))
-    return build_comparison(compared, metric, x)
+def _read_report(path: Path, theme: str) -> bytes:
+    """Return a report of any release in the dashboard's theme. By itself, it follows the system's."""
+    page = path.read_bytes().replace(b"color-scheme: light dark", f"color-scheme: {theme}".encode(), 1)
+    return page.replace(b"(prefers-color-scheme: dark)", b"all" if theme == "dark" else b"not all", 1)
+
+
+def _compare(sources: Mapping[str, Source], keys: Sequence[str], metric: str, x: str) -> Comparison:
+    """Find the runs by their uids. An id is relative to the working directory, so it only tells copies apart."""
+    compared, missing = [], []
+    unused = [replace(row, source=name) for name, source in sources.items() for row in source.list_runs()]
+    for key in keys:
+        name, _, rest = key.partition(":")
+        run, _, uid = rest.rpartition("@") if "@" in rest else (rest, "", "")
+        rows = [row for row in unused if row.source == name and (row.uid == uid if uid else row.id == run)]
+        if row := max(rows, key=lambda it: (it.id == run, Path(it.id).name == Path(run).name), default=None):
+            unused.remove(row)
+            detail = replace(sources[name].read_run(row.id), row=row)
+            compared.append(Compared(detail, sources[name].read_records(row.id)))
+        else:
+            missing.append(run)
+    return replace(build_comparison(compared, metric, x), missing=missing)
 
 
 def _list_fields(record: Any) -> dict[str, Any]:

@@ -20,6 +20,8 @@ from gala.support.safe_json import count, iso_time, json_object, text
 EVENTS_FILE: Final = "events.log"
 CRASHES_FILE: Final = "crashes.log"
 FORMAT: Final = 1
+CODE_EVENT: Final = "code"
+"""An event in metrics.jsonl, and its key with the hash of the user's code at a start of learner 0."""
 
 Kind = Literal["crashed", "silent", "given-up", "rollback", "failed"]
 """`silent`: a learner has not answered the launcher for `gossip.peerTimeoutSeconds`. `failed`: the run has."""

@@ -64,7 +64,6 @@ def _finish(session: Session) -> int:
     session.monitor.global_steps = max(session.monitor.global_steps, session.ends_at or session.run.spec.total_steps)
     session.note = "the learners have finished; averaging and evaluating the final model"
     session.display.log(session.note)
-    trained_seconds = session.record.wall_seconds
     session.directory.discard_replaced()
     if session.final_server is not None:
         session.final_server.wait_until_ready(session.interrupts, session.options.timeouts.check)
@@ -91,21 +90,22 @@ def _finish(session: Session) -> int:
     missed = summaries.check_min_return(session.directory, evaluation.min_return, session.resume_command)
     missed = missed or summaries.check_gates(session.directory, evaluation, session.resume_command)
     session.write_record("failed" if missed else "finished")
-    shown = []
+    shown, seconds = [], session.record.wall_seconds
     if session.stored is None and session.run.spec.tracking is None:  # nothing else will be said, or can still fail
         session.display.close()
-        for line in (shown := summaries.format_outcome(session.directory, trained_seconds)):
+        for line in (shown := summaries.format_outcome(session.directory, seconds)):
             print_line(session.options.console, line)
     report = summaries.write_report(session.directory.path)
     if session.stored is not None and not _store_results(session, session.stored):
         return session.interrupts.exit_code
+    session.record.wall_seconds = seconds  # as in the report; the wait for the storage counted only for the deadline
     session.close_trackers(trackers.RESULT_SECONDS, lambda: bool(session.interrupts.received))
     session.display.close()
     for line in summaries.format_summary(
         session.directory,
         session.run,
         session.options.source,
-        trained_seconds,
+        seconds,
         report,
         next_steps=session.options.next_steps,
     )[len(shown) :]:

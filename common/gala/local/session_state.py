@@ -139,6 +139,7 @@ class Session:
             has_joined=lambda learner: status.has_joined(learner, self.monitor.poller.statuses),
             reported_total_steps=lambda learner: status.reported_total_steps(learner, self.monitor.poller.statuses),
             timeouts=options.timeouts,
+            restarts=dict(self.record.restarts or {}),
             run_dir=options.directory.path,
         )
         self.energy = EnergyMeter(
@@ -297,7 +298,8 @@ class Session:
         note = "; ".join(filter(None, (self.note, self.stored.describe_outage() if self.stored else "")))
         snapshot = self.monitor.observe(self.run, self.supervisor, self.ends_at, self.record.wall_seconds, note, now)
         state = "Stopping" if self.is_stopping else "Finishing" if self.record.is_ending else snapshot.state
-        snapshot = replace(snapshot, state=state, evaluation=evaluation)
+        rows = [replace(row, restarts=self.supervisor.restarts.get(row.rank, 0)) for row in snapshot.learners]
+        snapshot = replace(snapshot, state=state, evaluation=evaluation, learners=rows)
         if self.leader is not None:
             snapshot = self.leader.annotate(snapshot, self.monitor.poller.statuses, self.run.spec)
         self.monitor.publish(snapshot)
@@ -335,6 +337,7 @@ class Session:
             return
         self.record.state = state
         self.record.worker_pids = self.supervisor.pids
+        self.record.restarts = self.supervisor.restarts
         self.record.is_stopping = self.is_stopping
         self.record.energy = self.energy.describe_sources()
         self.next_record = time.monotonic() + self.options.intervals.record

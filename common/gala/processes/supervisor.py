@@ -87,6 +87,8 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
     """Receives one line for the user per event."""
     timeouts: SupervisorTimeouts = field(default_factory=SupervisorTimeouts)
     learners: dict[int, _Learner] = field(default_factory=dict)
+    restarts: dict[int, int] = field(default_factory=dict)
+    """The restarts by rank, also of those that have left. A launcher passes in those of its predecessors."""
     has_trained: bool = False
     """Whether a learner is known to have trained; see `count_failure`."""
     run_dir: Path | None = None
@@ -191,6 +193,7 @@ class ProcessSupervisor(ABC, Generic[_Learner]):
         delay = min(self.timeouts.backoff_max, self.timeouts.backoff_base * 2.0 ** (failures.number - 1))
         learner.restarts = failures.number
         learner.total_restarts += 1
+        self.restarts[rank] = self.restarts.get(rank, 0) + 1
         learner.phase, learner.retry_at = "backing off", now + delay
         rest = self._describe_wait(rank)
         self.report(f"learner {rank} {cause}; restart {learner.restarts} of {limit} in {delay:.3g} s{rest}")

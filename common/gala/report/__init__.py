@@ -2,6 +2,7 @@
 
     read, thinning, clock, experiment  run and experiment directories -> records on a shared wall-clock
     metrics, events, comparison, facts records -> the account that the dashboard shares; no numpy
+    verdict                            a card -> the verdict and the limits in words, for the dashboard too
     series, energy, hardware           records -> drawable curves and further numbers
     disagreement_bound                 the epsilon-ball's bound from a run's metrics
     render/                            building blocks for SVG, HTML and formatted numbers
@@ -57,8 +58,9 @@ def write(run_dirs: Sequence[Path], output: Path) -> Path:
     if experiments:
         return _write_experiment(experiments[0], output)
     from gala.report import page  # imports matplotlib
+    from gala.run_folder.snapshot import read_snapshot
 
-    _write_file(output, page.render_runs(runs))
+    _write_file(output, page.render_runs(runs, [read_snapshot(run) for run in runs]))
     return output
 
 

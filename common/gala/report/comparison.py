@@ -15,6 +15,8 @@ _Run = TypeVar("_Run")
 
 _IGNORED: Final = ("seed", "runPolicy.", "storage.", "tracking.")
 """Runs that differ only in these fields repeat one setting."""
+CODE: Final = "code"
+"""The field beside those of a spec that has the hashes of the user's code."""
 MAX_NAMED: Final = 3
 
 Standing = Literal["best", "level", "sampled", "lower"]
@@ -58,16 +60,24 @@ def flatten(spec: Mapping[str, Any]) -> dict[str, str]:
 
 
 def group_seeds(runs: Iterable[tuple[_Run, Mapping[str, str]]]) -> list[tuple[dict[str, str], list[_Run]]]:
-    """Group runs with their flattened specs by setting. Return each one's runs, and the fields in which they differ."""
-    groups: dict[frozenset[tuple[str, str]], list[_Run]] = {}
+    """Group runs with their flattened specs by setting. Return each one's runs, and the fields in which they differ.
+
+    If a seed occurs twice in a setting, something that is not recorded may differ, so each of its runs stands alone.
+    """
+    groups: dict[frozenset[tuple[str, str]], list[tuple[_Run, str]]] = {}
     paths: dict[str, None] = {}
     for run, fields in runs:
-        groups.setdefault(frozenset(it for it in fields.items() if not it[0].startswith(_IGNORED)), []).append(run)
+        setting = frozenset(it for it in fields.items() if not it[0].startswith(_IGNORED))
+        groups.setdefault(setting, []).append((run, fields.get("seed", "")))
         paths |= dict.fromkeys(fields)
-    settings = list(map(dict, groups))
-    differing = [path for path in paths if len({each.get(path) for each in settings}) > 1]
-    shown = ({path: each.get(path, "") for path in differing} for each in settings)
-    return list(zip(shown, groups.values(), strict=True))
+    found: list[tuple[dict[str, str], list[_Run]]] = []
+    for setting, members in groups.items():
+        if len({seed for _, seed in members}) == len(members):
+            found.append((dict(setting), [run for run, _ in members]))
+        else:
+            found += ((dict(setting, seed=seed), [run]) for run, seed in members)
+    differing = [path for path in paths if len({each.get(path) for each, _ in found}) > 1]
+    return [({path: each.get(path, "") for path in differing}, members) for each, members in found]
 
 
 def rank_settings(settings: Iterable[Scores]) -> list[Rank]:

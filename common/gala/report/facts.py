@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import itertools
-import json
 import math
-from collections import defaultdict
-from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import NamedTuple
 
+from gala.display.table import RunSnapshot
 from gala.formats import comparison, notices, worker_status
+from gala.formats.run_events import CODE_EVENT
 from gala.formats.simulator_restarts import RestartTally
 from gala.formats.worker_status import TimeShares, read_fraction
 from gala.report.metrics import STEPS, combine_learners
 from gala.report.read import LearnerRecords, Record, Run, get_integer, get_number
+from gala.report.verdict import Verdict, read_verdict
 from gala.scores import atari_title
 from gala.spec.environment import MAX_INFO_KEYS
 from gala.support.safe_json import mapping, text
@@ -57,36 +57,39 @@ class RunFacts:
     total_steps: int | None
     """The step budget; None if unknown, or if the run stopped early at its target score."""
     wall_seconds: float
-    """The time from the first to the last train record, excluding periods in which the whole run was stopped."""
+    """The run's duration, with its start and its final evaluation."""
     steps_per_second: float
-    """The total over all learners, averaged over the running time."""
+    """The total over all learners, averaged over the time of training."""
     mean_return: float
     """The mean of the recent training episodes, averaged over the learners that are still active at the end."""
     updated: float
     """Unix seconds of the newest record."""
     scores: dict[str, Record]
+    verdict: Verdict | None
     learners: tuple[LearnerFacts, ...]
 
 
-def compute_run_facts(run: Run) -> RunFacts:
-    """Compute the numbers for a run's header and tables."""
+def compute_run_facts(run: Run, shown: RunSnapshot) -> RunFacts:
+    """Compute the numbers for a run's header and tables. Those that other views have too are taken from `shown`."""
     total = sum(get_integer(learner.last, "steps") or 0 for learner in run.learners)
-    learners = tuple(_compute_learner_facts(learner, run.role(learner.rank), total) for learner in run.learners)
-    wall = run.wall_seconds  # run.json's value also includes start-up and the final evaluation
+    states = {row.rank: row.state for row in shown.learners}
+    learners = tuple(_compute_learner_facts(run, learner, total, states) for learner in run.learners)
+    wall = run.wall_seconds
     times = [
         get_number(r, "time")
         for one in run.learners
         for r in (*one.train[-1:], *one.events[-1:], *one.evaluations[-1:])
     ]
     return RunFacts(
-        state=get_run_state(run),
+        state=shown.state,
         global_steps=run.global_steps,
         total_steps=get_integer(run.spec, "totalSteps") if run.ends_at is None else None,
-        wall_seconds=wall,
+        wall_seconds=shown.wall_seconds,
         steps_per_second=run.global_steps / wall if wall > 0 and run.global_steps else math.nan,
-        mean_return=get_training_return(run),
+        mean_return=get_number(shown.mean_return),
         updated=max((time for time in times if not math.isnan(time)), default=math.nan),
         scores=get_latest_scores(run),
+        verdict=read_verdict(get_final_card(run)),
         learners=learners,
     )
 
@@ -96,16 +99,29 @@ def get_training_return(run: Run) -> float:
     return next((it.mean for it in combine_learners(run.learners, STEPS, worker_status.LATEST_RETURN, 1)), math.nan)
 
 
-def get_run_state(run: Run) -> str:
-    """Return the state that the launcher recorded, or else infer it from the run's files."""
-    recorded = text(run.state, "state")
-    # The launcher writes the report after the final model, but before it records "finished".
-    done = get_integer(run.card, "globalSteps")
-    if done is not None and done >= run.total_steps and recorded in ("", "running"):
-        return "finished"
-    if recorded:
-        return recorded
-    return "unknown" if any(one.train or one.events for one in run.learners) else "no data yet"
+def get_duration(run: Run) -> float:
+    """Return the seconds for which the run has been active, or else those of its training."""
+    known = get_number(run.state, "wallSeconds"), run.wall_seconds
+    return next((seconds for seconds in known if seconds > 0), 0.0)
+
+
+def count_restarts(run: Run, learner: LearnerRecords) -> int:
+    """Return the launcher's count. Without one, count the processes that followed an unclean exit."""
+    if "restarts" in run.state:
+        return get_integer(run.state, "restarts", str(learner.rank)) or 0
+    ended = {get_integer(event, "incarnation") for event in learner.events if text(event, "event") in _CLEAN_EXITS}
+    return sum(incarnation not in ended for incarnation in learner.incarnations[:-1])
+
+
+def get_final_card(run: Run) -> Record:
+    """Return the card, unless the run has been extended since: it then describes an earlier model."""
+    return run.card if (get_integer(run.card, "globalSteps") or 0) >= run.total_steps else {}
+
+
+def get_code(run: Run) -> str:
+    """Return the hashes of the user's code with which the run has trained, in order; "" if none is recorded."""
+    hashes = (text(event, CODE_EVENT) for learner in run.learners for event in learner.events)
+    return ", ".join(dict.fromkeys(filter(None, hashes)))
 
 
 def get_latest_scores(run: Run) -> dict[str, Record]:
@@ -144,8 +160,7 @@ def get_final_evaluation(run: Run) -> dict[str, Record]:
 
 def get_comparison(run: Run) -> Record:
     """Return the final model's comparison with the controller; empty without one, or if the run has been extended."""
-    is_final = (get_integer(run.card, "globalSteps") or 0) >= run.total_steps
-    return mapping(run.card, comparison.KEY) if is_final else {}
+    return mapping(get_final_card(run), comparison.KEY)
 
 
 def get_network(run: Run) -> str:
@@ -156,15 +171,12 @@ def get_network(run: Run) -> str:
 
 
 def get_notices(run: Run) -> list[str]:
-    """Return the messages of `read_notices`."""
-    return [notice.message for notice in read_notices(run)]
-
-
-def read_notices(run: Run) -> list[notices.Notice]:
-    """Return the distinct notices of the learners and of the final evaluation."""
-    of_learners = filter(None, (notices.read_event(event) for one in run.learners for event in one.events))
-    limit = notices.MAX_KEPT_NOTICES
-    return notices.select_notices((*of_learners, *notices.read_notices(run.card, limit)), limit)
+    """Return the distinct notices of the learners and of the card. Those of an earlier card say so."""
+    own = [it for one in run.learners for it in map(notices.read_event, one.events) if it]
+    limit, steps = notices.MAX_KEPT_NOTICES, get_integer(run.card, "globalSteps") or 0
+    earlier = "" if get_final_card(run) else f"from before the run was extended, at {steps:,} steps: "
+    found = notices.select_notices((*own, *notices.read_notices(run.card, limit)), limit)
+    return [notice.message if notice in own else earlier + notice.message for notice in found]
 
 
 def count_simulator_restarts(run: Run) -> RestartTally:
@@ -174,9 +186,8 @@ def count_simulator_restarts(run: Run) -> RestartTally:
 
 def get_evaluation_error(run: Run) -> str:
     """Return the reason why the final model has no score; "" if it has one, or the run has no final model."""
-    is_final = (get_integer(run.card, "globalSteps") or 0) >= run.total_steps
     has_score = "greedy" in get_final_evaluation(run)
-    return text(run.card, worker_status.EVALUATION_ERROR) if is_final and not has_score else ""
+    return "" if has_score else text(get_final_card(run), worker_status.EVALUATION_ERROR)
 
 
 def get_training_mean(run: Run, *path: str) -> float:
@@ -217,42 +228,26 @@ def get_frames_per_step(run: Run) -> int | None:
     return get_integer(run.spec, "environment", "kwargs", "frameskip") or 4
 
 
-def group_by_seed(runs: Sequence[Run]) -> list[list[Run]]:
-    """Return the groups of runs whose specs differ only in the seed. Each group has at least two seeds."""
-    groups: defaultdict[str, list[Run]] = defaultdict(list)
-    for run in runs:
-        if run.spec:
-            spec = {key: value for key, value in run.spec.items() if key != "seed"}
-            groups[json.dumps(spec, sort_keys=True, default=str)].append(run)
-    return [group for group in groups.values() if len({get_integer(run.spec, "seed") for run in group}) > 1]
-
-
-def _compute_learner_facts(learner: LearnerRecords, role: str, total_steps: float) -> LearnerFacts:
+def _compute_learner_facts(
+    run: Run, learner: LearnerRecords, total_steps: float, states: dict[int, str]
+) -> LearnerFacts:
     last = learner.last
     mixes, skips = get_number(last, "gossip", "mixes"), get_number(last, "gossip", "skips")
     key = worker_status.LATEST_RETURN if worker_status.LATEST_RETURN in last else worker_status.MEAN_RETURN
     recent = [get_number(record, key) for record in learner.train[-RECENT_RECORDS:]]
     return LearnerFacts(
         rank=learner.rank,
-        role=role,
-        state=_get_learner_state(learner),
+        role=run.role(learner.rank),
+        state=states.get(learner.rank, "removed"),
         last=last,
         share=get_number(last, "steps") / total_steps if total_steps else math.nan,
         steps_per_second=compute_rate(learner, "steps"),
         mean_return=next((value for value in reversed(recent) if not math.isnan(value)), math.nan),
         mixing_share=mixes / (mixes + skips) if mixes + skips > 0 else math.nan,
         gossip_share=compute_rate(learner, "gossip", "seconds"),
-        restarts=_count_restarts(learner),
+        restarts=count_restarts(run, learner),
         unreadable_lines=learner.unreadable_lines,
     )
-
-
-def _get_learner_state(learner: LearnerRecords) -> str:
-    last_event = next((e for e in reversed(learner.events) if text(e, "event") in _CLEAN_EXITS), {})
-    trained_after = get_number(learner.last, "time") > get_number(last_event, "time")
-    if last_event and not trained_after:
-        return text(last_event, "event")
-    return "training" if learner.train else "no data yet"
 
 
 def compute_rate(learner: LearnerRecords, *counter: str) -> float:
@@ -266,9 +261,3 @@ def compute_rate(learner: LearnerRecords, *counter: str) -> float:
         if passed > 0 and spent >= 0:
             running, counted = running + passed, counted + spent
     return counted / running if running > 0 else math.nan
-
-
-def _count_restarts(learner: LearnerRecords) -> int:
-    """Count the processes that followed an unclean exit."""
-    ended = {get_integer(event, "incarnation") for event in learner.events if text(event, "event") in _CLEAN_EXITS}
-    return sum(incarnation not in ended for incarnation in learner.incarnations[:-1])

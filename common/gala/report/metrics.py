@@ -17,6 +17,7 @@ from gala.report.read import RECENT_GAPS, LearnerRecords, Record, get_number
 RETURN: Final = "recentReturn"
 STEPS: Final = "globalSteps"
 SECONDS: Final = "wallSeconds"
+MAX_POINTS: Final = 600
 METRICS: Final = {
     RETURN: "Training return",
     "successRate": "Success rate",
@@ -141,6 +142,11 @@ def combine_learners(learners: Sequence[LearnerRecords], x: str, metric: str, li
     second = first.x[1] if len(first.x) > 1 else math.inf
     start = max(each.x[0] for each in series if each.x[0] < second)
     return combine(series, thin([at for at in places if not first.x[0] <= at < start], limit))
+
+
+def build_run_curve(learners: Sequence[LearnerRecords], x: str, metric: str = RETURN) -> list[Point]:
+    """Return the curve that every view of a run draws. Its return is the one that the terminal shows."""
+    return combine_learners(learners, x, LATEST_RETURN if metric == RETURN else metric, MAX_POINTS)
 
 
 def combine(series: Sequence[Series], places: Iterable[float]) -> list[Point]:

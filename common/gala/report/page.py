@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator, Sequence
 from importlib import resources
 
-from gala.formats.comparison import format_difference
+from gala.display.table import RunSnapshot
 from gala.formats.worker_status import DISCARDED_STEPS, INFO, SUCCESS_RATE
 from gala.report.disagreement_bound import DisagreementBound, compute_disagreement_bound
 from gala.report.facts import (
@@ -35,21 +35,21 @@ from gala.report.render.formats import (
     format_timestamp,
 )
 from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
-from gala.report.run_figures import compare, controller, plots, tables, time_shares, timeline
+from gala.report.run_figures import compare, controller, episodes, plots, tables, time_shares, timeline
 from gala.support.plural import format_plural
 from gala.support.safe_json import text
 
 CONTENT_SECURITY_POLICY = "default-src 'none'; style-src 'unsafe-inline'; img-src data:"
 """The Content-Security-Policy, with which the browser enforces that the page loads nothing."""
 
-RETURN_CAPTION = "Mean raw return of each learner's last 100 training episodes"
+RETURN_CAPTION = "Mean raw return of the recent training episodes"
 
 CLOCK_CAPTION = "against training time"
 
 
-def render_runs(runs: Sequence[Run]) -> str:
+def render_runs(runs: Sequence[Run], snapshots: Sequence[RunSnapshot]) -> str:
     """Return the HTML page about one run, or comparing several."""
-    facts = [compute_run_facts(run) for run in runs]
+    facts = list(map(compute_run_facts, runs, snapshots))
     labels = label_runs(runs)
     with use_report_style():
         if len(runs) == 1:
@@ -61,11 +61,11 @@ def render_runs(runs: Sequence[Run]) -> str:
             for i, (run, fact, label) in enumerate(zip(runs, facts, labels, strict=True)):
                 summary = f"<summary>{render_swatch(get_swatch_class(i))}{escape(label)}</summary>"
                 body += f'<details class="run">{summary}{_render_header(run, fact)}{_render_body(run, fact)}</details>'
-    return render_document(title, body)
+    return render_document(title, body, runs[0].trained_until)
 
 
-def render_document(title: str, body: str) -> str:
-    """Wrap the markup `body` in a self-contained page.
+def render_document(title: str, body: str, trained_until: float = 0.0) -> str:
+    """Wrap the markup `body` in a self-contained page. `trained_until` tells the dashboard when it is out of date.
 
     Each SVG's ids get a numbered prefix, so that they are unique within the page.
     """
@@ -82,6 +82,7 @@ def render_document(title: str, body: str) -> str:
         f'<meta http-equiv="Content-Security-Policy" content="{CONTENT_SECURITY_POLICY}">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         '<meta name="color-scheme" content="light dark">\n'
+        f'<meta name="trained-until" content="{trained_until:f}">\n'
         f"<title>{escape(title)} · GALA report</title>\n<style>\n{css}</style>\n</head>\n"
         f"<body>\n<main>\n{body}\n{_GLOSSARY}\n</main>\n</body>\n</html>\n"
     )
@@ -112,15 +113,18 @@ def _render_header(run: Run, facts: RunFacts, title: str = "") -> str:
         when.append(f"started {format_timestamp(get_number(run.state, 'startTime'))}")
     if not math.isnan(facts.updated):
         when.append(f"last record {format_timestamp(facts.updated)}")
+    badge = render_badge(facts.state, is_good=facts.verdict is None or facts.verdict.look == "better")
     heading = f'<p class="kicker">GALA report</p><h1>{escape(title)}</h1>' if title else ""
     return (
         f'<header>{heading}<p class="what">{escape(" · ".join(what))}</p>'
-        f'<p class="when">{render_badge(facts.state)}{escape(", ".join(when))}</p>{_render_progress(facts)}</header>'
-        f'<dl class="tiles">{"".join(_render_tiles(run, facts))}</dl>{"".join(_render_remarks(run))}'
+        f'<p class="when">{badge}{escape(", ".join(when))}</p>{_render_progress(facts)}</header>'
+        f'<dl class="tiles">{"".join(_render_tiles(run, facts))}</dl>{"".join(_render_remarks(run, facts))}'
     )
 
 
-def _render_remarks(run: Run) -> Iterator[str]:
+def _render_remarks(run: Run, facts: RunFacts) -> Iterator[str]:
+    if facts.verdict and facts.verdict.fallback:
+        yield f'<p class="warning"><b>{escape(facts.verdict.fallback)}</b></p>'
     if error := get_evaluation_error(run):
         yield f'<p class="warning">The final model is saved but has no score: {escape(error)}</p>'
     if network := get_network(run):
@@ -152,6 +156,8 @@ def _render_progress(facts: RunFacts) -> str:
 
 
 def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
+    if verdict := facts.verdict:
+        yield render_tile(verdict.title, verdict.label, verdict.detail, f"verdict {verdict.look}")
     if get_evaluation_error(run):
         yield render_tile("Final score", "none", "the evaluation failed")
     for mode, score in facts.scores.items():
@@ -160,11 +166,10 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
         yield render_tile(name, format_score(get_number(score, "meanReturn")), about)
         if failed := get_integer(score, "failedEpisodes"):
             yield render_tile(f"Failed episodes, {mode}", format_count(failed), "retried with other seeds")
-    if "difference" in (found := get_comparison(run)):
+    if "meanReturn" in (found := get_comparison(run)):
         yield render_tile(
             "Controller", format_score(get_number(found, "meanReturn")), _describe_score({**found, "final": True})
         )
-        yield render_tile(f"Model is {text(found, 'verdict')}", *format_difference(found))
     if not facts.scores:
         yield render_tile("Training return", format_score(facts.mean_return), "the run's recent episodes")
     if (tally := count_simulator_restarts(run)).restarts:
@@ -177,19 +182,19 @@ def _render_tiles(run: Run, facts: RunFacts) -> Iterator[str]:
     if discarded := get_integer(run.card, DISCARDED_STEPS):
         detail.append(f"{format_compact(discarded)} discarded")
     yield render_tile("Steps", format_compact(facts.global_steps), " · ".join(detail))
-    yield render_tile("Steps per second", format_count(facts.steps_per_second), "all learners, whole run")
-    yield render_tile("Wall-clock", format_duration(facts.wall_seconds), "of training")
-    reporting = sum(learner.rank in run.ranks and learner.state != "no data yet" for learner in facts.learners)
+    yield render_tile("Steps per second", format_count(facts.steps_per_second), "all learners, in training")
+    yield render_tile("Time", format_duration(facts.wall_seconds), "")
     former = sum(learner.rank not in run.ranks for learner in facts.learners)
     detail = [format_plural(sum(learner.restarts for learner in facts.learners), "restart")]
     detail += [f"{former} removed"] if former else []
-    yield render_tile("Learners reporting", f"{reporting} of {run.num_learners}", " · ".join(detail))
+    recorded = sum(learner.rank in run.ranks and bool(learner.last) for learner in facts.learners)
+    yield render_tile("Learners with records", f"{recorded} of {run.num_learners}", " · ".join(detail))
 
 
 def _describe_score(score: Record) -> str:
     deviation, of_human = get_number(score, "stdReturn"), get_number(score, "humanNormalised")
     parts = [format_deviation(deviation, get_number(score, "meanReturn"))] if not math.isnan(deviation) else []
-    parts += [format_plural(episodes, "episode")] if (episodes := get_integer(score, "episodes")) else []
+    parts += [format_plural(count, "episode")] if (count := get_integer(score, "episodes")) else []
     parts += [f"{format_percent(of_human)} of human"] if not math.isnan(of_human) else []
     parts += [f"at {format_compact(get_number(score, 'globalSteps'))}"] if not score.get("final") else []
     return " · ".join(parts)
@@ -204,7 +209,8 @@ def _render_body(run: Run, facts: RunFacts) -> str:
     rows = tables.render_learners(run, facts.learners) + tables.render_ball_note(facts, bound) if facts.learners else ""
     rows = f"<section><h3>Learners</h3>{rows}</section>" if rows else ""
     return (
-        f'{controller.render_controller(run)}<section class="plots">{drawn}</section>'
+        f"{controller.render_controller(run, facts.verdict)}{episodes.render_episodes(run)}"
+        f'<section class="plots">{drawn}</section>'
         f"{rows}{time_shares.render_time_shares(run)}"
         f"{tables.render_edges(run)}{tables.render_events(run)}{tables.render_spec(run)}{tables.render_origin(run)}"
     )
@@ -215,17 +221,10 @@ def _draw_plots(run: Run, bound: DisagreementBound | None) -> Iterator[Plot | No
     frames = plots.describe_frames(run)
     seed = get_integer(run.spec, "seed")
     one_run = "One run." if seed is None else f"One run, seed {seed}."
-    yield plots.plot_learners(
-        run,
-        "Return against steps",
-        [plots.RETURN],
-        "globalSteps",
-        f"{RETURN_CAPTION}. {smooth_lines} {one_run} {frames}",
-    )
-    yield plots.plot_learners(
-        run, "Return against wall-clock", [plots.RETURN], "wallSeconds",
-        f"{RETURN_CAPTION}, {CLOCK_CAPTION}. {smooth_lines} {one_run}",
-    )  # fmt: skip
+    lines = f"{smooth_lines} {one_run}"
+    yield plots.plot_return(run, "Return against steps", "globalSteps", f"{RETURN_CAPTION}. {lines} {frames}")
+    clock = f"{RETURN_CAPTION}, {CLOCK_CAPTION}. {lines}"
+    yield plots.plot_return(run, "Return against wall-clock", "wallSeconds", clock)
     yield plots.plot_evaluations(run)
     yield from plots.plot_episode_values(run)
     yield plots.plot_throughput(run)
@@ -256,16 +255,16 @@ def _render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: S
     head += f'<p class="what">{escape(what)}</p></header>'
     if len(environments) > 1:
         head += '<p class="warning">These runs use different environments: their returns cannot be compared.</p>'
-    table = f"<section>{tables.render_comparison(runs, facts, labels)}{tables.render_seed_summary(runs)}</section>"
+    table = tables.render_comparison(runs, facts, labels) + tables.render_seed_summary(runs)
     drawn = "".join(render_figure(plot) for plot in _draw_comparison_plots(runs, labels) if plot)
     drawn = drawn or _render_empty("None of these runs has recorded anything yet.")
-    return f'{head}{table}<section class="plots">{drawn}</section><h2>Each run</h2>'
+    return f'{head}<section class="runs">{table}</section><section class="plots">{drawn}</section><h2>Each run</h2>'
 
 
 def _draw_comparison_plots(runs: Sequence[Run], labels: Sequence[str]) -> Iterator[Plot | None]:
     frames = plots.describe_frames(*runs)
     lines = "Lines: smoothed mean over a run's learners. One seed per run."
-    returns = "Mean raw return of a run's last 100 training episodes"
+    returns = RETURN_CAPTION
     yield compare.plot_returns(
         runs, labels, "Return against steps", "globalSteps", f"{returns}. One seed per run. {frames}"
     )

@@ -149,6 +149,11 @@ class Run:
         return max((wall for wall in walls if not math.isnan(wall)), default=math.nan)
 
     @property
+    def trained_until(self) -> float:
+        """The Unix time of the last train record; 0 without any."""
+        return max((safe_json.number(learner.last, "time") or 0.0 for learner in self.learners), default=0.0)
+
+    @property
     def global_steps(self) -> int:
         """The total steps of all learners: the highest count in any last record or the card."""
         known = [get_integer(self.card, "globalSteps")]

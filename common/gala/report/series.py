@@ -63,13 +63,13 @@ def build_curve(learner: LearnerRecords, x: str, *y: str) -> Curve:
     return _build_curve(learner.train, x, lambda record: get_number(record, *y))
 
 
-def build_return_curve(learner: LearnerRecords, x: str) -> Curve:
-    """Return a learner's `get_recent_return` over `x`."""
-    return _build_curve(learner.train, x, get_recent_return)
+def build_return_curve(learner: LearnerRecords, x: str, read: Callable[[Record], float] = get_recent_return) -> Curve:
+    """Return a learner's return over `x`."""
+    return _build_curve(learner.train, x, read)
 
 
 def build_mean_return(learners: Sequence[LearnerRecords], x: str) -> Curve:
-    """Return the run's training return over `x`; see `combine_learners`."""
+    """Return the training return of an experiment's run over `x`, which lags equally throughout."""
     points = combine_learners(learners, x, RETURN, MAX_MEAN_POINTS)
     return Curve(np.array([point.x for point in points]), np.array([point.mean for point in points]))
 

@@ -44,6 +44,8 @@ _DISCARDED: Final = f"{_REPLACED}.forgotten"
 _UNMOVED: Final = (names.SLURM_PREFIX, names.HEARTBEAT_PREFIX)
 """The prefixes of entries that belong to processes, and not to the run."""
 _SNAPSHOT: Final = ".snapshot"
+CHECKSUMS_FILE: Final = ".fetched.json"
+"""The SHA-256 of each fetched file by path, which tells a later fetch what the user has edited since."""
 MAX_RECORD_BYTES: Final = 1 << 19
 """An upper bound on a line of metrics.jsonl, even for a hub with edges to and from 1,023 other learners."""
 MAX_PID: Final = 2**22
@@ -63,6 +65,8 @@ class RunRecord:
     """The total running time, excluding the time between a stop and a resume."""
     worker_pids: list[int] = field(default_factory=list)
     """Lets the next launcher kill orphaned workers if this one is killed."""
+    restarts: dict[int, int] | None = None
+    """The restarts by rank over the whole run; None if the file's writer has not counted them."""
     is_ending: bool = False
     """Whether training is over and the final evaluation is running. Changes are refused."""
     is_stopping: bool = False
@@ -84,6 +88,8 @@ class RunRecord:
         if self.state in ("running", "suspended"):
             marks = {"isEnding": self.is_ending, "isStopping": self.is_stopping}
             document |= {mark: True for mark, is_set in marks.items() if is_set}
+        if self.restarts is not None:
+            document["restarts"] = self.restarts
         if self.energy:
             document["energy"] = self.energy
         if self.jobs:
@@ -95,6 +101,7 @@ class RunRecord:
         """Parse run.json. Raises: ValueError, KeyError, TypeError or RecursionError if it is invalid."""
         document = safe_json.mapping(json.loads(text))
         pids = map(safe_json.count, document.get("workerPids", []))
+        restarts = {int(rank): safe_json.count(it) or 0 for rank, it in safe_json.mapping(document, "restarts").items()}
         return cls(
             uid=str(document["uid"]),
             state=document["state"],
@@ -102,6 +109,7 @@ class RunRecord:
             wall_seconds=_parse_seconds(document["wallSeconds"]),
             # An invalid pid cannot belong to an orphaned worker.
             worker_pids=[pid for pid in pids if pid is not None and 0 < pid <= MAX_PID],
+            restarts=restarts if "restarts" in document else None,
             is_ending=bool(document.get("isEnding")),
             is_stopping=bool(document.get("isStopping")),
             jobs=list(map(str, document.get("jobs", []))),

@@ -9,7 +9,7 @@ import json
 import time
 import zlib
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 from pydantic import TypeAdapter
 
@@ -19,9 +19,9 @@ from gala.errors import UsageError
 from gala.formats.run_events import RunEvent, read_events
 from gala.formats.worker_status import LATEST_RETURN, MEAN_RETURN, SUCCESS_RATE, WorkerStatus
 from gala.report import facts
-from gala.report.read import LearnerRecords, Run, get_number, read_latest
-from gala.run_folder.rundir import RunDirectory
-from gala.run_folder.summaries import describe_controller, describe_missing_score, format_evaluation
+from gala.report.read import LearnerRecords, Run, get_number, read_thinned_run
+from gala.run_folder.rundir import CHECKSUMS_FILE, RunDirectory
+from gala.run_folder.summaries import describe_judgement, describe_missing_score, format_evaluation
 from gala.support.safe_json import number, text
 
 OLD_SECONDS: Final = 60.0
@@ -74,9 +74,11 @@ def read_snapshot(run: Run) -> RunSnapshot:
     directory, recorded = RunDirectory(run.directory), text(run.state, "state")
     if recorded == "running" and (live := read_live_snapshot(directory)) is not None:
         return live
-    state = _STATES.get(recorded, "Unknown")
+    card = facts.get_final_card(run)
+    state = _STATES.get(recorded, "Succeeded" if card else "Unknown")
     if recorded == "running":
-        state = "Running" if directory.is_live() else "Interrupted"
+        is_copy = (run.directory / CHECKSUMS_FILE).exists() and not run.state.get("workerPids")
+        state = "Running" if directory.is_live() else "Fetched" if is_copy else "Interrupted"
     events, by_rank = read_events(run.directory), {learner.rank: learner for learner in run.learners}
     failure = next((event.text for event in reversed(events) if event.kind == "failed"), "")
     topology = text(run.spec, "topology", "type") or "Ring"
@@ -86,21 +88,21 @@ def read_snapshot(run: Run) -> RunSnapshot:
         algorithm=run.algorithm,
         environment=run.environment or text(run.spec, "trainer", "id"),
         topology=describe_topology(run.algorithm, topology, run.num_learners),
-        learners=[_build_row(by_rank.get(it, LearnerRecords(rank=it)), state, events) for it in sorted(run.ranks)],
+        learners=[_build_row(run, by_rank.get(it, LearnerRecords(rank=it)), state, events) for it in sorted(run.ranks)],
         global_steps=run.global_steps,
         total_steps=max(run.ends_at, run.global_steps) if run.ends_at else run.total_steps,
-        wall_seconds=number(run.state, "wallSeconds") or 0.0,
+        wall_seconds=facts.get_duration(run),
         note=failure if state == "Failed" else "",
         run_return=number(facts.get_training_return(run)),
         success_rate=number(facts.get_training_mean(run, SUCCESS_RATE)),
-        warnings=list(filter(None, [describe_missing_score(run.card) if state != "Running" else ""])),
+        warnings=list(filter(None, [describe_missing_score(card) if state != "Running" else ""])),
         notices=facts.get_notices(run),
     )
 
 
 def format_status(folder: Path) -> str:
     """Return the output of `gala status` for a run folder. Raises: UsageError if it is none."""
-    if not (run := read_latest(folder)).state and not run.learners:
+    if not (run := read_thinned_run(folder)).state and not run.learners:
         raise UsageError(f"{folder} holds no run; name a run's own folder, such as runs/NAME")
     snapshot = read_snapshot(run)
     rows = [("LEARNER", "HOST", "STATE", "STEPS", "RETURN", "RESTARTS", "")]
@@ -109,14 +111,14 @@ def format_status(folder: Path) -> str:
         rows.append((str(row.rank), row.node or "-", row.state, *figures, row.detail))
     lines = [f"{snapshot.name}: {snapshot.state}", table.format_progress_line(snapshot), snapshot.note]
     lines += table.format_columns(rows)
-    if compared := describe_controller(facts.get_comparison(run)):
+    if compared := describe_judgement(facts.get_final_card(run)):
         lines += (f"{mode} policy: {format_evaluation(each)}" for mode, each in facts.get_final_evaluation(run).items())
         lines += (f"{label}: {words}" for label, words in compared)
     lines += (f"warning: {each}" for each in snapshot.warnings)
     return "\n".join(filter(None, [*lines, *map(remarks.format_notice, snapshot.notices)]))
 
 
-def _build_row(learner: LearnerRecords, run_state: str, events: list[RunEvent]) -> LearnerRow:
+def _build_row(run: Run, learner: LearnerRecords, run_state: str, events: list[RunEvent]) -> LearnerRow:
     """Return a learner's row from whatever was recorded last about it: its end, a crash, or its training."""
     ends = [(get_number(it, "time"), text(it, "event"), "") for it in learner.events]
     ends = [end for end in ends if end[1] in ("finished", "stopped")]
@@ -125,10 +127,11 @@ def _build_row(learner: LearnerRecords, run_state: str, events: list[RunEvent]) 
     # The last train record is written just before the end, and a crash may be recorded in whole seconds.
     current = [end for end in ends if not end[0] < get_number(learner.last, "time") - 1]
     _, state, detail = max(current, default=(0.0, unended, ""))
+    known: dict[str, Any] = {"state": state, "detail": detail, "restarts": facts.count_restarts(run, learner)}
     if not learner.train:
-        return LearnerRow(rank=learner.rank, state=state, detail=detail)
+        return LearnerRow(rank=learner.rank, **known)
     shown = {**learner.last, MEAN_RETURN: learner.last.get(LATEST_RETURN, learner.last.get(MEAN_RETURN))}
-    return LearnerRow.from_status(WorkerStatus.read(shown), rank=learner.rank, state=state, detail=detail)
+    return LearnerRow.from_status(WorkerStatus.read(shown), rank=learner.rank, **known)
 
 
 @functools.cache

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from gala.report.comparison import tabulate
 from gala.report.experiment import Experiment, RunEntry
+from gala.report.facts import get_duration
 from gala.report.page import render_document
 from gala.report.render import markup
 from gala.report.render.formats import format_compact, format_duration, format_score
@@ -76,7 +77,7 @@ def _render_header(experiment: Experiment) -> str:
 
 def _render_runs(experiment: Experiment) -> str:
     head = (
-        "Run", "State", "Algorithm", "Environment", "Learners", "Simulators", "Seed", "Steps", "Wall-clock",
+        "Run", "State", "Algorithm", "Environment", "Learners", "Simulators", "Seed", "Steps", "Time",
         "Training return", "Greedy",
     )  # fmt: skip
     rows = [_build_row(entry) for entry in experiment.entries[:MAX_RUNS]]
@@ -99,7 +100,7 @@ def _build_row(entry: RunEntry) -> tuple[str, ...]:
         str(entry.total_simulators),
         str(entry.seed),
         f"{format_compact(run.global_steps if run else 0)} of {format_compact(entry.total_steps)}",
-        format_duration(run.wall_seconds if run else math.nan),
+        format_duration(get_duration(run) if run else math.nan),
         format_score(get_final_return(entry, "training")),
         format_score(get_final_return(entry, "greedy")),
     )

@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -19,6 +20,8 @@ from playwright.sync_api import Page, expect
 
 from bare_environment import create_environment
 from dashboard_page import find_learner, open_page, require_chromium, serve_dashboard, wait_for_edges
+from gala import report
+from gala.formats import comparison
 from gala.report.experiment import read_experiment
 from local_run import a_run
 from remote_cluster import SPEC, FakeCluster
@@ -109,7 +112,7 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
         page.get_by_label("By experiment").uncheck()
         page.get_by_role("button", name="Greedy score").click()
         expect(page.locator("[aria-sort=descending]")).to_have_text("Greedy score")
-        shown = [float(cell) for cell in page.locator("tbody td:nth-child(7)").all_inner_texts()]
+        shown = [float(cell) for cell in page.locator("tbody td:nth-child(4)").all_inner_texts()]
         assert shown == sorted(shown, reverse=True)
         page.get_by_label("Filter").fill("PONG succeeded")
         expect(page.locator("td.name a")).to_have_text(["other"])
@@ -125,10 +128,10 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
         assert page.reload().status == 401
         page.goto(url)
         page.goto(link)
-        expect(page.locator("#differences th").nth(2)).to_have_text("hyperparameters.learningRate")
-        rows = [row.split("\t") for row in page.locator("#differences tbody tr").all_inner_texts()]
-        assert [(row[0], f"rate {row[2]}", row[3]) for row in rows] == [(str(n), it.label, "2") for n, _, it in ranks]
-        assert rows[0][6] == "Best"
+        expect(page.locator("#differences th").last).to_have_text("hyperparameters.learningRate")
+        rows = [[*map(str.strip, row.split("\t"))] for row in page.locator("#differences tbody tr").all_inner_texts()]
+        assert [(row[0], f"rate {row[6]}", row[4]) for row in rows] == [(str(n), it.label, "2") for n, _, it in ranks]
+        assert rows[0][5] == "Best"
         page.get_by_label("Metric").select_option("evaluation.greedy")
         expect(page.get_by_role("img", name="Greedy score")).to_be_visible()
         page.get_by_label("Metric").select_option("entropy")
@@ -141,6 +144,116 @@ def test_a_sweep_of_six_runs_is_ranked_and_compared(tmp_path: Path) -> None:
         expect(page.locator("#time")).to_be_visible()
         page.get_by_label("Metric").select_option("valueLoss")
         expect(page.get_by_role("img", name="Value loss")).to_be_visible()
+
+
+def list_cut_off(page: Page, selector: str) -> list[str]:
+    """Return the texts of the elements that reach beyond their card or the screen's width."""
+    script = """all => all.filter(it => {
+        const [own, card] = [it, it.closest(".card") ?? it].map(each => each.getBoundingClientRect());
+        return !own.width || own.right > Math.min(innerWidth, card.right) || own.bottom > card.bottom;
+    }).map(it => it.textContent)"""
+    expect(page.locator(selector).first).to_be_attached()
+    return page.locator(selector).evaluate_all(script)
+
+
+@pytest.mark.usefixtures("no_figures")
+def test_the_four_verdicts_differ_without_colour_in_every_view(tmp_path: Path) -> None:
+    cases: dict[str, tuple[str, float, dict[str, Any]]] = {
+        "▲ Better": ("better", 4.03, {}),
+        "▼ Worse": ("worse", -5.6, {"key": MARKUP, comparison.DELIVERED: True}),
+        "≈ Not distinguishable": ("not distinguishable", 1.25, {}),
+        "? Incomplete": ("incomplete", 3.0, {"pairedEpisodes": 4, "error": MARKUP}),
+    }
+    for seed, (verdict, difference, more) in enumerate(cases.values()):
+        run = SyntheticRun(tmp_path / "runs", f"run-{seed}", learners=1, seconds=10, seed=seed)
+        report.write([run.judge(verdict, difference, **more).directory], run.directory / "report.html")
+    shape = """it => (({ borderTopStyle: line, borderTopColor: edge, backgroundColor: fill }) =>
+        [line, ...[edge, fill].map(colour => colour.endsWith(", 0)"))].join())(getComputedStyle(it))"""
+    shapes: dict[str, set[str]] = {"dashboard": set(), "report": set()}
+    with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page:
+        for seed, (label, (verdict, difference, _)) in enumerate(cases.items()):
+            figures = rf"{re.escape(label)}\s*{re.escape(f'{difference:+.2f}')},? 95 % interval \S+ to \S+, \d+ pairs"
+            row = page.get_by_role("row", name=f"run-{seed}")
+            expect(row).to_contain_text(re.compile(figures))
+            assert row.locator(".chip.good").count() == (verdict == "better")
+            row.get_by_role("link").click()
+            expect(page.locator("#verdict .verdict")).to_contain_text(re.compile(figures))
+            expect(page.locator("#verdict table")).to_be_in_viewport(ratio=1)
+            expect(page.locator("#plot")).to_be_in_viewport()
+            assert page.locator("#ring, main img").count() == 0
+            assert page.locator(".title .chip.good").count() == (verdict == "better")
+            assert page.get_by_text("The run's model is the controller itself").count() == (verdict == "worse")
+            if verdict == "worse":
+                limit = [f"✕ {MARKUP} at most 0.95", re.compile("1.25, broken in 8 of"), re.compile("0.9, broken in 0")]
+                expect(page.locator("#verdict td")).to_have_text(limit)
+            page.locator("#report").scroll_into_view_if_needed()
+            tile = page.frame_locator("#report iframe").locator(".tiles div").first
+            expect(tile).to_contain_text(re.compile(figures))
+            shapes["dashboard"].add(page.locator("#verdict strong").evaluate(shape))
+            shapes["report"].add(tile.locator("b").evaluate(shape))
+            page.get_by_role("link", name="Runs").click()
+        assert [len(each) for each in shapes.values()] == [4, 4]
+        page.get_by_label("Select all").check()
+        page.get_by_role("button", name="Compare 4 runs").click()
+        expect(page.locator("#differences .verdict strong")).to_have_text(list(cases))
+        expect(page.locator("#differences .verdict").nth(1)).to_contain_text("-5.60 95 % interval -7.10 to -4.10")
+        expect(page.locator("#differences .verdict").nth(1)).to_contain_text("the run's model is the controller")
+
+
+@pytest.mark.usefixtures("no_figures")
+def test_pages_fit_the_screen_and_keep_the_filter_and_the_theme(tmp_path: Path) -> None:
+    for index in range(2):
+        run = SyntheticRun(tmp_path / "runs", f"pong-{index}", learners=2, seconds=20).judge("worse", -5.6)
+        fields = ("learningRate", "entropyCoefficient", "maxGradientNorm", "valueLossCoefficient")
+        run.respecify(hyperparameters=dict.fromkeys(fields, 0.00025 * (index + 1)))
+        shares = {"simulators": 0.7, "acting": 0.1, "learning": 0.1, "gossip": 0.1}
+        run.append(0, json.dumps({"kind": "train", "timeShares": shares}) + "\n")
+    report.write([run.directory], run.directory / "report.html")
+    with serve_dashboard("--no-cluster", cwd=tmp_path) as url, open_page(url) as page:
+        page.get_by_label("Filter").fill("pong worse")
+        page.get_by_label("Select all").check()
+        page.get_by_role("button", name="Compare 2 runs").click()
+        for width in (1280, 360):
+            page.set_viewport_size({"width": width, "height": 800})
+            assert list_cut_off(page, "#differences :is(a, .verdict, td.number)") == []
+            expect(page.locator("#differences td.number").first).to_be_in_viewport()
+        page.get_by_role("link", name="pong-1").click()
+        assert list_cut_off(page, "#time p, .switch button, #verdict td, #learners td") == []
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+
+        page.locator("#report").scroll_into_view_if_needed()
+        body = page.frame_locator("#report iframe").locator("body")
+        expect(body).to_have_css("background-color", "rgb(246, 246, 243)")
+        page.get_by_role("button", name="Dark theme").click()
+        page.locator("#report").scroll_into_view_if_needed()
+        expect(body).to_have_css("background-color", "rgb(19, 20, 23)")
+        run.append(0, json.dumps({"kind": "train", "time": 2e9}) + "\n")
+        expect(page.locator("#report")).to_contain_text("Out of date")
+        assert page.locator("iframe").count() == 0
+
+        page.get_by_role("link", name="Runs").click()
+        expect(page.get_by_label("Filter")).to_have_value("pong worse")
+        assert list_cut_off(page, "#list :is(.verdict, [data-label=Greedy], [data-label=Sampled])") == []
+
+
+def test_a_shared_comparison_finds_its_runs_from_another_folder_or_names_them(tmp_path: Path) -> None:
+    here, there = tmp_path / "here", tmp_path / "there"
+    for name in ("kept", "replaced", "deleted"):
+        SyntheticRun(here / "runs", name, learners=1, seconds=10)
+    SyntheticRun(there / "runs", "replaced", learners=1, seconds=10).update("run.json", uid="another")
+    with serve_dashboard("--no-cluster", cwd=here) as url, open_page(url) as page:
+        page.get_by_label("Select all").check()
+        page.get_by_role("button", name="Compare 3 runs").click()
+        expect(page.locator("#differences a")).to_have_count(3)
+        expect(page.locator("#differences tbody tr")).to_have_count(3)  # they have one seed
+        link = page.url.partition("#")[2]
+    for name in ("replaced", "deleted"):
+        shutil.rmtree(here / "runs" / name)
+    with serve_dashboard("runs", str(here), "--no-cluster", cwd=there) as url, open_page(f"{url}#{link}") as page:
+        expect(page.locator("#differences a")).to_have_text(["kept"])
+        expect(page.locator(".banner")).to_contain_text("Not found: runs/deleted, runs/replaced.")
+        page.get_by_role("link", name="Runs").click()
+        expect(page.get_by_label("Select kept")).to_be_checked()
 
 
 def add_large_run(cluster: FakeCluster, name: str, size: int, **spec: Any) -> None:

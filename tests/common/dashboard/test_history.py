@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
 import pytest
+from matplotlib.figure import Figure
 
 from gala.dashboard import history
 from gala.dashboard.folders import FolderSource
@@ -14,6 +16,7 @@ from gala.report import facts
 from gala.report.clock import load_run
 from gala.report.metrics import RETURN, SECONDS, STEPS
 from gala.report.read import read_latest
+from gala.report.run_figures import compare, plots, tables
 from gala.report.series import build_mean_return
 from metric_records import event, train, write_learners
 from synthetic_run import SyntheticRun
@@ -54,6 +57,49 @@ def test_any_recorded_metric_has_a_curve(tmp_path: Path) -> None:
     records = [train(0, None, entropy=0.7, measures={"a.b": 3, "text": "x"}, info={"gap": 1}), {"kind": "train"}]
     found = build(tmp_path, records, metric="measures.a.b")
     assert (list(found.metrics), found.curve) == ([RETURN, "entropy", "measures.a.b", "info.gap"], [(0, 3, 3, 3)])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 2])
+def test_the_report_draws_the_dashboards_return_also_across_a_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    figures: list[Figure] = []
+    monkeypatch.setattr(Figure, "savefig", lambda figure, file, **_: (figures.append(figure), file.write("<svg>")))
+    steady = [train(at, 7, meanReturn=6, latestReturn=100) for at in range(5, 100, 5)]
+    restarted = [train(at, 2, meanReturn=2, incarnation=1 + (at > 50)) for at in range(5, 100, 5)]
+    restarted[10] |= {"meanReturn": None, "recentReturn": None}
+    curve = build(tmp_path, *[steady, restarted][:count], x=STEPS).curve
+    assert {point.mean for point in curve} == {100 if count == 1 else 51}
+    plots.plot_return(load_run(tmp_path), "", STEPS, "")
+    compare.plot_returns([load_run(tmp_path)], ["run"], "", STEPS, "")
+    assert [it.axes[0].lines[-1].get_xydata().tolist() for it in figures] == [[[*it[:2]] for it in curve]] * 2
+
+
+@pytest.mark.parametrize(
+    ("runs", "expected"),
+    [
+        ([(1, ""), (1, "")], ["0", "1"]),
+        ([(1, "a"), (1, "a"), (2, "a")], ["0", "1", "2"]),
+        ([(1, "a"), (2, "b")], ["0", "1"]),
+        ([(1, "a"), (2, "a"), (1, "b"), (2, "b")], ["01", "23"]),
+        ([(1, "a"), (2, "a"), (3, "ab")], ["01", "2"]),
+    ],
+    ids=["one seed", "repeated", "edited", "two seeds of each", "edited before a resume"],
+)
+def test_only_other_seeds_of_the_same_code_are_averaged(
+    tmp_path: Path, runs: list[tuple[int, str]], expected: list[str]
+) -> None:
+    for index, (seed, hashes) in enumerate(runs):
+        run = SyntheticRun(tmp_path, str(index), learners=1, seconds=10, seed=seed)
+        run.append(0, "".join(json.dumps(event(0, "code", code=each)) + "\n" for each in hashes))
+    source = FolderSource([tmp_path])
+    compared = [history.Compared(source.read_run(row.id), source.read_records(row.id)) for row in source.list_runs()]
+    settings = history.build_comparison(compared, RETURN, STEPS).settings
+    assert ["".join(run.name for run in each.runs) for each in settings] == expected
+    assert len({each.label for each in settings}) == len(expected)
+    in_report = tables.render_seed_summary([each.records for each in compared])
+    assert in_report.count(">greedy<") == sum(len(each) > 1 for each in expected)
 
 
 def test_seeds_are_averaged_as_far_as_all_have_come(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from gala import report
 from gala.dashboard import mirror
 from gala.dashboard.cluster import ClusterSource
 from gala.dashboard.folders import FolderSource
@@ -20,7 +21,7 @@ from gala.remote.client import RemoteCluster
 from gala.run_folder.rundir import RunDirectory
 from remote_cluster import SPEC
 from serving_learners import ServingLearners
-from synthetic_run import SyntheticRun
+from synthetic_run import STARTED, SyntheticRun
 from waiting import PATIENCE_SECONDS
 
 
@@ -58,6 +59,37 @@ def test_a_run_that_is_resumed_leaves_the_ended_ones(tmp_path: Path) -> None:
     record.state = "suspended"
     directory.write_record(record)
     assert (source.list_runs()[0].state, source.list_runs()[0].score) == ("Suspended", None)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_figures")
+@pytest.mark.parametrize("release", ["this", "0.8.0"])
+def test_an_extended_run_shows_no_earlier_result_as_its_own(tmp_path: Path, release: str) -> None:
+    run, source = SyntheticRun(tmp_path, learners=1, seconds=10).judge("worse", -5), FolderSource([tmp_path])
+    run.update("final/card.json", notices=["the final model is worse"], evaluationError="no licence")
+    if release == "this":
+        report.write([run.directory], run.directory / "report.html")
+    else:
+        run.write("report.html", "<h1>pong</h1>")
+    (row,) = source.list_runs()
+    assert (row.verdict.look, source.read_history(row.id).is_report_old) == ("worse", False)
+    run.respecify(totalSteps=10**6)
+    run.append(0, json.dumps({"kind": "train", "time": STARTED + 99, "globalSteps": 9000}) + "\n")
+    for state in ("stopped", "failed"):
+        run.update("run.json", state=state)
+        detail, history = source.read_run(row.id), source.read_history(row.id)
+        assert (detail.row.verdict, detail.row.score, detail.warnings, history.is_report_old) == (None, None, [], True)
+        assert detail.notices == ["from before the run was extended, at 6,000 steps: the final model is worse"]
+    report.write([run.directory], run.directory / "report.html")
+    assert not source.read_history(row.id).is_report_old
+
+
+def test_a_cluster_run_has_the_verdict_of_its_status(source: ClusterSource, cluster: Any) -> None:
+    found = {"verdict": "worse", "difference": -5.6, "differenceLow": -6.0, "differenceHigh": -5.0, "pairedEpisodes": 9}
+    limit = {"key": "peak", "atMost": 1, "model": {"worst": 2, "broken": 3, "episodes": 9}}
+    cluster.add_run("pole", SPEC, cluster.status("Succeeded", finalModel={"controller": found, "limits": [limit]}))
+    verdict = source.list_runs()[0].verdict
+    assert (verdict.label, verdict.difference, verdict.limits[0].is_broken) == ("▼ Worse", "-5.60", True)
 
 
 @pytest.fixture

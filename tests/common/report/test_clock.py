@@ -9,7 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from gala.report import clock, facts, read, series
+from gala.report import clock, read, series
+from report_page import compute_facts
 from synthetic_run import STARTED, SyntheticRun
 
 
@@ -55,7 +56,7 @@ def test_the_shared_clock_omits_short_stops_but_not_silences() -> None:
 def test_a_clock_set_back_does_not_shorten_the_run(tmp_path: Path, is_restarted: bool) -> None:
     """The clock goes back two days halfway through, within a process or between two processes."""
     run = SyntheticRun(tmp_path, learners=2, seconds=600)
-    expected = facts.compute_run_facts(clock.load_run(run.directory)).wall_seconds
+    expected = clock.load_run(run.directory).wall_seconds
     for metrics in run.directory.glob("learner-*/metrics.jsonl"):
         records = [json.loads(line) for line in metrics.read_text().splitlines()]
         for record in records:
@@ -63,9 +64,9 @@ def test_a_clock_set_back_does_not_shorten_the_run(tmp_path: Path, is_restarted:
             if record["wallSeconds"] > 300:
                 record |= {"time": record["time"] - 172_800, "incarnation": 2 - is_restarted}
         metrics.write_text("".join(json.dumps(record) + "\n" for record in records))
-    found = facts.compute_run_facts(clock.load_run(run.directory))
+    found = clock.load_run(run.directory)
     assert found.wall_seconds == pytest.approx(expected, abs=6)
-    assert [one.restarts for one in found.learners] == [int(is_restarted)] * 2
+    assert [one.restarts for one in compute_facts(found).learners] == [int(is_restarted)] * 2
 
 
 def test_the_shared_clock_counts_slow_updates_but_not_machine_sleep() -> None:

@@ -13,7 +13,7 @@ import yaml
 from gala.report import clock, facts, read, series
 from gala.report.render.canvas import SERIES, Canvas, use_report_style
 from gala.report.run_figures import compare, plots, ring, tables, timeline
-from report_page import Page, assert_self_contained, write
+from report_page import Page, assert_self_contained, compute_facts, write
 from synthetic_run import SyntheticRun
 
 
@@ -33,7 +33,7 @@ def test_a_run_page_has_every_plot_and_the_summary(pong: tuple[SyntheticRun, Pag
         "Disagreement and the ε-ball", "The ring", "Staleness", "Losses", "Entropy and gradients", "Events", "Learners",
     ]  # fmt: skip
     for expected in (
-        "GALA-A2C · ALE/Pong-v5 · 4 learners · Ring · paper preset", "finished started 2025-06-15 15:06 UTC",
+        "GALA-A2C · ALE/Pong-v5 · 4 learners · Ring · paper preset", "Succeeded started 2025-06-15 15:06 UTC",
         "Final score, greedy", "of human", "10 episodes", "1.44 M", "5.76 M frames", "2 399", "1 restart",
         "simulators: 16", "torch 2.13", "run uid-pong",
     ):  # fmt: skip
@@ -42,7 +42,7 @@ def test_a_run_page_has_every_plot_and_the_summary(pong: tuple[SyntheticRun, Pag
 
 def test_every_plot_says_what_it_shows_and_over_how_many_learners(pong: tuple[SyntheticRun, Page]) -> None:
     captions = pong[1].captions()
-    assert "last 100 training episodes" in captions["Return against steps"]
+    assert "recent training episodes" in captions["Return against steps"]
     for title in ("Return against steps", "Return against wall-clock", "Throughput", "Staleness", "Losses"):
         assert "4 learners" in captions[title], title
     for title in ("Return against steps", "Evaluation", "Throughput", "Losses"):
@@ -154,7 +154,7 @@ def test_more_runs_than_colours_get_distinct_styles(tmp_path: Path) -> None:
     assert plot is not None
     assert len({swatch for swatch, _ in plot.legend}) == len(runs)
     assert len(set(re.findall(r'style="fill: none; ([^"]*stroke: var\(--series-0\)[^"]*)"', plot.svg))) == 3
-    table = tables.render_comparison(runs, [facts.compute_run_facts(run) for run in runs], labels)
+    table = tables.render_comparison(runs, [compute_facts(run) for run in runs], labels)
     assert len(set(re.findall(r'<i class="swatch ([^"]*)">', table))) == len(runs)
 
 
@@ -171,7 +171,7 @@ def test_several_runs_are_compared_and_shown_each(tmp_path: Path) -> None:
     assert "Evaluation, greedy" in page.headings()
     assert "first, other-seed greedy 2" in page.text
     assert page.headings().count("Return against steps") == 5  # once together and once for each run
-    assert "third-seed running 2 3 120 k 100 s 1.2 k" in page.text
+    assert re.search(r"third-seed Interrupted \S+ ± \S+\* .* 2 3 120 k 100 s 1.2 k", page.text)
     assert "cannot be compared" not in page.text
     assert_self_contained(page)
 

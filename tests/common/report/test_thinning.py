@@ -10,7 +10,7 @@ from gala.report import facts, read, thinning
 from gala.report.clock import align_clocks, load_run
 from gala.report.series import build_curve
 from gala_worker.observability.metrics import MetricsWriter
-from report_page import write
+from report_page import compute_facts, write
 from synthetic_run import SyntheticRun
 
 LIMIT = 32
@@ -47,7 +47,7 @@ def test_thinning_changes_neither_the_summary_nor_the_gaps(long_run):
         assert facts.compute_rate(learner, "steps") == pytest.approx(facts.compute_rate(complete, "steps"))
     curves = [build_curve(learner, "wallSeconds", "entropy") for learner in thinned.learners]
     assert [curve.x.size - curve.known.x.size for curve in curves] == [0, 1]
-    assert [learner.restarts for learner in facts.compute_run_facts(thinned).learners] == [0, 1]
+    assert [learner.restarts for learner in compute_facts(thinned).learners] == [0, 1]
 
 
 @pytest.mark.slow
@@ -86,6 +86,6 @@ def test_steps_state_and_score_parse_only_the_ends_of_the_metrics(long_run, monk
     monkeypatch.setattr(read, "json_object", lambda line, parse=read.json_object: parsed.append(line) or parse(line))
     run = gala.TrainingRun(long_run.directory)
 
-    assert (run.steps, run.state, run.score) == (steps, "running", None)
+    assert (run.steps, run.state, run.score) == (steps, "stopped", None)
     assert 0 < len(parsed) < 150
     assert len(run.metrics) == 500

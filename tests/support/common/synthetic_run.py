@@ -88,6 +88,26 @@ class SyntheticRun:
         with (self.directory / f"learner-{rank}" / "metrics.jsonl").open("a", encoding="utf-8") as file:
             file.write(content)
 
+    def update(self, path: str, **keys: Any) -> None:
+        """Set keys in one of the run's JSON files."""
+        self.write(path, json.dumps(json.loads((self.directory / path).read_text()) | keys))
+
+    def respecify(self, **fields: Any) -> None:
+        """Set fields of the spec, as a later `gala run --set` does."""
+        document = yaml.safe_load((self.directory / "galarun.yaml").read_text())
+        self.spec |= fields
+        self.write("galarun.yaml", yaml.safe_dump({**document, "spec": self.spec}))
+
+    def judge(self, verdict: str, difference: float, *, key: str = "peak", **more: Any) -> SyntheticRun:
+        """Give the card a comparison with a controller, and a limit that only a worse model breaks."""
+        interval = {"difference": difference, "differenceLow": difference - 1.5, "differenceHigh": difference + 1.5}
+        found = {"id": "plant:control", "meanReturn": 10.0, "episodes": 20, "pairedEpisodes": 20, "verdict": verdict}
+        kept = {"worst": 0.9, "broken": 0, "unmeasured": 0, "episodes": 20}
+        model = kept | {"worst": 1.25, "broken": 8} if verdict in ("worse", "breaks limits") else kept
+        limit = {"key": key, "atMost": 0.95, "model": model, "controller": kept}
+        self.update("final/card.json", controller=found | interval | more, limits=[limit])
+        return self
+
     def _learner(self, rank: int, seconds: float, interval: float, speed: float, finished: bool) -> None:
         lines: list[dict[str, Any]] = [self._event(rank, 0, "started"), self._event(rank, 0.5, "seeded")]
         noise, num_records = 0.0, int(seconds / interval)

@@ -1,7 +1,7 @@
 // Follows the address, polls the server, and handles the user's input.
 import { showComparison } from "./compare.js";
 import { Curve, RETURN } from "./curve.js";
-import { banner, html, render } from "./dom.js";
+import { address, banner, html, render, runKey } from "./dom.js";
 import { showRun } from "./run.js";
 import { showList } from "./runs.js";
 
@@ -21,23 +21,16 @@ function readRoute() {
   return {
     ...{ source, run, runs, metric, sort, filter },
     isComparison: view === "compare" && runs.length > 0,
+    theme: document.documentElement.style.colorScheme,
     isGrouped: group !== "no",
     rank: /^\d{1,4}$/.test(rank) ? Number(rank) : null,
     axis: axis === "time" ? axis : "steps",
   };
 }
 
-/** Returns the address with other values for one field. */
-function changeField(name, ...values) {
-  const fields = readFields();
-  fields.delete(name);
-  for (const value of values) fields.append(name, value);
-  return `#${fields}`;
-}
-
 /** Changes the address without a new entry in the browser's history. */
 function changeRoute(name, ...values) {
-  history.replaceState(null, "", changeField(name, ...values));
+  history.replaceState(null, "", address({ [name]: values }));
   refresh();
 }
 
@@ -121,11 +114,14 @@ function draw() {
   const path = route.run
     ? [sources.find(({ id }) => id === route.source)?.title, row?.name ?? route.run]
     : route.isComparison && ["Comparison"];
+  // A shared link may name its runs from another folder, or name some that are missing.
+  const found = readings.comparison?.value?.settings.flatMap(({ runs }) => runs.map((run) => runKey(run.source, run)));
+  const list = address({ source: [], run: [], view: [], rank: [], metric: [], runs: found ?? route.runs });
   render(
     document.getElementById("path"),
-    path && [html("a", { href: route.run ? "#" : changeField("view") }, "Runs"), path.map((it) => html("span", null, it))],
+    path && [html("a", { href: list }, "Runs"), path.map((it) => html("span", null, it))],
   );
-  document.title = `${row ? `${row.name}: ${row.state}` : route.isComparison ? "Comparison" : "Runs"} · GALA`;
+  document.title = `${row ? `${row.name}: ${row.verdict?.label ?? row.state}` : route.isComparison ? "Comparison" : "Runs"} · GALA`;
   const newLog = main.querySelector("#log pre");
   if (newLog && (isAtEnd || newLog !== log)) newLog.scrollTop = newLog.scrollHeight;
   const plot = document.getElementById("plot");
@@ -138,7 +134,7 @@ function draw() {
 main.addEventListener("click", ({ target }) => {
   const { rank, axis, sort } = target.closest("[data-rank], [data-axis], [data-sort]")?.dataset ?? {};
   for (const [name, value] of Object.entries({ rank, axis, sort })) if (value) changeRoute(name, value);
-  if (target.id === "compare") location.hash = changeField("view", "compare");
+  if (target.id === "compare") location.hash = address({ view: "compare" });
 });
 
 main.addEventListener("input", ({ target }) => {

@@ -1,14 +1,16 @@
-// Several runs in one plot, averaged over their seeds, above the ranking of the settings in which they differ.
+// Several runs in one plot, averaged over their seeds, below the ranking of the settings in which they differ.
 import { COLOURS, showPlot } from "./curve.js";
-import { card, empty, html, numbers, plural, score, sentence, table } from "./dom.js";
+import { address, banner, card, html, labelled, plural, score, sentence, showVerdict, table } from "./dom.js";
 import { showError } from "./runs.js";
 
-function showSettings(settings, route) {
+function showSettings(settings) {
   const paths = Object.keys(settings[0].fields);
-  const link = (run) => {
-    const source = route.runs.find((key) => key.slice(key.indexOf(":") + 1) === run.id)?.split(":")[0];
+  const all = settings.flatMap(({ runs }) => runs);
+  const showMember = (run) => {
+    const name = all.some((other) => other !== run && other.name === run.name) ? run.id : run.name;
     const state = run.state === "Succeeded" ? "" : ` (${run.state})`;
-    return html("a", { href: `#${new URLSearchParams({ source, run: run.id })}` }, run.name + state);
+    const link = html("a", { href: address({ source: run.source, run: run.id }) }, name + state);
+    return html("div", { class: run.verdict && "judged" }, link, showVerdict(run.verdict));
   };
   const isRanked = settings.some(({ rank }) => rank);
   const environment = (setting) => setting.runs[0].environment;
@@ -21,35 +23,38 @@ function showSettings(settings, route) {
     html(
       "tr",
       { class: setting.rank === 1 && "best" },
-      isRanked && numbers(setting.rank ?? "–"),
-      html("td", null, html("i", { class: `swatch series-${index % COLOURS}` })),
-      paths.map((path) => html("td", null, setting.fields[path] || "–")),
-      numbers(setting.runs.length, score(setting.score), score(setting.sampled_score)),
-      isRanked && html("td", null, sentence(setting.standing)),
-      html("td", { class: "members" }, setting.runs.map(link)),
+      html("td", { class: "rank" }, setting.rank, html("i", { class: `swatch series-${index % COLOURS}` })),
+      html("td", { class: "members" }, setting.runs.map(showMember)),
+      labelled({ Greedy: score(setting.score), Sampled: score(setting.sampled_score), Seeds: setting.runs.length }),
+      isRanked && labelled({ "Against the best": sentence(setting.standing) }, "wide"),
+      labelled(Object.fromEntries(paths.map((path) => [path, setting.fields[path] || "–"])), "field wide"),
     ),
   );
-  const figures = ["Seeds", "Greedy score", "Sampled score"].map((heading) => [heading, "number"]);
-  const [first, last] = isRanked ? [[["Rank", "number"]], [["Against the best"]]] : [[], []];
-  const columns = [...first, [""], ...paths.map((path) => [path]), ...figures, ...last, ["Runs"]];
-  const hint = paths.length ? "the fields that differ, and the final models' mean scores" : "only the seeds differ";
-  const content = html("div", { class: "scroll" }, table(columns, html("tbody", null, rows)));
+  const columns = [
+    [isRanked && "Rank"],
+    [all.some((run) => run.verdict) ? "Runs and verdicts" : "Runs"],
+    ...["Greedy score", "Sampled score", "Seeds"].map((heading) => [heading, "number"]),
+    ...(isRanked ? [["Against the best"]] : []),
+    ...paths.map((path) => [path.split(/(?<=\.)/).map((part) => [part, html("wbr")]), "field"]),
+  ];
+  const alike = settings.length > 1 ? "runs with the same seed are not averaged" : all.length > 1 && "only the seeds differ";
+  const hint = paths.length ? "the final models' mean scores, and the fields that differ" : alike;
+  const content = html("div", { class: "scroll stacked" }, table(columns, html("tbody", null, rows)));
   return card("differences", isRanked ? "Ranking" : "Settings", html("small", null, hint), content);
 }
 
 /** `reading` is the comparison of `route.runs`. */
 export function showComparison(reading = {}, route) {
-  const { settings, metrics } = reading.value ?? {};
+  const { settings, metrics, missing = [] } = reading.value ?? {};
   const count = settings?.flatMap(({ runs }) => runs).length ?? route.runs.length;
+  const absent = `${missing.join(", ")}. Give gala dashboard the folder or the cluster that has ${missing[1] ? "them" : "it"}.`;
   const hasPoints = settings?.some(({ curve }) => curve.length);
   return html(
     "div",
     { id: "comparison", class: "page" },
     html("h1", null, `Comparison of ${plural(count, "run")}`),
-    html("div", { class: "banners" }, showError(reading)),
-    count
-      ? showPlot(metrics, hasPoints, route, "mean and range of the seeds, as far as all have come")
-      : empty("These runs are gone"),
-    settings?.length > 0 && showSettings(settings, route),
+    html("div", { class: "banners" }, showError(reading), missing.length > 0 && banner("warning", "Not found:", absent)),
+    settings?.length > 0 && showSettings(settings),
+    count > 0 && showPlot(metrics, hasPoints, route, "mean and range of the seeds, as far as all have come"),
   );
 }

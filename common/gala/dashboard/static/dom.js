@@ -32,6 +32,19 @@ export function render(parent, ...children) {
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
 
+/** Returns the page's address with other values for some fields. An empty list removes one. */
+export function address(changes) {
+  const fields = new URLSearchParams(location.hash.slice(1));
+  for (const [name, values] of Object.entries(changes)) {
+    fields.delete(name);
+    for (const value of [values].flat()) fields.append(name, value);
+  }
+  return `#${fields}`;
+}
+
+/** Returns the value by which the address selects a run. */
+export const runKey = (source, run) => `${source}:${run.id}@${run.uid}`;
+
 const UNKNOWN = "–";
 const format = (options) => {
   const formatter = new Intl.NumberFormat("en", options);
@@ -75,6 +88,21 @@ const TONES = {
 /** Returns the CSS class that colours a run's state or a learner's condition. */
 export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "idle";
 export const chip = (state, label = state) => html("span", { class: `chip ${tone(state)}` }, label);
+/** A run's state. Its success is green only if no verdict takes from it. */
+export const runTone = ({ state, verdict }) => (state === "Succeeded" && verdict && verdict.look !== "better" ? "idle" : tone(state));
+export const runChip = (run) => html("span", { class: `chip ${runTone(run)}` }, run.state);
+export const showVerdict = (verdict) =>
+  verdict &&
+  html(
+    "div",
+    { class: `verdict ${verdict.look}` },
+    html("strong", null, verdict.label),
+    " ",
+    html("b", null, verdict.difference),
+    " ",
+    html("small", null, [verdict.interval, verdict.pairs].filter(Boolean).join(", ")),
+    verdict.caveat && html("small", { class: "caveat" }, verdict.caveat),
+  );
 export const banner = (level, title, message) =>
   html("p", { class: `banner ${level}`, role: "status" }, html("b", null, title), " ", message);
 export const empty = (title, ...hint) => html("div", { class: "empty" }, html("b", null, title), html("p", null, hint));
@@ -86,6 +114,9 @@ export const card = (id, title, tools, ...content) =>
     content,
   );
 export const numbers = (...figures) => figures.map((figure) => html("td", { class: "number" }, figure));
+/** Returns cells that show their own headings on a narrow screen, where the table has none. */
+export const labelled = (cells, style = "number") =>
+  Object.entries(cells).map(([label, content]) => html("td", { class: style, "data-label": label }, content));
 export const progress = (run) =>
   html("progress", { value: run.steps, max: run.total_steps || 1, "aria-label": "Progress" });
 export const percent = (run) => `${Math.floor(Math.min(1, run.steps / (run.total_steps || Infinity)) * 100)}%`;

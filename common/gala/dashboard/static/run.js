@@ -8,16 +8,19 @@ import {
   duration,
   empty,
   html,
+  labelled,
   moment,
   numbers,
   percent,
   plural,
   progress,
+  runChip,
+  runTone,
   score,
   sentence,
+  showVerdict,
   svg,
   table,
-  tone,
   traffic,
   whole,
 } from "./dom.js";
@@ -51,9 +54,31 @@ function showFigures(run, history) {
       tile("Episodes cut off", `${(100 * history.cut_share).toFixed(1)}%`, plural(history.simulator_restarts, "restart")),
     tile(
       "Time",
-      duration(run.seconds),
+      run.duration,
       left > 0 ? `${duration(left < 120 ? left : Math.round(left / 60) * 60)} left` : "",
     ),
+  );
+}
+
+/** Returns the card that says how the final model did against the controller and the limits. */
+function showJudgement(verdict) {
+  const hasController = verdict.limits.some((limit) => limit.controller);
+  const showLimit = ({ bounds, model, controller, is_broken }) =>
+    html(
+      "tr",
+      null,
+      html("td", { class: is_broken ? "wide broken" : "wide" }, is_broken && "✕ ", bounds),
+      labelled({ Model: model, ...(hasController && { Controller: controller }) }, "wide"),
+    );
+  const columns = [["Limit"], ["Model"], ["Controller"]].slice(0, 2 + hasController);
+  return html(
+    "section",
+    { id: "verdict", class: `card ${verdict.look}`, "aria-label": "Verdict" },
+    html("h2", null, verdict.title),
+    showVerdict(verdict),
+    verdict.reason && html("p", null, `${sentence(verdict.reason)}.`),
+    verdict.fallback && html("p", { class: "fallback" }, verdict.fallback),
+    verdict.limits.length > 0 && html("div", { class: "stacked" }, table(columns, html("tbody", null, verdict.limits.map(showLimit)))),
   );
 }
 
@@ -169,7 +194,7 @@ function showLearners(ring, selected) {
   return card("learners", "Learners", nodes, html("div", { class: "scroll" }, table(LEARNER_COLUMNS, groups)));
 }
 
-function showLog(reading, rank) {
+function showLog(reading, rank, isAlone) {
   const lines = reading.value ?? [];
   const missing = reading.error
     ? empty("No log", `${sentence(reading.error.message)}.`)
@@ -182,15 +207,16 @@ function showLog(reading, rank) {
       null,
       reading.error && lines.length
         ? `out of date: ${reading.error.message}`
-        : "select a learner in the ring or the table",
+        : !isAlone && "select a learner in the ring or the table",
     ),
     lines.length ? html("pre", { id: `log-${rank}`, class: "scroll", tabindex: 0 }, lines.join("\n")) : missing,
   );
 }
 
 function showResults(history, route) {
-  const url = (name) =>
-    `/result?${new URLSearchParams({ source: route.source, run: route.run, name, version: history.results[name] })}`;
+  const url = (name, more) =>
+    `/result?${new URLSearchParams({ source: route.source, run: route.run, name, version: history.results[name], ...more })}`;
+  const report = url("report.html", { theme: route.theme });
   const hasReport = "report.html" in history.results;
   const videos = Object.keys(history.results)
     .filter((name) => name !== "report.html")
@@ -198,7 +224,8 @@ function showResults(history, route) {
       const player = name.endsWith(".mp4")
         ? html("video", { src: url(name), controls: true, loop: true, "aria-label": name })
         : html("img", { src: url(name), alt: `The policy playing, from ${name}` });
-      return html("figure", null, player, html("figcaption", null, name));
+      const written = route.source === "local" && `, written ${moment(parseInt(history.results[name]) / 1e9)}`;
+      return html("figure", null, player, html("figcaption", null, name, written));
     });
   const missing =
     history.video_command && empty("No video yet", "It appears here after ", html("code", null, history.video_command));
@@ -208,24 +235,27 @@ function showResults(history, route) {
     hasReport &&
       card(
         "report",
-        "Report",
-        html("a", { href: url("report.html"), target: "_blank" }, "Open in a new tab"),
-        html("iframe", { src: url("report.html"), sandbox: "", title: "The run's report", loading: "lazy" }),
+        history.is_report_old ? "Earlier report" : "Report",
+        html("a", { href: report, target: "_blank" }, "Open in a new tab"),
+        history.is_report_old
+          ? banner("warning", "Out of date.", "The run has trained since this report was written. It gets a new one at its end.")
+          : html("iframe", { src: report, sandbox: "", title: "The run's report", loading: "lazy" }),
       ),
   ];
 }
 
-/** `readings` has `run`, `history` and `log`. `route` has `source`, `run`, `metric`, `axis`, and the selected `rank` or null. */
+/** `readings` has `run`, `history` and `log`. `route` has `source`, `run`, `metric`, `axis`, `theme` and the selected `rank` or null. */
 export function showRun(readings, route) {
   const { run: reading = {}, history: past = {}, log = {} } = readings;
   if (!reading.value)
     return html("div", { class: "page" }, html("h1", null, route.run), showError(reading) ?? empty("Loading…"));
   const { row, ring, message, warnings, notices, settings } = reading.value;
   const history = past.value;
+  const isAlone = row.learners === 1;
   const problem = history?.problem || (!reading.error && past.error?.message);
   return html(
     "div",
-    { id: "run", class: `page ${tone(row.state)}${reading.error ? " stale" : ""}` },
+    { id: "run", class: `page ${runTone(row)} ${row.verdict ? `judged-${row.verdict.look}` : ""}${reading.error ? " stale" : ""}` },
     html(
       "header",
       { class: "title" },
@@ -233,16 +263,17 @@ export function showRun(readings, route) {
         "div",
         null,
         html("h1", null, row.name),
-        chip(row.state),
+        runChip(row),
         html("p", null, `${row.algorithm} · ${row.environment}`),
       ),
       showFigures(row, history),
+      row.verdict && showJudgement(row.verdict),
     ),
     html(
       "div",
       { class: "banners" },
       showError(reading),
-      message && row.state !== "Running" && banner(`message ${tone(row.state)}`, `${row.state}.`, sentence(message)),
+      message && row.state !== "Running" && banner(`message ${runTone(row)}`, `${row.state}.`, sentence(message)),
       warnings
         .filter((warning) => row.state === "Running" || !message?.includes(warning))
         .map((warning) => banner("warning", "Warning.", sentence(warning))),
@@ -250,12 +281,12 @@ export function showRun(readings, route) {
     ),
     html(
       "div",
-      { class: "panels" },
-      showRing(ring, route.rank),
-      showPlot(history?.metrics, history?.curve.length || history?.evaluations.length, route, "learners' mean, range"),
+      { class: isAlone ? "panels alone" : "panels" },
+      !isAlone && showRing(ring, route.rank),
+      showPlot(history?.metrics, history?.curve.length || history?.evaluations.length, route, isAlone ? "one learner" : "learners' mean, range"),
       showEvents(notices, history?.events),
       showLearners(ring, route.rank),
-      showLog(log, route.rank ?? 0),
+      showLog(log, route.rank ?? 0, isAlone),
       showTime(history),
       showSettings(settings),
     ),

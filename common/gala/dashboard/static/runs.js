@@ -1,19 +1,22 @@
 // The list of all runs, in which they are sorted, filtered, grouped and selected.
 import {
+  address,
   banner,
   card,
-  chip,
   compact,
-  duration,
   empty,
   html,
+  labelled,
   moment,
   numbers,
   percent,
   plural,
   progress,
+  runChip,
+  runKey,
   score,
   sentence,
+  showVerdict,
   table,
   whole,
 } from "./dom.js";
@@ -22,11 +25,12 @@ import {
 const COLUMNS = [
   ["name", "Run"],
   ["state", "State"],
-  ["steps", "Progress"],
-  ["learners", "Learners", "number"],
-  ["mean_return", "Training return", "number"],
+  ["difference", "Verdict"],
   ["score", "Greedy score", "number"],
   ["sampled_score", "Sampled score", "number"],
+  ["mean_return", "Training return", "number"],
+  ["steps", "Progress"],
+  ["learners", "Learners", "number"],
   ["steps_per_second", "Steps/s", "number"],
   ["seconds", "Time", "number"],
   ["start_time", "Started", "number"],
@@ -65,47 +69,50 @@ function showRuns(source, runs, route) {
     return empty("No runs yet", "A run appears here as soon as it starts: ", html("code", null, commands));
   }
   const words = route.filter.toLowerCase().split(/\s+/);
-  const describe = (run) => [run.name, run.experiment, run.state, run.algorithm, run.environment].join(" ");
+  const describe = (run) => [run.name, run.experiment, run.state, run.verdict?.label, run.algorithm, run.environment].join(" ");
   const shown = runs.filter((run) => words.every((word) => describe(run).toLowerCase().includes(word)));
   if (!shown.length) return empty("No run matches", `The filter hides ${plural(runs.length, "run")}.`);
   const byName = Map.groupBy(runs, (run) => run.name);
+  const hasVerdicts = runs.some((run) => run.verdict);
+  const columns = COLUMNS.filter(([field]) => hasVerdicts || field !== "difference");
   const checkbox = (label, members) => {
-    const keys = members.map((run) => `${source.id}:${run.id}`);
+    const keys = members.map((run) => runKey(source.id, run));
     const checked = keys.every((key) => route.runs.includes(key));
     return html("input", { type: "checkbox", "aria-label": `Select ${label}`, "data-runs": JSON.stringify(keys), checked });
   };
   const showRow = (run) => {
     const name = byName.get(run.name).length > 1 ? run.id : run.name;
-    const link = html("a", { href: `#${new URLSearchParams({ source: source.id, run: run.id })}` }, name);
+    const link = html("a", { href: address({ source: source.id, run: run.id }) }, name);
     return html(
       "tr",
       null,
       html("td", { class: "pick" }, html("label", null, checkbox(name, [run]))),
       html("td", { class: "name" }, link, html("small", null, `${run.algorithm} · ${run.environment}`)),
-      html("td", null, chip(run.state)),
+      html("td", { class: "state" }, runChip(run)),
+      hasVerdicts && html("td", { class: "wide" }, showVerdict(run.verdict)),
+      labelled({ Greedy: score(run.score), Sampled: score(run.sampled_score), Training: score(run.mean_return) }),
       html(
         "td",
-        { class: `progress ${ACTIVE.includes(run.state) ? "live" : "idle"}` },
+        { class: `progress wide ${ACTIVE.includes(run.state) ? "live" : "idle"}` },
         progress(run),
         html("small", null, `${percent(run)} · ${compact(run.steps)} of ${compact(run.total_steps)} steps`),
       ),
-      numbers(whole(run.learners), ...[run.mean_return, run.score, run.sampled_score].map(score)),
-      numbers(whole(run.steps_per_second), duration(run.seconds), moment(run.start_time)),
+      numbers(whole(run.learners), whole(run.steps_per_second), run.duration, moment(run.start_time)),
     );
   };
-  const groups = Map.groupBy(order(shown, route.sort), (run) => (route.isGrouped ? run.experiment : ""));
+  const groups = Map.groupBy(order(shown.map((run) => ({ ...run, difference: run.verdict?.value })), route.sort), (run) => (route.isGrouped ? run.experiment : ""));
   const bodies = [...groups].map(([experiment, members]) => {
     const title = experiment ? `experiment ${experiment}` : "single runs";
     const heading = html(
       "tr",
       null,
       html("th", { class: "pick" }, html("label", null, checkbox(title, members))),
-      html("th", { colspan: COLUMNS.length, scope: "rowgroup" }, sentence(title), " ", html("small", null, plural(members.length, "run"))),
+      html("th", { colspan: columns.length, scope: "rowgroup" }, sentence(title), " ", html("small", null, plural(members.length, "run"))),
     );
     return html("tbody", null, (experiment || groups.size > 1) && heading, members.map(showRow));
   });
   const all = [html("label", null, checkbox("all", shown)), "pick"];
-  return html("div", { class: "scroll" }, table([all, ...COLUMNS.map((it) => showHeading(it, route.sort))], bodies));
+  return html("div", { class: "scroll stacked" }, table([all, ...columns.map((it) => showHeading(it, route.sort))], bodies));
 }
 
 /** `readings` has the list of each source, by its id. `note` is the reason why no source is a cluster. */

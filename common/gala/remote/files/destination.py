@@ -15,14 +15,12 @@ from typing import Final
 
 from gala import names
 from gala.errors import RunError, UsageError, translate_read_errors
-from gala.run_folder.rundir import RunDirectory, RunRecord
+from gala.run_folder.rundir import CHECKSUMS_FILE, RunDirectory, RunRecord
 from gala.run_folder.summaries import format_path
 from gala.storage.format import layout
 from gala.support.arguments import spell_option, spell_switch
 from gala.support.safe_json import json_file, mapping
 
-CHECKSUMS_FILE: Final = ".fetched.json"
-"""The SHA-256 of each fetched file by path, which tells a later fetch what the user has edited since."""
 _REWRITTEN: Final = (names.RUN_FILE, names.REPORT_FILE, CHECKSUMS_FILE)
 """Files that every fetch writes anew."""
 _CHECKPOINTS: Final = f"learner-*/{names.CHECKPOINTS_DIRECTORY}/step-*"

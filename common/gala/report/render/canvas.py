@@ -94,9 +94,9 @@ def use_report_style() -> AbstractContextManager[None]:
 class Canvas:
     """One figure of stacked panels that share x."""
 
-    def __init__(self, *titles: str, panel_height: int = 190) -> None:
+    def __init__(self, *titles: str, panel_height: int = 190, top: int = 26, bottom: int = 40) -> None:
         """Create one panel per title. A title names the y quantity and its unit."""
-        top, bottom, between = 26, 40, 34
+        between = 34
         height = top + len(titles) * panel_height + (len(titles) - 1) * between + bottom
         self.figure = Figure(figsize=(WIDTH / 72, height / 72), dpi=72, facecolor="none")
         self.panels: list[Axes] = []

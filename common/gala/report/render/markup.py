@@ -15,10 +15,14 @@ def escape(value: str) -> str:
 
 def render_figure(plot: Plot) -> str:
     """Render a plot with its title, legend and caption."""
-    entries = "".join(f"<li>{render_swatch(css_class)}{escape(label)}</li>" for css_class, label in plot.legend)
-    legend = f'<ul class="legend">{entries}</ul>' if entries else ""
     caption = f"<figcaption>{escape(plot.caption)}</figcaption>"
-    return f"<figure><h3>{escape(plot.title)}</h3>{legend}{plot.svg}{caption}</figure>"
+    return f"<figure><h3>{escape(plot.title)}</h3>{render_legend(plot.legend)}{plot.svg}{caption}</figure>"
+
+
+def render_legend(legend: Iterable[tuple[str, str]]) -> str:
+    """Render pairs of a swatch's CSS class and a label."""
+    entries = "".join(f"<li>{render_swatch(css_class)}{escape(label)}</li>" for css_class, label in legend)
+    return f'<ul class="legend">{entries}</ul>' if entries else ""
 
 
 def render_table(head: Iterable[str], rows: Iterable[Sequence[str]], swatches: Sequence[str] = ()) -> str:
@@ -36,9 +40,10 @@ def render_table(head: Iterable[str], rows: Iterable[Sequence[str]], swatches: S
     return f'<div class="table"><table><thead><tr>{top}</tr></thead><tbody>{body}</tbody></table></div>'
 
 
-def render_tile(name: str, value: str, detail: str) -> str:
+def render_tile(name: str, value: str, detail: str, css_class: str = "") -> str:
     """Render a header tile: a value with its name above and a detail below."""
-    return f"<div><dt>{escape(name)}</dt><dd><b>{escape(value)}</b><span>{escape(detail)}</span></dd></div>"
+    content = f"<dt>{escape(name)}</dt><dd><b>{escape(value)}</b><span>{escape(detail)}</span></dd>"
+    return f'<div class="{css_class}">{content}</div>'
 
 
 def render_note(value: str) -> str:
@@ -51,9 +56,9 @@ def render_details(title: str, content: str) -> str:
     return f"<details><summary>{escape(title)}</summary>{content}</details>"
 
 
-def render_badge(state: str) -> str:
-    """Render a run's state as a coloured badge."""
-    tone = {"finished": "good", "running": "live", "failed": "bad"}.get(state.lower(), "")
+def render_badge(state: str, *, is_good: bool) -> str:
+    """Render a run's state as a coloured badge. A success is green only if its model `is_good`."""
+    tone = {"Succeeded": "good" * is_good, "Running": "live", "Failed": "bad"}.get(state, "")
     return f'<span class="chip {tone}">{escape(state)}</span>'
 
 

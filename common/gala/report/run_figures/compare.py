@@ -5,7 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+import numpy as np
+
 from gala.report.facts import evaluation_records
+from gala.report.metrics import build_run_curve
 from gala.report.read import Run, get_number
 from gala.report.render.canvas import Canvas, Plot, get_colour, get_line_style, get_swatch_class
 from gala.report.run_figures.plots import (
@@ -16,17 +19,17 @@ from gala.report.run_figures.plots import (
     set_log_axis,
     set_x_axis,
 )
-from gala.report.series import Curve, aggregate_curves, build_curve, build_mean_return, downsample
+from gala.report.series import Curve, aggregate_curves, build_curve
 
 
 def plot_returns(runs: Sequence[Run], labels: Sequence[str], title: str, x: str, caption: str) -> Plot | None:
     """Plot each run's training return, which covers the same number of episodes for any number of learners."""
-    lines = [build_mean_return(run.learners, x) for run in runs]
+    lines = [Curve(*np.reshape(build_run_curve(run.learners, x), (-1, 4)).T[:2]) for run in runs]
     if not any(lines):
         return None
     figure = Canvas(RETURN.axis)
     for i, line in enumerate(lines):
-        draw_aggregate_line(figure.panels[0], downsample(line), RETURN, get_colour(i), get_line_style(i))
+        draw_aggregate_line(figure.panels[0], line, RETURN, get_colour(i), get_line_style(i))
     set_x_axis(figure, x, lines)
     return figure.to_plot(title, caption, _build_legend(labels))
 

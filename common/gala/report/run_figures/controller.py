@@ -1,4 +1,4 @@
-"""The section of a run's report that sets the final model beside the user's controller."""
+"""The section of a run's report that sets the final model beside the user's controller and limits."""
 
 from __future__ import annotations
 
@@ -11,24 +11,26 @@ from gala.report.read import Record, Run, get_number
 from gala.report.render.canvas import DOTTED, MUTED, Canvas, Plot, get_colour, get_swatch_class
 from gala.report.render.formats import format_count, format_percent, format_score
 from gala.report.render.markup import escape, render_figure, render_table
+from gala.report.verdict import Verdict
 from gala.support.safe_json import array, mapping, number, text
 
-PLAYERS = ("final model, greedy", "controller")
+PLAYERS = ("trained model, greedy", "controller")
 
 
-def render_controller(run: Run) -> str:
-    """Render the verdict, both players' figures and their episodes; "" if the final model was not compared."""
-    if not (found := get_comparison(run)):
+def render_controller(run: Run, verdict: Verdict | None) -> str:
+    """Render the verdict's reason, the limits, both players' figures and their returns; "" without a verdict."""
+    if verdict is None:
         return ""
-    words = comparison.describe(found)
-    style = "bottleneck" if comparison.passes(found) else "warning"
-    content = f'<p class="{style}">The final model is {escape(words)}.</p>'
+    found, reason = get_comparison(run), verdict.reason
+    content = f'<p class="warning">{escape(reason[0].upper() + reason[1:])}.</p>' if reason else ""
+    if rows := [("✕ " * it.is_broken + it.bounds, it.model, it.controller)[: 2 + bool(found)] for it in verdict.limits]:
+        content += f'<div class="limits">{render_table(("Limit", "Model", "Controller")[: len(rows[0])], rows)}</div>'
     if "meanReturn" in found:
         content += _render_figures(get_final_evaluation(run).get("greedy", {}), found)
     if pairs := _read_pairs(found):
         drawn = render_figure(_plot_returns(pairs)) + render_figure(_plot_differences(pairs, found))
         content += f'<div class="plots">{drawn}</div>'
-    return f'<section class="controller"><h3>Against the controller</h3>{content}</section>'
+    return f'<section class="controller"><h3>{verdict.title}</h3>{content}</section>'
 
 
 def _render_figures(model: Record, controller: Record) -> str:

@@ -18,11 +18,21 @@ from gala.algorithms import A3C, IMPALA
 from gala.formats.worker_status import INFO, SUCCESS_RATE
 from gala.report.disagreement_bound import DisagreementBound
 from gala.report.facts import evaluation_records, get_frames_per_step, get_info_keys
+from gala.report.metrics import build_run_curve, get_latest_return
 from gala.report.read import Record, Run, get_integer, get_number, get_numbers
 from gala.report.render.canvas import BAD, INK, MUTED, SERIES, Canvas, Plot, get_colour
 from gala.report.render.formats import format_compact
 from gala.report.run_figures import ring
-from gala.report.series import EMPTY, Array, Curve, aggregate_curves, build_curve, downsample, smooth_curve
+from gala.report.series import (
+    EMPTY,
+    Array,
+    Curve,
+    aggregate_curves,
+    build_curve,
+    build_return_curve,
+    downsample,
+    smooth_curve,
+)
 from gala.support.plural import format_plural
 from gala.support.safe_json import mapping, text
 
@@ -48,7 +58,7 @@ class Quantity:
     """Whether a run's value is the sum over its learners instead of the mean."""
 
 
-RETURN = Quantity(("meanReturn",), "return, mean of the last 100 training episodes", noisy=False)
+RETURN = Quantity(("meanReturn",), "training return", noisy=False)
 THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second")
 TOTAL_THROUGHPUT = Quantity(("stepsPerSecond",), "steps per second, all learners", adds_up=True)
 DISAGREEMENT = Quantity(("gossip", "disagreement"), "‖x − m‖, logarithmic", log=True)
@@ -102,6 +112,21 @@ def plot_learners(run: Run, title: str, quantities: Sequence[Quantity], x: str, 
             set_log_axis(axes, curves)
     set_x_axis(figure, x, [one for curves in drawn for one in curves])
     reporting = {i for curves in drawn for i, one in enumerate(curves) if one}
+    return figure.to_plot(title, caption, build_learners_legend(run, reporting=reporting))
+
+
+def plot_return(run: Run, title: str, x: str, caption: str) -> Plot | None:
+    """Plot the run's training return as the dashboard does, over a thin line for each learner's part of it."""
+    if not (points := build_run_curve(run.learners, x)):
+        return None
+    figure, (places, mean, low, high) = Canvas(RETURN.axis), np.array(points).T
+    curves = [build_return_curve(learner, x, get_latest_return) for learner in run.learners]
+    if len(reporting := {i for i, one in enumerate(curves) if one}) > 1:
+        draw_learner_lines(figure.panels[0], RETURN, curves)
+        figure.panels[0].fill_between(places, low, high, color=INK, alpha=0.12, linewidth=0)
+    colour = INK if len(reporting) > 1 else get_colour(min(reporting))
+    draw_aggregate_line(figure.panels[0], Curve(places, mean), RETURN, colour)
+    set_x_axis(figure, x, curves)
     return figure.to_plot(title, caption, build_learners_legend(run, reporting=reporting))
 
 

@@ -9,8 +9,9 @@ from typing import Any, Final
 
 import yaml
 
+from gala.report.comparison import CODE, flatten, group_seeds
 from gala.report.disagreement_bound import DisagreementBound, compute_pairwise_bound, compute_radius_bound
-from gala.report.facts import LearnerFacts, RunFacts, get_latest_scores, group_by_seed
+from gala.report.facts import LearnerFacts, RunFacts, get_code, get_latest_scores
 from gala.report.read import Record, Run, get_integer, get_number
 from gala.report.render.canvas import get_swatch_class
 from gala.report.render.formats import (
@@ -212,8 +213,8 @@ def render_origin(run: Run) -> str:
 def render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: Sequence[str]) -> str:
     """Render the table with each run's state, throughput and scores."""
     head = [
-        "Run", "State", "Environment", "Learners", "Seed", "Steps", "Wall-clock", "Steps/s", "Training return",
-        "Greedy", "Sampled", "Of human",
+        "Run", "State", "Environment", "Greedy", "Sampled", "Of human", "Training return", "Learners", "Seed", "Steps",
+        "Time", "Steps/s",
     ]  # fmt: skip
     one_environment = len({run.environment for run in runs}) == 1
     rows = []
@@ -224,20 +225,24 @@ def render_comparison(runs: Sequence[Run], facts: Sequence[RunFacts], labels: Se
                 label,
                 fact.state,
                 run.environment or DASH,
+                _format_evaluation(greedy),
+                _format_evaluation(sampled),
+                format_percent(get_number(greedy or sampled, "humanNormalised")),
+                format_score(fact.mean_return),
                 str(run.num_learners),
                 str(run.spec.get("seed", DASH)),
                 format_compact(fact.global_steps),
                 format_duration(fact.wall_seconds),
                 format_compact(fact.steps_per_second),
-                format_score(fact.mean_return),
-                _format_evaluation(greedy),
-                _format_evaluation(sampled),
-                format_percent(get_number(greedy or sampled, "humanNormalised")),
             ]
         )
     if one_environment:  # the page header names it
         for row in (head, *rows):
             del row[2]
+    if any(fact.verdict for fact in facts):
+        verdicts = (f"{it.verdict.label} {it.verdict.detail}" if it.verdict else DASH for it in facts)
+        for row, cell in zip((head, *rows), ("Verdict", *verdicts), strict=True):
+            row.insert(1, cell)
     return render_table(head, rows, [get_swatch_class(i) for i in range(len(runs))]) + render_note(
         "Steps: total over all learners. Training return: mean of the recent episodes. Greedy and sampled: the final "
         "model's raw score, mean ± standard deviation over episodes; * marks the latest evaluation of an unfinished "
@@ -257,7 +262,7 @@ def _format_evaluation(score: Record | None) -> str:
 def render_seed_summary(runs: Sequence[Run]) -> str:
     """Render the final scores aggregated over runs that differ only in the seed; "" if there are no such runs."""
     rows = []
-    for group in group_by_seed(runs):
+    for _, group in group_seeds((run, flatten(run.spec) | {CODE: get_code(run)}) for run in runs if run.spec):
         for mode in ("greedy", "sampled"):
             found = [(run.name, get_latest_scores(run).get(mode, {})) for run in group]
             ended = [(name, get_number(score, "meanReturn")) for name, score in found if score.get("final")]

@@ -1,0 +1,80 @@
+"""The section of a run's report that draws what both players saw and did in single episodes."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import numpy as np
+
+from gala.formats import limits, traces
+from gala.report.facts import get_final_card
+from gala.report.read import Record, Run, get_integer, get_number, get_numbers
+from gala.report.render.canvas import BAD, Canvas, get_colour
+from gala.report.render.formats import format_score
+from gala.report.render.markup import escape, render_details, render_legend, render_note
+from gala.report.series import Curve, downsample
+from gala.support.safe_json import array, items, mapping, text
+
+MAX_SHOWN: Final = 3
+"""The actions, and the observations, that are drawn openly. The others are folded away."""
+_GROUPS: Final = {"info": "", "actions": "action", "observations": "observation"}
+_PLAYERS: Final = {limits.MODEL: ("series-0", "-"), limits.CONTROLLER: ("series-1 dashed", (0, (4, 1.5)))}
+_NOTE: Final = (
+    "Against the step of the episode. The median episode is that of the median difference. In the worst, the model "
+    "breaks a limit furthest, or else loses most. A gap is a value that is missing or not finite."
+)
+
+
+def render_episodes(run: Run) -> str:
+    """Render the recorded episodes side by side; "" if the final model has none."""
+    card = get_final_card(run)
+    drawn = "".join(_render_episode(it, items(card, limits.KEY)) for it in traces.read_traces(run.directory, card))
+    content = f'<h3>Single episodes</h3><div class="plots">{drawn}</div>{render_note(_NOTE)}'
+    return f'<section class="episodes">{content}</section>' if drawn else ""
+
+
+def _render_episode(episode: Record, declared: Sequence[Record]) -> str:
+    players = {name: trace for name in _PLAYERS if (trace := mapping(episode, "players", name))}
+    shown, folded = [], []
+    for group, noun in _GROUPS.items():
+        for index, name in enumerate(dict.fromkeys(key for trace in players.values() for key in mapping(trace, group))):
+            rows = [row for row in declared if group == "info" and text(row, "key") == name]
+            title = "; ".join(map(limits.describe_bounds, rows)) or f"{noun} {name}".strip()
+            bounds = [get_number(row, side) for row in rows for side in ("atLeast", "atMost")]
+            curves = {player: _read_curve(trace, group, name) for player, trace in players.items()}
+            drawing = f"<h4>{escape(title)}</h4>{_draw(title, curves, bounds, players)}"
+            (shown if rows or index < MAX_SHOWN else folded).append(drawing)
+    legend = [(_PLAYERS[it][0], f"{it}, return {format_score(get_number(players[it], 'return'))}") for it in players]
+    legend += [("limit", "limit")] if declared else []
+    seed = get_integer(episode, "seed")
+    title = f"{text(episode, 'role').capitalize()} episode" + ("" if seed is None else f", seed {seed}")
+    more = render_details(f"{len(folded)} more", "".join(folded)) if folded else ""
+    return f"<figure><h3>{escape(title)}</h3>{render_legend(legend)}{''.join(shown)}{more}</figure>"
+
+
+def _read_curve(trace: Record, group: str, name: str) -> Curve:
+    pairs = zip(array(trace, "steps"), array(trace, group, name), strict=False)
+    points = np.reshape([(get_number(step), get_number(value)) for step, value in pairs], (-1, 2))
+    return downsample(Curve(*points[np.isfinite(points[:, 0])].T))
+
+
+def _draw(title: str, curves: Mapping[str, Curve], bounds: Sequence[float], players: Mapping[str, Record]) -> str:
+    """Return the SVG of one entry. The title is not drawn: a user's names stay in the HTML."""
+    figure = Canvas("", panel_height=72, top=6, bottom=18)
+    axes = figure.panels[0]
+    figure.set_linear_axis("")
+    axes.locator_params(axis="x", integer=True, min_n_ticks=1)
+    for player, curve in curves.items():
+        colour, known = get_colour(player == limits.CONTROLLER), np.pad(np.isfinite(curve.y), 1)
+        alone = known[1:-1] & ~known[:-2] & ~known[2:]  # a line would not show these
+        axes.plot(curve.x, curve.y, color=colour, linewidth=1.3, linestyle=_PLAYERS[player][1])
+        axes.plot(curve.x[alone], curve.y[alone], "o", color=colour, markersize=3)
+    for bound in filter(math.isfinite, bounds):
+        axes.axhline(bound, color=BAD, linewidth=1.2, linestyle=(0, (1, 1.5)), zorder=1)
+    last = max([1.0, *(step for trace in players.values() for step in get_numbers(trace, "steps"))])
+    axes.set_xlim(-0.01 * last, 1.01 * last)
+    if not any(curves.values()):
+        figure.show_message("no finite value")
+    return figure.to_plot(title, "").svg
