@@ -11,10 +11,8 @@ from safetensors import safe_open
 
 import gala
 from controlled_plants import DictOven, Oven
-from ended_run import Run
+from corrected_run import make_run
 from gala.errors import GalaError, UsageError
-from gala.plan import plan
-from gala.spec import parse
 from gala_worker import export
 from gala_worker.checkpointing.model_file import load_pretrained
 from gala_worker.environments import make_simulators
@@ -22,19 +20,6 @@ from gala_worker.evaluation.episodes import make_evaluation_policy
 from gala_worker.model.flat import FlatState
 
 pytestmark = pytest.mark.usefixtures("one_compute_thread")
-
-
-def make_run(folder, controller, plant="Oven", noise=0.2, kwargs=(), reach=0.25, **fields):
-    """Return an ended run with random weights. Without `noise`, all are 0, and so is the correction."""
-    declared = {"id": f"controlled_plants:{controller}", "kwargs": dict(kwargs), "correction": True, "reach": reach}
-    spec = {"algorithm": "GALA-SAC", "learners": 1, "policy": {"normalizeObservations": False}, **fields}
-    spec["environment"] = {"id": f"controlled_plants:{plant}", "controller": declared}
-    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "test"}, "spec": spec}
-    run = Run(folder, plan(parse(document), uid="uid-1"))
-    run.start = noise * torch.randn(len(run.start), generator=torch.Generator().manual_seed(0))
-    run.file = run.export(0)
-    run.save_checkpoint(0, 0.0, 1000)
-    return run
 
 
 def play_as_in_training(run):

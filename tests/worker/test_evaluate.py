@@ -113,7 +113,7 @@ def test_a_later_checkpoint_of_a_straggler_is_not_taken_for_a_newer_state(run: R
     finalize.finalize(run.directory)
     run.save_checkpoint(1, 0.5, total + 40)
     with Player(run.plan.spec, 1) as player:
-        assert load_newest(player, run.directory, run.plan) == ("final model", total)
+        assert load_newest(player, run.directory, run.plan)[:2] == ("final model", total)
 
 
 @pytest.mark.slow
@@ -142,7 +142,7 @@ def test_an_unfinished_run_is_evaluated_by_the_average_of_its_newest_checkpoints
     with Player(run.plan.spec, 1) as player:
         source = load_newest(player, run.directory, run.plan)
         assert torch.allclose(player._flat.vector, run.start + 0.75)
-    assert source == ("average of 2 of 3 learners' checkpoints at 240 steps", 240)
+    assert source[:2] == ("average of 2 of 3 learners' checkpoints at 240 steps", 240)
 
 
 def test_a_stale_checkpoint_is_not_averaged(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ import json
 import sys
 import textwrap
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,20 +33,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("run", metavar="RUN", type=Path, help="a run's folder")
     parser.add_argument("file", metavar="FILE.onnx", type=Path, help="the file to write")
     parser.add_argument("--best", action="store_true", help="export the best intermediate model, not the last one")
+    parser.add_argument("--trained", action="store_true", help="export the correction even after a fallback")
     parser.add_argument("--per-key", action="store_true", help="take each entry of the observation as its own input")
     options = parser.parse_args(arguments)
-    return run_command(
-        lambda: _export(options.run.absolute(), options.file, best=options.best, per_key=options.per_key)
-    )
+    flags = {"best": options.best, "trained": options.trained, "per_key": options.per_key}
+    return run_command(lambda: _export(options.run.absolute(), options.file, **flags))
 
 
-def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
+def _export(run_dir: Path, file: Path, *, best: bool, trained: bool, per_key: bool) -> None:
     with exit_on_ctrl_c():
         from gala_worker.environments.creation.control.correction import restore_spaces
         from gala_worker.environments.spaces.layout import reorder
         from gala_worker.evaluation.evaluators import Player, require_policy
         from gala_worker.evaluation.spaces_probe import get_simulator_spaces
-        from gala_worker.model import actor, onnx_export
+        from gala_worker.model import actor, guard, onnx_export
+        from gala_worker.observability.correction_record import list_warnings
         from gala_worker.players import enter_code_folder, load_best, load_newest, open_plan
         from gala_worker.system import files
     files.check_file(file, str(file), [".onnx"])
@@ -55,7 +57,7 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
     enter_code_folder()
     require_policy(plan, "gala export")
     with Player(plan.spec, episodes=1) as evaluator:
-        source = (load_best if best else load_newest)(evaluator, run_dir, plan)
+        source = (load_best if best else partial(load_newest, trained=trained))(evaluator, run_dir, plan)
         actions = reorder(evaluator.simulators.environment_action_space, plan.spec.environment.key_order[1])
         spaces = evaluator.simulators.observation_space, actions
         policy, observed = evaluator.policy, spaces[0]
@@ -66,6 +68,10 @@ def _export(run_dir: Path, file: Path, *, best: bool, per_key: bool) -> None:
         model = onnx_export.make_onnx(
             policy, observed, spaces[1], per_key=per_key, with_value=not has_critic, reach=reach
         )
+    if controller is not None and policy.guard is not None:
+        warnings = list_warnings(source.record, controller, "--trained", trained=trained)
+        warnings += [guard.UNRECORDED] if policy.guard.seen is None and not policy.guard.blocks_all else []
+        sys.stderr.writelines(f"warning: {each}\n" for each in warnings)
     model.metadata_props.update(
         {
             "run": plan.run_name,

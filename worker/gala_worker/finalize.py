@@ -19,6 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
@@ -43,13 +44,14 @@ from gala.formats.notices import (
 from gala.formats.simulator_restarts import ACTIONS_AT_FAULT, CHANCE_RATE, REMEDY, RestartTally
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
-from gala.support import atomic, safe_json
+from gala.support import safe_json
 from gala.support.installation import installed_version
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.checkpointing.frozen_weights import ROUNDING
 from gala_worker.checkpointing.model_file import Model
 from gala_worker.checkpointing.related_models import RelatedModels, count_trained_steps
 from gala_worker.environments import hash_order
+from gala_worker.evaluation.final.delivery import Delivery
 from gala_worker.evaluation.final.failure_cause import Evidence, do_actions_cause_failures
 from gala_worker.evaluation.final.scores import UNFINISHED, FinalScores
 from gala_worker.evaluation.isolation import has_independent_instances
@@ -58,7 +60,7 @@ from gala_worker.evaluation.results.progress import throttle
 from gala_worker.evaluation.results.result import EvaluationResult, Mode
 from gala_worker.gossip import history
 from gala_worker.model.flat import ModelDescription, Schema
-from gala_worker.observability import servers
+from gala_worker.observability import correction_record, servers
 from gala_worker.observability.metrics import read_notices, read_records
 from gala_worker.observability.telemetry import describe_network
 from gala_worker.players import evaluation_seed, open_plan
@@ -72,7 +74,7 @@ early, or restarted from an old state near the end."""
 PROGRESS_SECONDS: Final = 5.0
 """Interval between the progress lines of an evaluation."""
 PACKAGES: Final = ("torch", "gymnasium", "ale_py", "numpy")
-CARD_FORMAT: Final = 10
+CARD_FORMAT: Final = 11
 """See common/gala/formats/README.md."""
 
 Progress = Callable[[dict[str, Any]], None]
@@ -114,20 +116,19 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
     notices = select_notices(of_training, MAX_NOTICES // 2)
     _set_notices(card, [*notices, *of_training])
 
-    final = run_dir / names.FINAL_DIRECTORY
     record = {key: card[key] for key in ("run", "uid", "globalSteps", "finishedAt")}
-    model_file.save_model(
-        final / names.MODEL_FILE, tensors, schema.hash, plan.spec, record, description=schema.description
-    )
-    card[model_card.SHA256] = model_card.hash_model(final / names.MODEL_FILE)
-    best = best_model.publish(run_dir, plan, schema)
-    _write_card(final, card | {worker_status.EVALUATION_ERROR: UNFINISHED})
+    if controller := plan.spec.environment.corrected:
+        record = correction_record.complete_record(record, run_dir, related.apart)
+    delivery = Delivery(run_dir, plan.spec, card, tensors, schema, record)
+    complete = partial(correction_record.complete_record, run_dir=run_dir) if controller else dict
+    best = best_model.publish(run_dir, plan, schema, complete)
+    delivery.write_card({worker_status.EVALUATION_ERROR: UNFINISHED})
 
-    tensors = model_file.load_model(final / names.MODEL_FILE, schema).tensors  # the score is that of the file
+    tensors = model_file.load_model(delivery.model_path, schema).tensors  # the score is that of the file
 
     def save(found: Sequence[Notice], unfinished: Mapping[str, Any]) -> None:
         _set_notices(card, [*notices, *found, *of_training])
-        _write_card(final, card | dict(unfinished))
+        delivery.write_card(unfinished)
 
     line = {"event": "playing", "words": "final model: looking for the cause of the simulator's failures"}
     on_progress = throttle(PROGRESS_SECONDS, lambda update: progress(line))
@@ -139,10 +140,14 @@ def finalize(run_dir: Path, *, progress: Progress = lambda line: None, known: Se
         save((), {})
     else:
         notices += FinalScores(card, run_dir, plan, progress, save, PROGRESS_SECONDS).add(tensors, best, threads)
+    delivery.settle()
+    if controller and (changes := correction_record.list_warnings(record, controller, "", trained=True)):
+        notices[:0] = (Notice(Kind.GENERAL, each) for each in changes)
+        save((), {})
     # After the evaluation has closed its simulator, which may hold the only licence.
     if _may_depend_on_hash_seed(plan, notices) and (found := hash_order.check_hash_order(plan.spec)):
         save(found, {})
-    progress({"event": "done", "model": str(final / names.MODEL_FILE), "card": str(final / names.CARD_FILE)})
+    progress({"event": "done", "model": str(delivery.model_path), "card": str(delivery.card_path)})
     return card
 
 
@@ -209,10 +214,6 @@ def _may_depend_on_hash_seed(plan: RunPlan, notices: Sequence[Notice]) -> bool:
         return False
     kinds = {notice.kind for notice in notices}
     return hash_order.is_seed_fixed() or (Kind.SCORE_DIFFERS in kinds and Kind.DEPENDS_ON_BATCH not in kinds)
-
-
-def _write_card(final: Path, card: Mapping[str, Any]) -> None:
-    atomic.replace(final / names.CARD_FILE, (json.dumps(card, indent=2) + "\n").encode())
 
 
 @dataclass(frozen=True)

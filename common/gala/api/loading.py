@@ -44,7 +44,7 @@ class Model(Protocol):
         """
 
 
-def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -> Model:
+def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False, trained: bool = False) -> Model:
     """Load a trained policy from a run's folder or from a model file, on this machine or in object storage.
 
     Like `gala evaluate`, this runs the code that the run names, so load only what you trust.
@@ -54,6 +54,7 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -
         env: a Gymnasium environment or vector environment with the spaces of the run's. Without it, the run's
             environment is created once, in a subprocess, to read them.
         best: for a run's folder, load the best intermediate model instead of the last one.
+        trained: load the trained correction, even if the run's model is its controller itself.
 
     Raises:
         GalaError: there is no usable model at `path`, or its environment or network cannot be created.
@@ -67,7 +68,9 @@ def load(path: str | os.PathLike[str], env: Any = None, *, best: bool = False) -
     with storage.copy_for_loading(str(path), best=best) if is_stored else contextlib.nullcontext(Path(path)) as local:
         try:
             with code_file.use_new_copies():
-                model: Model = load_predictor(local, env, best=best, environment=build_import_environment())
+                model: Model = load_predictor(
+                    local, env, best=best, trained=trained, environment=build_import_environment()
+                )
         except CheckpointError as error:  # the user knows a stored run by its URI
             if is_stored:
                 raise CheckpointError(str(error).replace(str(local), str(path))) from error

@@ -203,6 +203,11 @@ def plan(
     typer.echo(run_plan.to_json() if as_json else _format_plan(run_plan), nl=False)
 
 
+Trained = Annotated[
+    bool, typer.Option("--trained", help="Use the trained correction, even if the run's model is its controller.")
+]
+
+
 @app.command()
 def evaluate(
     run: Run,
@@ -239,6 +244,7 @@ def export(
     best: Annotated[
         bool, typer.Option("--best", help="Use the best-scoring model of the run instead of the last one.")
     ] = False,
+    trained: Trained = False,
     per_key: Annotated[
         bool, typer.Option("--per-key", help="Take each entry of the observation as the environment gives it.")
     ] = False,
@@ -248,7 +254,7 @@ def export(
     The model can be used without GALA or torch.
     """
     require_extra("worker,export", "gala export")
-    options = [flag for flag, is_set in (("--best", best), ("--per-key", per_key)) if is_set]
+    options = [flag for flag, is_set in (("--best", best), ("--trained", trained), ("--per-key", per_key)) if is_set]
     _run_on_model("gala_worker.export", options, run, str(file), best=best)
 
 

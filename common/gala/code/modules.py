@@ -100,9 +100,7 @@ def list_imports(file: Path, package: str) -> Iterator[str]:
             case ast.Import():
                 yield from (alias.name for alias in node.names)
             case ast.ImportFrom():
-                above = package.rsplit(".", node.level - 1)[0] if node.level else ""
-                module = ".".join(filter(None, (above, node.module)))
-                yield from (f"{module}.{alias.name}" for alias in node.names)
+                yield from (f"{resolve_import(node, package)}.{alias.name}" for alias in node.names)
             case ast.Constant(value=str(text)) if re.fullmatch(CUSTOM_CLASS, text):
                 yield text.partition(":")[0]
             case ast.Call(
@@ -110,6 +108,12 @@ def list_imports(file: Path, package: str) -> Iterator[str]:
                 args=[ast.Constant(value=str(text)), *_],
             ) if re.fullmatch(r"[\w.]+", text):
                 yield package + text if text.startswith(".") else text
+
+
+def resolve_import(node: ast.ImportFrom, package: str) -> str:
+    """Return the absolute name of the module in `from ... import` within a package."""
+    above = package.rsplit(".", node.level - 1)[0] if node.level else ""
+    return ".".join(filter(None, (above, node.module)))
 
 
 def _parse(file: Path) -> ast.Module:

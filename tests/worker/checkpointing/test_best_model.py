@@ -96,7 +96,7 @@ def test_the_best_model_can_be_evaluated_before_the_run_ends(run: Run, capsys: p
     run.keep_best(0, 0.5, 30.0)
     run.keep_best(2, 0.25, 20.0)
     with Player(run.plan.spec, 1) as player:
-        assert load_best(player, run.directory, run.plan) == ("best intermediate model, at 500 steps", 500)
+        assert load_best(player, run.directory, run.plan)[:2] == ("best intermediate model, at 500 steps", 500)
         assert torch.allclose(player._flat.vector, run.start + 0.5)
     assert evaluate.main([str(run.directory), "--best", "--episodes", "1"]) == 0
     assert "best intermediate model, at 500 steps, greedy actions" in capsys.readouterr().out

@@ -21,7 +21,7 @@ from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.learner.worker import Worker
 from gala_worker.observability import prometheus, servers, tensorboard
 from gala_worker.observability.episode_summaries import summarise_info
-from gala_worker.observability.metrics import PPO_KEYS, RESTART_EVENT
+from gala_worker.observability.metrics import CORRECTION_EVENT, PPO_KEYS, RESTART_EVENT
 from gala_worker.system.config import WorkerConfig
 from gala_worker.transport.stats import EdgeStats
 from ports import free_ports
@@ -122,6 +122,7 @@ def test_events_and_their_keys_are_documented(learner):
     logged += [(name, logged[0][1]) for name in START_EVENTS]
     logged += [*events_in_source(), (RESTART_EVENT, {"simulators", "failure", "text", "traceback"})]
     logged += [(servers.EVENT, {"address"}), (host_records.KEY, {"name", "firstRank", host_records.PACKAGES})]
+    logged += [(CORRECTION_EVENT, {"uid", "globalSteps", "controller", "missingReadings"})]
     assert documented("Event records") == {name for name, _ in logged}
     for name, keys in logged:
         assert any(row[0] == [name] and keys <= set(row[1]) for row in rows("Event records")), (name, keys)

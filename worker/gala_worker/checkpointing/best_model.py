@@ -12,7 +12,8 @@ from __future__ import annotations
 import logging
 import math
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -87,14 +88,17 @@ def is_published_whole(plan: RunPlan) -> bool:
     return not plan.spec.policy.encoders
 
 
-def publish(run_dir: Path, plan: RunPlan, schema: Schema) -> Model | None:
-    """Write the best model of a finished run to the run's best/ folder, and return it.
+def publish(
+    run_dir: Path, plan: RunPlan, schema: Schema, complete: Callable[[Mapping[str, Any]], dict[str, Any]] = dict
+) -> Model | None:
+    """Write the best model of a finished run to the run's best/ folder, and return it. `complete` adds to its record.
 
     Returns None if there is none or the write fails. A failure is only logged, so that the final model is still made.
     """
     best, directory = find(run_dir, plan, schema), run_dir / names.BEST_DIRECTORY
     try:
         if best is not None:
+            best = replace(best, record=complete(best.record))
             save_with_record(
                 directory,
                 best.tensors,

@@ -53,6 +53,10 @@ from gala_worker.system import files
 VERSION: Final = 8
 """A key that a reader may ignore needs no new version."""
 FORMAT: Final = f"gala-model/{VERSION}"
+FALLBACK: Final = "fallback"
+"""The key of a record for the reason why the model is its controller itself. The tensors are still the correction's."""
+FALLBACK_FORMAT: Final = "gala-model/9"
+"""For such a model, which a reader of `FORMAT` must refuse."""
 MAX_SHOWN_BOUNDS: Final = 6
 MAX_WEIGHT: Final = float(names.MAX_LEARNERS)
 """Push-sum's weights add up to the number of learners."""
@@ -198,7 +202,7 @@ def _serialise(
 ) -> bytes:
     description = description or ModelDescription()
     metadata = {
-        "format": FORMAT,
+        "format": FALLBACK_FORMAT if record.get(FALLBACK) else FORMAT,
         "schema": schema_hash,
         "spec": json.dumps(without_secrets(spec)),
         "record": json.dumps(record),
@@ -289,8 +293,8 @@ def migrate(metadata: Mapping[str, str], path: Path) -> dict[str, str]:
     name = metadata.get("format", "")
     if not name.startswith("gala-model/"):
         raise CheckpointError(f"{path} is not a model that GALA wrote; a run can start from it with policy.pretrained")
-    if name not in (f"gala-model/{version}" for version in range(1, VERSION + 1)):
-        raise CheckpointError(f"{path} is of format {name}, this GALA reads up to {FORMAT}; upgrade it")
+    if name not in (*(f"gala-model/{version}" for version in range(1, VERSION + 1)), FALLBACK_FORMAT):
+        raise CheckpointError(f"{path} is of format {name}, this GALA reads up to {FALLBACK_FORMAT}; upgrade it")
     added = {"observations": "null", "actions": "null"}
     if name == "gala-model/1":
         added |= {"conventions": str(conventions.ORIGINAL), "network": "null"}

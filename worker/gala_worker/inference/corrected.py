@@ -21,9 +21,13 @@ from gala_worker.inference.errors import PredictionInputError
 class CorrectedPredictor:
     """A controller for each row of a batch, and the policy that corrects them. Implements `gala.Model`."""
 
-    def __init__(self, predictor: Any, declared: Controller, env: Any) -> None:
+    is_controller = False
+    """Whether the run has fallen back to its controller, so that the correction is 0."""
+
+    def __init__(self, predictor: Any, declared: Controller, env: Any, *, is_controller: bool = False) -> None:
         """`predictor` has the spaces of a `Correction`. `env` is the caller's environment, or None."""
         self.predictor, self._declared = predictor, DeclaredController(declared)
+        self.is_controller = is_controller
         self.observation_space, self.action_space = restore_spaces(predictor.observation_space)
         self._correction = Correction(self.observation_space, self.action_space, declared.reach)
         inner = getattr(env, "unwrapped", None)
@@ -32,7 +36,8 @@ class CorrectedPredictor:
         self._was_unmarked = False
 
     def __repr__(self) -> str:
-        return f"<GALA model that corrects {self._declared.id}: {self.observation_space} -> {self.action_space}>"
+        role = "is the controller" if self.is_controller else "corrects"
+        return f"<GALA model that {role} {self._declared.id}: {self.observation_space} -> {self.action_space}>"
 
     def predict(
         self,

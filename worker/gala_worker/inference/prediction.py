@@ -31,7 +31,7 @@ from gala.spec import RunSpec
 from gala.support import safe_json
 from gala_worker import players
 from gala_worker.checkpointing import model_file
-from gala_worker.environments.creation.control.correction import Correction
+from gala_worker.environments.creation.control.correction import ACTION_KEY, Correction
 from gala_worker.environments.creation.normalisers import bypass_normalisers
 from gala_worker.environments.spaces.actions import count_mask_flags
 from gala_worker.environments.spaces.adapters import SpaceAdapter
@@ -44,7 +44,9 @@ from gala_worker.inference.corrected import CorrectedPredictor
 from gala_worker.inference.errors import PredictionInputError as PredictionInputError
 from gala_worker.model import actor, make_policy
 from gala_worker.model.flat import FlatState, ModelDescription
+from gala_worker.model.guard import UNRECORDED, find_missing
 from gala_worker.model.networks.inputs import list_dict_paths
+from gala_worker.observability import correction_record
 from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
 
@@ -116,15 +118,30 @@ class Predictor(_PickledWithCode):
             previous, starts = self._convert_state(state, episode_start, len(rows))
         except (ValueError, TypeError) as error:
             raise PredictionInputError(f"predict: {error}{self._explain(observation)}") from error
+        blocked = self._find_blocked(rows)
         with torch.no_grad():
             output = self.policy(self.policy.encode(rows), previous, starts)
-            if output.parameters.isnan().any():
+            if output.parameters[~blocked].isnan().any():
                 raise PredictionInputError("predict: the policy's output is NaN; check the observation for NaN and inf")
             distribution = self.policy.actions
             chosen = distribution.mode(output.parameters) if deterministic else distribution.sample(output.parameters)
-            actions = self._adapter.convert_actions(np.asarray(distribution.to_environment(chosen)))
-        next_state = None if output.state is None else output.state.numpy()
-        return actions if is_batch else select_action(actions, 0), next_state
+            numbers = distribution.to_environment(chosen)
+            numbers[blocked] = 0
+            next_state = self.policy.restart_memory(output.state, torch.from_numpy(blocked))
+        actions = self._adapter.convert_actions(numbers)
+        return actions if is_batch else select_action(actions, 0), None if next_state is None else next_state.numpy()
+
+    def _find_blocked(self, rows: Any) -> npt.NDArray[np.bool_]:
+        """Return the flags [B] of the observations that get no correction, and warn of an unknown missing reading."""
+        if (guard := self.policy.guard) is None:
+            return np.zeros(len(rows), np.bool_)
+        blocked = guard.find_blocked(space := self._adapter.observation_space, rows)
+        if guard.seen is None and not guard.blocks_all and any(find_missing(space, rows)):
+            warnings.warn(f"predict: a reading is missing; {UNRECORDED}", stacklevel=4)
+        elif blocked.any() and not guard.blocks_all:
+            message = "predict: a reading is missing that never was in the training, so the action is the controller's"
+            warnings.warn(message, stacklevel=4)
+        return blocked
 
     def _allow_all_actions(self) -> npt.NDArray[np.bool_]:
         if self._expects_masks:
@@ -224,6 +241,10 @@ class TrainerPredictor(_PickledWithCode):
         return sizes.pop() if sizes else None
 
 
+_Loaded = tuple[Predictor | TrainerPredictor, Mapping[str, Any]]
+"""A predictor and the record of its model."""
+
+
 class _ParameterTarget(Evaluator):
     """A predictor's parameters in the form that `players` loads into. It has no simulators."""
 
@@ -242,14 +263,22 @@ class _ParameterTarget(Evaluator):
 
 @torch.inference_mode(False)  # the caller's would give tensors that work only in that mode
 def load_predictor(
-    path: Path, env: Any, *, best: bool, environment: Mapping[str, str]
+    path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]
 ) -> Predictor | TrainerPredictor | CorrectedPredictor:
     """Load a run's folder or a model file. See `gala.load`; `environment` is for the subprocess that reads spaces."""
-    predictor = _load(path, env, best=best, environment=environment)
-    return predictor if predictor.corrected is None else CorrectedPredictor(predictor, predictor.corrected, env)
+    predictor, record = _load(path, env, best=best, trained=trained, environment=environment)
+    if (controller := predictor.corrected) is None:
+        return predictor
+    guard = correction_record.make_guard(record, trained=trained)
+    if isinstance(predictor, Predictor):
+        predictor.policy.set_guard(guard)
+    model = CorrectedPredictor(predictor, controller, env, is_controller=guard.blocks_all)
+    for message in correction_record.list_warnings(record, controller, "trained=True", trained=trained):
+        warnings.warn(f"gala.load: {message}", stacklevel=4)
+    return model
 
 
-def _load(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -> Predictor | TrainerPredictor:
+def _load(path: Path, env: Any, *, best: bool, trained: bool, environment: Mapping[str, str]) -> _Loaded:
     with translate_read_errors(path):
         found = next((each.absolute() for each in (path, names.RUNS_DIRECTORY / path) if each.exists()), None)
     if found is None:
@@ -259,7 +288,7 @@ def _load(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -
     if found.is_dir():
         plan = players.open_plan(found)
         if not _lacks_privileged_entries(plan.spec, env):
-            return _load_run(found, plan, env, environment, best=best)
+            return _load_run(found, plan, env, environment, best=best, is_trained=trained)
         # Only a model file names its tensors, so that the actor's can be found without building the critic.
         found = found / (names.BEST_DIRECTORY if best else names.FINAL_DIRECTORY) / names.MODEL_FILE
         if not found.is_file():
@@ -267,7 +296,9 @@ def _load(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -
     elif best:
         raise UsageError(f"gala.load: best=True needs a run's folder, but {path} is one model")
     model = model_file.read_model(found)
-    spec = _read_spec(found, model)
+    spec, record = _read_spec(found, model), model.record
+    if spec.environment.corrected and "rank" in record:  # a learner's own
+        record = correction_record.complete_record(record, found.parent.parent.parent)
     # The run's folder is at most three levels up: learner-0/final/model.safetensors.
     folder = next((each for each in found.parents[:3] if os.path.isfile(each / code_file.FILE)), found.parent)  # noqa: PTH113
     needed = spec if env is None or spec.trainer or spec.environment.corrected else spec.policy
@@ -277,39 +308,40 @@ def _load(path: Path, env: Any, *, best: bool, environment: Mapping[str, str]) -
         code.select(with_code, spec)
     predictor: Predictor | TrainerPredictor
     if spec.trainer is None and spec.policy.critic is not None:
-        spaces, trained = _find_spaces(spec, env, environment), model.description
-        model = model.complete(found, lambda: actor.read_tensors(Predictor(spec, spaces, trained).policy))
+        spaces, described = _find_spaces(spec, env, environment), model.description
+        model = model.complete(found, lambda: actor.read_tensors(Predictor(spec, spaces, described).policy))
         try:
-            predictor = _load_actor(spec, spaces, model.tensors, trained)
+            predictor = _load_actor(spec, spaces, model.tensors, described)
         except ValueError as error:
             raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {error}") from error
         _compare_spaces(found, model, predictor.policy.model_description, env)
-        return predictor
+        return predictor, record
     predictor, target = _build(spec, env, environment, model.description)
     model = model.complete(found, target.read_tensors)
     if difference := target.schema.describe_mismatch(model.tensors):
         raise CheckpointError(f"{found} does not fit the spaces of {spec.environment.id}: {difference}")
     _compare_spaces(found, model, target.schema.description, env)
     target.load(model.tensors)
-    return predictor
+    return predictor, record
 
 
 def _load_run(
-    run_dir: Path, plan: RunPlan, env: Any, environment: Mapping[str, str], *, best: bool
-) -> Predictor | TrainerPredictor:
+    run_dir: Path, plan: RunPlan, env: Any, environment: Mapping[str, str], *, best: bool, is_trained: bool
+) -> _Loaded:
     files = (run_dir / folder / names.MODEL_FILE for folder in (names.FINAL_DIRECTORY, names.BEST_DIRECTORY))
     with translate_read_errors(run_dir):
         file = next(filter(Path.is_file, files), None)
     model = None if file is None else model_file.read_model(file)
     trained = None if model is None else model.description
     predictor, target = _build(plan.spec, env, environment, trained)
-    (players.load_best if best else players.load_newest)(target, run_dir, plan)
+    load = players.load_best if best else functools.partial(players.load_newest, trained=is_trained)
+    record = load(target, run_dir, plan).record
     _compare_spaces(
         file or run_dir, model, target.schema.description, env, is_raw=bool(plan.spec.policy.raw_observations)
     )
     if isinstance(predictor, Predictor) and plan.spec.policy.critic is not None:
-        return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy), trained)
-    return predictor
+        return _load_actor(plan.spec, predictor.spaces, actor.read_tensors(predictor.policy), trained), record
+    return predictor, record
 
 
 def _build(
@@ -394,7 +426,7 @@ def _compare_spaces(
     kinds = [
         each["space"].replace("MultiDiscrete", "Discrete") for each in here.actions or () if not each["key"].isdecimal()
     ]
-    keyed = [each for each in here.observations or () if not each["key"].isdecimal()]
+    keyed = [each for each in here.observations or () if not each["key"].isdecimal() and each["key"] != ACTION_KEY]
     unknown = "observations" if model is None and len(keyed) > 1 and not is_raw else ""  # raw ones keep their keys
     if there.actions is None and len(set(kinds)) < len(kinds):
         unknown = "actions"

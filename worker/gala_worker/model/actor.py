@@ -41,6 +41,7 @@ def extract_actor(
         space, action_space, alone, seed=spec.seed, conventions=policy.conventions, algorithm=spec.algorithm
     )
     copy_actor(read_tensors(policy), actor)
+    actor.set_guard(policy.guard)
     return actor.eval(), space
 
 

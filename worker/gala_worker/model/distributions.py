@@ -64,6 +64,8 @@ class ActionDistribution(ABC):
     action_dtype: torch.dtype
     num_switches = 0
     """The number of binary actions."""
+    is_muted = False
+    """Whether `to_environment` gives zeros: a correction that leaves its controller alone."""
 
     @abstractmethod
     def sample(self, parameters: Tensor, generator: Generator | None = None) -> Tensor:
@@ -95,7 +97,8 @@ class ActionDistribution(ABC):
 
     def to_environment(self, actions: Tensor) -> np.ndarray:
         """Convert actions [B, *event] on any device to a NumPy array for the environment; see `to_space`."""
-        return self.to_space(actions.cpu()).numpy()
+        converted = self.to_space(actions.cpu()).numpy()
+        return np.zeros_like(converted) if self.is_muted else converted
 
     def describe_parameters(self, parameters: Tensor) -> dict[str, Tensor]:
         """Return the CPU parameters [B, A'] as named tensors in the environment's units, for exported models."""

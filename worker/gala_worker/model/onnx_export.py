@@ -10,7 +10,7 @@ Outputs: `action` in the environment's action space, the tensors of `ActionDistr
 the learner's reward units and, for a recurrent policy, `next_state`. Dict and Tuple actions have the first ones for
 each part, such as `action/gear` and `logits/gear`.
 A policy that corrects a controller also takes `controller_action`; `action` is then the corrected one, and the other
-outputs describe the correction.
+outputs describe the correction. Where the policy's `Guard` blocks an observation, they describe a correction of 0.
 """
 
 from __future__ import annotations
@@ -37,8 +37,9 @@ from gala_worker.environments.spaces.observations import (
     describe_encoding,
     split_image_shape,
 )
-from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, list_entries
+from gala_worker.environments.spaces.packing import Entry, EntrySpace, MaskedSpace, PackedSpace, RawSpace, list_entries
 from gala_worker.model.distributions import Product, make_distribution
+from gala_worker.model.guard import Guard
 from gala_worker.model.networks.custom import CustomTrunk
 from gala_worker.model.networks.memory import CustomMemory
 from gala_worker.model.policy import ActorCritic, SoftActorCritic
@@ -70,11 +71,21 @@ def check_installed() -> None:
 
 
 class _Correction(NamedTuple):
-    """The place of the controller's action among the inputs, the environment's actions, and the largest correction."""
+    """The inputs' entries, the largest correction, and whether the policy takes the entries unconverted."""
 
-    place: int
-    space: Any
+    entries: Mapping[str, Entry]
     reach: float
+    is_raw: bool
+
+    @property
+    def space(self) -> Any:
+        """The environment's actions."""
+        return self.entries[ACTION_KEY].original
+
+    def find_blocked(self, guard: Guard, parts: Sequence[Tensor]) -> Tensor:
+        """Return the guard's flags [B] for the inputs."""
+        inputs = zip(self.entries.items(), parts, strict=True)
+        return guard.trace_blocked({name: x if self.is_raw else _convert_entry(it, x) for (name, it), x in inputs})
 
     def limit(self, action: Tensor) -> Tensor:
         """Return the nearest actions [B, ...] of the space, in its dtype."""
@@ -131,7 +142,9 @@ class ExportedPolicy(nn.Module):
         """Return the tensors that `outputs` names. `parts` are the inputs that hold the observation."""
         policy, correction, parts = self.policy, self._correction, [*parts]
         if correction is not None:
-            uncorrected = parts[correction.place] = correction.limit(parts[correction.place])
+            place = [*correction.entries].index(ACTION_KEY)
+            uncorrected = parts[place] = correction.limit(parts[place])
+            blocked = correction.find_blocked(policy.guard or Guard(), parts)
         if binary_mask is not None:  # its default has one row for any batch
             pins = binary_mask.to(torch.int32)[torch.arange(parts[0].shape[0]).clamp(max=binary_mask.shape[0] - 1)]
             flags = torch.stack((pins != 1, pins != 0), -1).flatten(1)
@@ -148,10 +161,13 @@ class ExportedPolicy(nn.Module):
             if action_mask is not None:
                 row = torch.cat((row.flatten(1), action_mask.to(row.dtype)), 1)
             output = policy(row, state, episode_start)
-        optional = output.value if self._with_value else None, output.state
-        actions = self._describe_actions(output.parameters)
+        actions, state = self._describe_actions(output.parameters), output.state
         if correction is not None:
+            rows = blocked.reshape(-1, *[1] * len(correction.space.shape))
+            actions = {name: torch.where(rows, 0.0, each) for name, each in actions.items()}
             actions["action"] = correction.apply(uncorrected, actions["action"])
+            state = policy.restart_memory(state, blocked)
+        optional = output.value if self._with_value else None, state
         return *actions.values(), *(each for each in optional if each is not None)
 
     def _describe_actions(self, parameters: Tensor) -> dict[str, Tensor]:
@@ -220,9 +236,7 @@ def make_onnx(
     entries = list_entries(observation_space)
     if reach is not None and ACTION_KEY not in entries:
         raise UsageError(f"gala export: the actor must see {ACTION_KEY}; remove it from spec.policy.critic.privileged")
-    correction = (
-        None if reach is None else _Correction([*entries].index(ACTION_KEY), entries[ACTION_KEY].original, reach)
-    )
+    correction = None if reach is None else _Correction(entries, reach, isinstance(observation_space, RawSpace))
     per_key = per_key or reach is not None or (isinstance(policy.trunk, CustomTrunk) and policy.trunk.is_raw)
     converted = [*entries.values()] if per_key and isinstance(observation_space, EntrySpace) else []
     if policy.encoders is not None:

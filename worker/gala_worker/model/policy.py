@@ -37,6 +37,7 @@ from gala_worker.model.distributions import (
     mask_logits,
 )
 from gala_worker.model.flat import ModelDescription
+from gala_worker.model.guard import Guard
 from gala_worker.model.networks.critics import Critics
 from gala_worker.model.networks.custom import CustomTrunk, convert_inputs
 from gala_worker.model.networks.encoders import Encoders
@@ -101,6 +102,8 @@ class ActorCritic(nn.Module):
     summary: NetworkSummary
     """Set by `make_policy`, like `model_description`."""
     model_description: ModelDescription
+    guard: Guard | None = None
+    """That of a trained correction. It is for those who act with the policy; the forward pass ignores it."""
 
     def __init__(
         self,
@@ -174,6 +177,10 @@ class ActorCritic(nn.Module):
             memory.__class__ = Gru
         absent = {"encoders", "policy_layers", "value_layers"} - state["_modules"].keys()
         super().__setstate__(dict.fromkeys(absent) | state)  # type: ignore[no-untyped-call] # untyped in torch
+
+    def set_guard(self, guard: Guard | None) -> None:
+        """Set `guard`. One that blocks everything also mutes `actions`, for programs that step the simulators."""
+        self.guard, self.actions.is_muted = guard, guard is not None and guard.blocks_all
 
     def encode(self, observations: Any) -> Tensor:
         """Return the simulators' observations [B, ...] as a tensor on the device, after the frozen encoders if any."""
@@ -381,6 +388,12 @@ class ActorCritic(nn.Module):
         if self.memory is None:
             return None
         return self.memory.initial_state().detach().to(self.device).repeat(batch_size, 1)
+
+    def restart_memory(self, state: Tensor | None, rows: Tensor) -> Tensor | None:
+        """Return the recurrent state [B, S] with the initial one in these rows, bool [B]."""
+        return (
+            None if (initial := self.initial_state(1)) is None or state is None else initial.where(rows[:, None], state)
+        )
 
     def observe(self, observations: Tensor, valid: Tensor | None = None) -> None:
         """Add observations [N, ...], or their rows where `valid` (bool [N]) is true, to the observation statistics.

@@ -70,6 +70,9 @@ LATEST_FORMAT: Final = 13
 """The `format` of a record that has `latestReturn`. It may also have the keys of all earlier formats."""
 CRASHED_FORMAT: Final = 14
 """The `format` of a record that has `logOdds` or `crashedEpisodes`, and perhaps the keys of all earlier formats."""
+CORRECTION_EVENT: Final = "correction"
+CORRECTION_FORMAT: Final = 15
+"""The `format` of that event."""
 
 
 class MetricsWriter:
@@ -182,6 +185,8 @@ class MetricsWriter:
             stamped["format"] = REPLAY_FORMAT
         elif record.get("event") == host_records.KEY:
             stamped["format"] = HOST_FORMAT
+        elif record.get("event") == CORRECTION_EVENT:
+            stamped["format"] = CORRECTION_FORMAT
         elif worker_status.DISCARDED_STEPS in record:
             stamped["format"] = DISCARDED_FORMAT
         elif record.get("event") in (RESTART_EVENT, servers.EVENT) or "interruptedEpisodes" in record:

@@ -36,6 +36,7 @@ from gala_worker.evaluation.episodes import MAX_PARALLEL_EPISODES
 from gala_worker.evaluation.results.result import EvaluationResult
 from gala_worker.model.flat import FlatState
 from gala_worker.model.networks import encoders
+from gala_worker.observability.correction_record import inherit_record
 from gala_worker.observability.metrics import MetricsWriter
 from gala_worker.observability.telemetry import Telemetry
 from gala_worker.players import evaluation_seed
@@ -133,6 +134,7 @@ class CheckpointManager:
                 with pretrained.open_locally(policy.pretrained) as path:
                     self._check_conventions(Path(path))
                     start_from(path, self._flat, self._plan.spec, self._algorithm.setup.build_tensors)
+                    inherit_record(self._plan, Path(path), self._metrics)
                 return "pretrained"
             except UsageError as error:
                 self._algorithm.on_state_lost(error)

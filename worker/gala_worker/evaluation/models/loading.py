@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -21,9 +22,10 @@ from gala.support import safe_json
 from gala_worker import plan_file
 from gala_worker.checkpointing import best_model, checkpoint, model_file
 from gala_worker.evaluation.episodes import MAX_EPISODE_STEPS
-from gala_worker.evaluation.evaluators import Evaluator
+from gala_worker.evaluation.evaluators import Evaluator, Player
 from gala_worker.evaluation.models.model_choice import average_models, choose_models
 from gala_worker.gossip import history
+from gala_worker.observability import correction_record
 
 log = logging.getLogger(__name__)
 
@@ -90,13 +92,27 @@ class ModelSource(NamedTuple):
     """A description for the user, such as "final model"."""
     steps: int
     """The global steps that the parameters were trained for."""
+    record: Mapping[str, Any] = {}
+    """That of a correction; see `correction_record`."""
 
 
-def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource:
+def _guard(evaluator: Evaluator, run_dir: Path, plan: RunPlan, source: ModelSource, *, trained: bool) -> ModelSource:
+    """Give a correction its guard, and return `source` with the whole record."""
+    if plan.spec.environment.corrected is None:
+        return source
+    record = correction_record.complete_record(source.record, run_dir)
+    guard = correction_record.make_guard(record, trained=trained)
+    if isinstance(evaluator, Player):
+        evaluator.policy.set_guard(guard)
+    return source._replace(words=source.words + " (the controller itself)" * guard.blocks_all, record=record)
+
+
+def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan, *, trained: bool = False) -> ModelSource:
     """Load the final model into `evaluator` or, if checkpoints are newer, the average of the newest checkpoints.
 
     Checkpoints are newer while a run is unfinished or has been extended. They are chosen and averaged as for the final
-    model, with a warning in the log if learners have trained apart.
+    model, with a warning in the log if learners have trained apart. A final model that is the controller itself
+    holds until the next verdict, unless the `trained` correction is asked for.
 
     Raises:
         RunError: the run has neither a final model nor a usable checkpoint.
@@ -115,9 +131,11 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
     steps = max((found.global_steps for found in newest.values()), default=0)
     of_model = steps if model is None else safe_json.count(model.record.get("globalSteps")) or steps
     # A straggler that was stopped after the run had completed may have a later checkpoint; the final model wins.
-    if model is not None and of_model >= min(steps, plan.total_steps):
+    if model is not None and (
+        of_model >= min(steps, plan.total_steps) or (model_file.FALLBACK in model.record and not trained)
+    ):
         evaluator.load(model.tensors)
-        return ModelSource("final model", of_model)
+        return _guard(evaluator, run_dir, plan, ModelSource("final model", of_model, model.record), trained=trained)
     due = plan.spec.checkpoint
     if not newest:
         if path := next((path for each in directories.values() for path in checkpoint.list_checkpoints(each)), None):
@@ -140,9 +158,8 @@ def load_newest(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSour
         log.warning("warning: %s", notice.message)
     evaluator.load(average_models(models, related.kept))
     steps = max(newest[rank].global_steps for rank in related.kept)
-    return ModelSource(
-        f"average of {len(related.kept)} of {len(plan.stateful_ranks)} learners' checkpoints at {steps:,} steps", steps
-    )
+    words = f"average of {len(related.kept)} of {len(plan.stateful_ranks)} learners' checkpoints at {steps:,} steps"
+    return _guard(evaluator, run_dir, plan, ModelSource(words, steps, {"uid": plan.run_uid}), trained=True)
 
 
 def _read_record(found: checkpoint.LearnerCheckpoint, plan: RunPlan) -> dict[str, Any]:
@@ -175,4 +192,5 @@ def load_best(evaluator: Evaluator, run_dir: Path, plan: RunPlan) -> ModelSource
         )
     evaluator.load(best.tensors)
     steps = safe_json.count(best.record.get("globalSteps")) or 0
-    return ModelSource(f"best intermediate model, at {steps:,} steps", steps)
+    source = ModelSource(f"best intermediate model, at {steps:,} steps", steps, best.record)
+    return _guard(evaluator, run_dir, plan, source, trained=True)

@@ -37,10 +37,11 @@ def list_files() -> dict[str, str]:
     """Return the file of each module that this process has imported, unless it is installed."""
     found = {name: getattr(module, "__dict__", {}).get("__file__") for name, module in sys.modules.copy().items()}
     files = {name: file for name, file in found.items() if isinstance(file, str) and not name.startswith("__")}
-    return {name: file for name, file in files.items() if modules.is_users(name) and not _is_installed(name, file)}
+    return {name: file for name, file in files.items() if modules.is_users(name) and not is_installed(name, file)}
 
 
-def _is_installed(module: str, file: str) -> bool:
+def is_installed(module: str, file: str) -> bool:
+    """Return whether the file of a module belongs to a library."""
     if any(each in file for each in _INSTALLED):
         return True
     depth, folders = module.count(".") + file.endswith(modules.PACKAGE_FILE), Path(file).parents
@@ -95,7 +96,7 @@ class SourceHashes:
             seen.add(module)
             pending.append(above := module.rpartition(".")[0])
             file = modules.find_file(self._roots, module)
-            if file is None or _is_installed(module, str(file)):
+            if file is None or is_installed(module, str(file)):
                 names = () if above else list_distributions().get(module, ())
                 found |= {f"package {name}": _identify_library(name) for name in names}
                 continue

@@ -1,0 +1,86 @@
+"""An ended run of a correction with random weights, and plants whose sensors can die."""
+
+from contextlib import closing
+
+import numpy as np
+import torch
+from gymnasium import spaces
+from gymnasium.wrappers import FrameStackObservation
+
+from controlled_plants import Oven
+from ended_run import Run
+from gala.plan import plan
+from gala.spec import parse
+from gala_worker.checkpointing.state import Counters
+from gala_worker.environments import make_simulators
+from gala_worker.observability.correction_record import begin_record
+from gala_worker.observability.metrics import MetricsWriter
+
+
+class Rig(Oven):
+    """Has a lidar and a depth camera too."""
+
+    observation_space = spaces.Dict(lidar=spaces.Box(0, np.inf, (3,), np.float64), depth=spaces.Box(0, 1, (24, 20, 2)))
+
+    def observe(self):
+        super().observe()
+        return {"lidar": np.ones(3), "depth": np.full((24, 20, 2), 0.5, np.float32)}
+
+
+def make_stacked():
+    return FrameStackObservation(Oven(), 3)
+
+
+class FlakyOven(Oven):
+    """Its second sensor has no reading in the first episode of the simulator 1, if that `drops` it."""
+
+    observation_space = spaces.Box(-1, 1, (3,))
+
+    def __init__(self, simulator_index=0, drops=True):
+        super().__init__()
+        self.left = 3 if drops and simulator_index == 1 else 0
+
+    def observe(self):
+        self.left -= 1
+        return np.float32([*super().observe(), np.nan if self.left == 0 else 0.5, self.np_random.random()])
+
+
+class MeteredOven(Oven):
+    """Reports its power, and fails below the `least` one."""
+
+    def __init__(self, least=0):
+        super().__init__()
+        self.least = least
+
+    def step(self, action):
+        if action[0] < self.least:
+            raise RuntimeError("the flame is out")
+        return *super().step(action)[:4], {"power": float(action[0])}
+
+
+def make_run(folder, controller, plant="Oven", noise=0.2, kwargs=(), reach=0.25, **fields):
+    """Return an ended run with random weights. Without `noise`, all are 0, and so is the correction."""
+    controller, plant = (each if ":" in each else f"controlled_plants:{each}" for each in (controller, plant))
+    declared = {"id": controller, "kwargs": dict(kwargs), "correction": True, "reach": reach}
+    spec = {"algorithm": "GALA-SAC", "learners": 1, "policy": {"normalizeObservations": False}, **fields}
+    spec["environment"] = {"id": plant, "controller": declared, **fields.get("environment", {})}
+    document = {"apiVersion": "gala.dev/v1alpha1", "kind": "GalaRun", "metadata": {"name": "test"}, "spec": spec}
+    run = Run(folder, plan(parse(document), uid="uid-1"))
+    run.start = noise * torch.randn(len(run.start), generator=torch.Generator().manual_seed(0))
+    run.file = run.export(0)
+    run.save_checkpoint(0, 0.0, 1000)
+    return run
+
+
+def record_training(run, *observations, rank=0, steps=0, is_recorded=True):
+    """Write the events of a learner that has started and seen these observations of the environment."""
+    spec = run.plan.spec
+    metrics = MetricsWriter(run.learner(rank), run="test", rank=rank, incarnation=0, wall_seconds=float)
+    with closing(metrics), closing(make_simulators(spec.environment, 1, raw=spec.policy.needs_raw_rows)) as simulators:
+        metrics.event("seeded", uid=run.plan.run_uid)
+        if is_recorded:
+            watch = begin_record(run.plan, run.flat.schema.description, metrics, Counters(progress={0: steps}))
+        metrics.event("started")
+        for each in observations:
+            whole = {**(each if isinstance(each, dict) else {"observation": each}), "controller_action": [1000]}
+            watch(simulators.observation_space, simulators.adapter.convert_input(whole)[0])

@@ -1,0 +1,145 @@
+"""A correction recognises the controller that it was trained on."""
+
+import importlib
+import json
+import sys
+
+import numpy as np
+import pytest
+
+import gala
+from controlled_plants import Oven
+from corrected_run import make_run, record_training
+from gala.spec import Controller
+from gala_worker.system.user_code.controller_hashes import describe_change, identify_controller
+
+FILES = {
+    "mill.py": '''
+from pathlib import Path
+
+import numpy as np
+
+import mill_parts.filters
+from mill_parts import limit as cap
+
+GAIN = 1.0
+RAIN = 0.6
+TABLE = {"low": 1}
+TABLE.update(high=2)
+WEIGHTS = np.loadtxt(Path(__file__).with_name("weights.txt"))
+CALLS = [0]
+level = 3
+
+
+class Plant:
+    def step(self):
+        return RAIN * level
+
+
+def control(observation, env: Plant = None, bias=0):
+    """Pump."""
+    from mill_parts.late import offset
+
+    CALLS[0] += 1
+    level = mill_parts.filters.smooth(observation[0])
+    return cap(GAIN * level * WEIGHTS[0] + TABLE["high"] + offset()) + bias
+
+
+if __name__ == "__main__":
+    GAIN = 5
+''',
+    "weights.txt": "0.25 0.5",
+    "mill_parts/__init__.py": "from .limits import *",
+    "mill_parts/limits.py": "TOP = 900\ndef limit(x): return min(x, TOP)\ndef unused(): return 7",
+    "mill_parts/filters.py": "def smooth(x): return 0.9 * x\ndef other(x): return 0.8 * x",
+    "mill_parts/late.py": "def offset(): return 11",
+}
+CONTROLLER = Controller(id="mill:control")
+
+
+def forget():
+    for name in [name for name in sys.modules if name.startswith("mill")]:
+        del sys.modules[name]
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Return a function that imports the project from a new folder, with one replacement in its files."""
+
+    def install(old="", new=""):
+        folder = tmp_path / f"project-{len(sys.path)}"
+        (folder / "mill_parts").mkdir(parents=True)
+        assert any(old in content for content in FILES.values())
+        for name, content in FILES.items():
+            (folder / name).write_text(content.replace(old, new))
+        forget()
+        monkeypatch.syspath_prepend(folder)
+        return importlib.import_module("mill")
+
+    yield install
+    forget()
+
+
+def record():
+    return json.loads(json.dumps(identify_controller(CONTROLLER)))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "named"),
+    [
+        ("GAIN = 1.0", "GAIN = 2.0", "mill.GAIN"),
+        ("GAIN = 1.0", "GAIN = 1.0\ndef tune():\n    global GAIN\n    GAIN = 2\ntune()", "mill.GAIN"),
+        (") + bias", ") - bias", "mill.control"),
+        ("bias=0", "bias=1", "mill.control"),
+        ("high=2", "high=3", "mill.TABLE"),
+        ("TOP = 900", "TOP = 800", "mill_parts.limits.TOP"),
+        ("0.9 * x", "0.7 * x", "mill_parts.filters.smooth"),
+        ("return 11", "return 12", "mill_parts.late.offset"),
+        ("limit as cap", "unused as cap", "mill.cap"),
+        ("0.25 0.5", "0.5 0.25", "the value of mill.WEIGHTS"),
+    ],
+)
+def test_a_change_is_named(install, old, new, named):
+    install()
+    trained = record()
+    install(old, new)
+    assert named in describe_change(trained, CONTROLLER)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("", ""),
+        ("RAIN = 0.6", "RAIN = 0.9"),
+        ("level = 3", "level = 4"),
+        ("GAIN = 5", "GAIN = 6"),
+        ('"""Pump."""', '"""Pump water."""  # steadily'),
+        ("0.8 * x", "0.6 * x"),
+        ("return 7", "return 8"),
+        ("0.25 0.5", "0.25 0.5000000001"),
+    ],
+)
+def test_another_folder_and_the_rest_of_its_files_are_no_change(install, old, new):
+    install()
+    trained = record()
+    install(old, new).control([1.0])
+    assert describe_change(trained, CONTROLLER) == ""
+    forget()  # as in a learner whose simulators have their own processes
+    assert describe_change(trained, CONTROLLER) == describe_change(record(), CONTROLLER) == ""
+
+
+def test_other_kwargs_are_a_change(install):
+    install()
+    assert "its kwargs" in describe_change(record(), Controller(id="mill:control", kwargs={"bias": 1}))
+
+
+@pytest.mark.usefixtures("one_compute_thread")
+def test_loading_warns_only_of_another_controller(install, tmp_path):
+    install()
+    (folder := tmp_path / "run").mkdir()
+    record_training(make_run(folder, "mill:control"))
+    install()
+    gala.load(folder, env := Oven()).predict(np.float32([0.5]))
+    install("GAIN = 1.0", "GAIN = 2.0")
+    with pytest.warns(UserWarning, match=r"mill:control is not the one that the correction was trained on.*mill.GAIN"):
+        gala.load(folder, env)

@@ -1,0 +1,114 @@
+"""A correction acts only on those missing readings that its training has seen."""
+
+import dataclasses
+
+import numpy as np
+import onnxruntime
+import pytest
+
+import gala
+from controlled_plants import Oven
+from corrected_run import FlakyOven, Rig, make_run, make_stacked, record_training
+from gala_worker import export
+
+pytestmark = pytest.mark.usefixtures("one_compute_thread")
+
+NAN, INF, POWER = np.nan, np.inf, 1000
+STEADY = {"controller": "constant", "kwargs": {"action": POWER}, "policy": {}}
+UNSEEN = "missing that never was in the training"
+
+
+def flag_corrected(model, observations, **options):
+    with pytest.warns(UserWarning, match=UNSEEN):
+        return (model.predict(observations, **options)[0] != POWER).ravel().tolist()
+
+
+def run_onnx(outputs, **inputs):
+    session = onnxruntime.InferenceSession("model.onnx")
+    actions = np.full((len(next(iter(inputs.values()))), 1), POWER, np.float32)
+    return session.run(outputs, {**inputs, "controller_action": actions})
+
+
+@pytest.fixture
+def flaky(tmp_path):
+    """A run of which one learner has seen NaN in the second sensor, and another inf in the third."""
+    run = make_run(tmp_path, plant="corrected_run:FlakyOven", **STEADY)
+    record_training(run, [0, NAN, 0])
+    record_training(run, [0, 0, INF], rank=5, steps=600)
+    return run
+
+
+READINGS = {
+    (0, 0, 0): True,
+    (0, NAN, 0): True,
+    (0, NAN, INF): True,
+    (NAN, 0, 0): False,
+    (NAN, NAN, 0): False,
+    (0, INF, 0): False,
+    (0, 0, -INF): False,
+    (0, 0, NAN): False,
+    (1e20, 0, 0): False,
+}
+
+
+@pytest.mark.parametrize("deterministic", [True, False])
+def test_each_position_and_kind_counts_by_itself(flaky, deterministic):
+    for path in (flaky.directory, flaky.file):
+        model = gala.load(path, FlakyOven())
+        assert flag_corrected(model, np.float32([*READINGS]), deterministic=deterministic) == [*READINGS.values()]
+
+
+def test_a_best_model_lacks_the_readings_that_came_later(flaky):
+    flaky.keep_best(0, 0.0, 1.0)
+    model = gala.load(flaky.directory, FlakyOven(), best=True)
+    assert flag_corrected(model, np.float32([[0, NAN, 0], [0, 0, INF]])) == [True, False]
+
+
+def test_an_earlier_run_of_the_same_name_does_not_count(flaky):
+    flaky.plan = dataclasses.replace(flaky.plan, run_uid="uid-2")
+    record_training(flaky)
+    assert flag_corrected(gala.load(flaky.export(0), FlakyOven()), np.float32([0, NAN, 0])) == [False]
+
+
+def test_a_stack_is_not_corrected_until_the_reading_has_left_it(tmp_path):
+    run = make_run(
+        tmp_path, plant="corrected_run:make_stacked", **STEADY | {"policy": {"normalizeObservations": False}}
+    )
+    record_training(run)
+    stacks = np.float32([[0, 0, NAN], [0, NAN, 0], [NAN, 0, 0], [0, 0, 0]])[..., None]
+    assert flag_corrected(gala.load(run.file, make_stacked()), stacks) == [False, False, False, True]
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_model_without_a_record_acts_as_ever_and_says_so(tmp_path, is_resumed):
+    run = make_run(tmp_path, **STEADY)
+    record_training(run, is_recorded=False)
+    if is_resumed:
+        record_training(run)
+    with pytest.warns(UserWarning, match="does not record which readings"):
+        assert gala.load(run.file, Oven()).predict([NAN])[0] != POWER
+
+
+@pytest.mark.slow
+def test_an_onnx_model_knows_the_same_readings(flaky, monkeypatch):
+    monkeypatch.chdir(flaky.directory)
+    assert export.main([".", "model.onnx"]) == 0
+    actions, deviations = run_onnx(["action", "unsquashed_std"], observation=np.float32([*READINGS]))
+    assert (actions != POWER).ravel().tolist() == (deviations > 0).ravel().tolist() == [*READINGS.values()]
+
+
+@pytest.mark.slow
+def test_entries_images_and_a_memory_are_guarded_in_both_forms(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    fields = STEADY | {"algorithm": "GALA-PPO", "policy": {"recurrent": True}, "noise": 0.02}
+    run = make_run(tmp_path, plant="corrected_run:Rig", **fields)
+    batch = {"lidar": np.ones((4, 3)), "depth": np.full((4, 24, 20, 2), 0.5, np.float32)}
+    batch["lidar"][1, 0], batch["lidar"][2, 1], batch["depth"][3, 5, 7, 1] = INF, INF, NAN
+    record_training(run, {key: each[1] for key, each in batch.items()})
+    with pytest.warns(UserWarning, match=UNSEEN):
+        loaded = gala.load(run.file, Rig()).predict(batch)
+    assert export.main([".", "model.onnx"]) == 0
+    memory = {"state": np.zeros_like(loaded[1]), "episode_start": np.ones(4, np.bool_)}
+    for actions, state in (loaded, run_onnx(["action", "next_state"], **batch, **memory)):
+        assert (actions != POWER).ravel().tolist() == state.any(1).tolist() == [True, True, False, False]
+        assert np.isfinite(actions).all()
