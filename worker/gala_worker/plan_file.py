@@ -40,8 +40,18 @@ def read(path: Path) -> RunPlan:
         UsageError: the file or the conventions cannot be read.
         SpecError: it is not a plan.
     """
-    plan = RunPlan.from_json(_text(path))
-    return plan.with_conventions(find_conventions(plan, path.parent, path.parent))
+    return migrate(RunPlan.from_json(_text(path)), path.parent)
+
+
+def migrate(plan: RunPlan, run_dir: Path) -> RunPlan:
+    """Return the plan in `run_dir` with the conventions and the order of keys that its run has trained with.
+
+    Raises: UsageError if a conventions.json cannot be read.
+    """
+    final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
+    orders = map(model_file.read_key_order, (*sorted(run_dir.glob(f"learner-*/{final}")), run_dir / final))
+    plan = with_key_order(plan, next(filter(None, orders), None) or conventions.read_order(run_dir))
+    return plan.with_conventions(find_conventions(plan, run_dir, run_dir))
 
 
 def find_conventions(plan: RunPlan, plan_dir: Path, run_dir: Path, *, of_model: int | None = None) -> int:

@@ -7,8 +7,7 @@
 4   As 2, but wide action ranges are scaled too.
 5   Both 3 and 4.
 
-A launcher gives 2 to a new run, since more would shut out older workers. The learners take 3 to 5 if they find that
-wrapper or such a range.
+A launcher gives 2 to a new run. Its learners take 3 to 5 if they find that wrapper or such a range.
 
 A run keeps the conventions that it started with. They are stored in conventions.json next to plan.json; a run without
 that file has conventions 1. A run that starts from a pretrained model takes that model's conventions instead, which
@@ -39,6 +38,11 @@ ORDERED_FORMAT: Final = 2
 KeyOrder = tuple[tuple[str, ...], tuple[str, ...]]
 """The entries of the observations and of the actions in the policy's order. Without any, the environment's applies."""
 OWN_ORDER: Final[KeyOrder] = ((), ())
+
+
+def is_original(conventions: int) -> bool:
+    """Return whether the rules for images, masks and action bounds are those of `ORIGINAL`."""
+    return conventions == ORIGINAL
 
 
 def unwraps(conventions: int) -> bool:

@@ -71,14 +71,14 @@ class StoredRun:
         run = run if stored is None else keep_former_defaults(run, stored.spec)
         self.uid = stored.uids[-1] if stored else record.uid if record else str(uuid.uuid4())
         """The uid for the run, if it is new to the folder."""
+        has_trained = record is not None and directory.has_results()
         self._lease = storage.acquire(
             store,
             name=name,
-            spec=run.spec,
+            spec=run.spec.with_conventions(conventions.read(directory.path)) if has_trained else run.spec,
             uid=self.uid,
             writer=_identify_folder(directory),
             member="launcher",
-            conventions=conventions.read(directory.path) if record and directory.has_results() else conventions.CURRENT,
             report=report,
         )
         self._warnings: deque[str] = deque()
@@ -107,8 +107,8 @@ class StoredRun:
             directory.protect_secrets()
             self._report(f"restored {len(restored):,} files from {self.uri}, at {directory.saved_steps():,} steps")
         # In a cluster, learners may have stored checkpoints although rank 0, which stores these files, never started.
-        if conventions.read(directory.path) != self._lease.conventions:
-            conventions.write(directory.path, self._lease.conventions)
+        if conventions.read(directory.path) != self._lease.claim.conventions:
+            conventions.write(directory.path, self._lease.claim.conventions)
         if not (directory.spec_file.exists() or directory.plan_file.exists()):
             directory.write_run(run)
         record = directory.read_record()

@@ -13,7 +13,6 @@ import errno
 import json
 import os
 import shutil
-import socket
 import sys
 import threading
 import uuid
@@ -192,7 +191,7 @@ class RunDirectory:
             self._heartbeat = heartbeat.start(self._heartbeat_file)
         with contextlib.ExitStack() as unless_acquired:
             unless_acquired.callback(self.release)
-            others = self._list_other_heartbeats()
+            others = heartbeat.list_others(self._heartbeat_file)
             if any(heartbeat.is_beating(file, report) for file in others):
                 return False
             unless_acquired.pop_all()
@@ -200,11 +199,6 @@ class RunDirectory:
             with contextlib.suppress(OSError):
                 file.unlink()
         return True
-
-    def _list_other_heartbeats(self) -> list[Path]:
-        """Return the files that launchers on other machines touch. A leader of 0.6.0 has only its snapshot."""
-        is_led_elsewhere = safe_json.text(self.read_leader(), "host") not in ("", socket.gethostname())
-        return heartbeat.list_others(self._heartbeat_file) or ([self.snapshot_file] if is_led_elsewhere else [])
 
     def locate_launcher(self) -> str:
         """Return where a launcher on another machine is, such as `on node3 in Slurm job 17`; else ""."""
@@ -229,7 +223,7 @@ class RunDirectory:
             with (self.path / names.LOCK_FILE).open("rb") as lock:
                 if not locks.try_lock(lock, shared=True):
                     return True
-            files = self._list_other_heartbeats()
+            files = heartbeat.list_others(self._heartbeat_file)
             return any(heartbeat.is_beating(file, report) if wait else heartbeat.is_recent(file) for file in files)
         except OSError:
             return False

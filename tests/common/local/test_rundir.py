@@ -6,11 +6,8 @@ import contextlib
 import errno
 import fcntl
 import json
-import os
 import re
 import shutil
-import socket
-import time
 from pathlib import Path
 from typing import Any
 
@@ -275,16 +272,3 @@ def test_a_record_says_that_the_run_is_being_evaluated_only_while_it_is() -> Non
     assert RunRecord.from_json(record.to_json()).is_ending
     record.state = "failed"
     assert not RunRecord.from_json(record.to_json()).is_ending
-
-
-@pytest.mark.parametrize(
-    ("host", "age", "is_live"), [("elsewhere", 0, True), ("elsewhere", 600, False), ("", 0, False)]
-)
-def test_a_leader_whose_lock_is_invisible_is_live_while_it_writes_snapshots(tmp_path, host, age, is_live):
-    directory = RunDirectory(tmp_path)
-    (tmp_path / "launcher.lock").touch()
-    directory.leader_file.parent.mkdir()
-    directory.leader_file.write_text(json.dumps({"format": 1, "host": host or socket.gethostname()}))
-    directory.snapshot_file.touch()
-    os.utime(directory.snapshot_file, (0, time.time() - age))
-    assert directory.is_live() == is_live

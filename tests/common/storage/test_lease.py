@@ -152,7 +152,7 @@ def test_a_different_run_is_refused_and_changes_nothing(uri, fields, writer):
 def test_a_run_moves_with_more_learners_in_shared_pods_and_keeps_its_conventions(uri):
     store_run(uri, conventions=1)
     with take_lease(uri, "cluster", fields={"learners": 8, "worker": {"learnersPerPod": 4}}) as lease:
-        assert (lease.conventions, lease.uids) == (1, ("first", "cluster"))
+        assert (lease.claim.conventions, lease.uids) == (1, ("first", "cluster"))
 
 
 def test_a_run_that_failed_at_its_start_gives_way_to_its_correction(uri):

@@ -16,9 +16,9 @@ def make_spec(**fields):
     return spec.parse(document).spec
 
 
-def take_lease(uri, writer="first", *, member="learner-0", fields=None, **options):
+def take_lease(uri, writer="first", *, member="learner-0", fields=None, conventions=2, **options):
     store = storage.open_store(uri)
-    run = make_spec(**fields or {})
+    run = make_spec(**fields or {}).with_conventions(conventions)
     return storage.acquire(store, name="pole", spec=run, uid=writer, writer=writer, member=member, **options)
 
 

@@ -12,7 +12,7 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
-from gala.formats.conventions import CURRENT, WIDE, widens
+from gala.formats.conventions import CURRENT, ORIGINAL, WIDE, is_original, widens
 from gala_worker.environments.spaces.actions import MixedSpace
 
 MAX_NARROW_RANGE: Final = 1000.0
@@ -31,7 +31,7 @@ def find_scaled_actions(low: npt.ArrayLike, high: npt.ArrayLike, conventions: in
         low, high = np.asarray(low).astype(np.float32), np.asarray(high).astype(np.float32)
         width = high - low
         is_scaled = np.isfinite(width)
-        if conventions >= 2:
+        if not is_original(conventions):
             is_narrow = width / MAX_NARROW_RANGE <= np.maximum(np.abs(np.clip(0.0, low, high)), 1.0)
             is_scaled &= is_narrow | (widens(conventions) & (np.maximum(-low, high) < MIN_DOUBTFUL_BOUND))
     return np.asarray(is_scaled)
@@ -60,16 +60,17 @@ def has_wide_range(space: spaces.Space[Any]) -> bool:
 
 
 def compute_action_scaling(
-    low: npt.ArrayLike, high: npt.ArrayLike, conventions: int
+    low: npt.ArrayLike, high: npt.ArrayLike, conventions: int = ORIGINAL
 ) -> tuple[npt.NDArray[Any], npt.NDArray[Any]]:
     """Return `middle` and `scale`, in the float dtype of the bounds: an action is `middle + scale * output`, clipped.
 
     In a scaled dimension, the outputs -1 and 1 map to the bounds. Another has the scale 1 and starts at 0 or, under
     conventions 2, at the bound nearest to 0 if 0 is out of range, where otherwise all actions would be clipped alike.
+    By default every finite range is scaled.
     """
     low, high = np.asarray(low), np.asarray(high)
     is_scaled = find_scaled_actions(low, high, conventions)
-    origin = np.clip(np.zeros_like(low), low, high) if conventions >= 2 else np.zeros_like(low)
+    origin = np.zeros_like(low) if is_original(conventions) else np.clip(np.zeros_like(low), low, high)
     with np.errstate(over="ignore", invalid="ignore"):
         half = high / 2 - low / 2 if low.dtype == np.float16 else (high - low) / 2
         return np.where(is_scaled, low + half, origin), np.where(is_scaled, half, np.ones_like(low))

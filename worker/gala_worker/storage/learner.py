@@ -67,7 +67,6 @@ def acquire_lease(store: storage.Store, plan: RunPlan, member: str, incarnation:
         writer=plan.run_uid,
         member=member,
         incarnation=incarnation,
-        conventions=plan.spec.environment.conventions,
         report=log.info,
     )
 
@@ -257,9 +256,7 @@ class LearnerStorage:
                 lease.release()
                 return
             self._lease = lease
-        continued = run_files.keep_stored_defaults(self._store, self._plan, self._unset)
-        if lease.conventions < self._plan.spec.environment.conventions:
-            continued = continued.with_conventions(lease.conventions)
+        continued = run_files.migrate(lease, self._plan, self._unset)
         if continued != self._plan:
             if self._has_tried.is_set():
                 raise RunError("the stored run has older conventions or defaults than this learner; restarting")

@@ -78,6 +78,12 @@ def store_description(lease: Lease, plan: RunPlan, run_dir: Path) -> None:
     lease.replace(names.PLAN_FILE, plan.to_json().encode(), unless=has_plan)  # last: it marks the others as stored
 
 
+def migrate(lease: Lease, plan: RunPlan, unset: Collection[str]) -> RunPlan:
+    """Return the plan with the conventions and the defaults that the stored run began with. Raises: StorageError."""
+    started = min(lease.claim.conventions, plan.spec.environment.conventions)
+    return keep_stored_defaults(lease.store, plan, unset).with_conventions(started)
+
+
 def keep_stored_defaults(store: Store, plan: RunPlan, unset: Collection[str]) -> RunPlan:
     """Return the plan with the stored run's batch, and its former defaults for the hyperparameters in `unset`.
 

@@ -25,7 +25,6 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from gala.errors import SupersededError
-from gala.formats.conventions import CURRENT
 from gala.spec import RunSpec, add_name_suffix
 from gala.storage.backend.conditional import ConditionalStore
 from gala.storage.backend.errors import StorageError, StorageRefusedError, backoff_seconds, pause
@@ -72,8 +71,6 @@ class Lease:
         self.session = session
         self.uids = claim.uids
         """The uids that the run has had, the present one last."""
-        self.conventions = claim.conventions
-        """The conventions that the run started with."""
         self.loss = ""
         """Says who has superseded this process; empty until it has found out."""
         self._times = times
@@ -226,7 +223,6 @@ def acquire(
     writer: str,
     member: str,
     incarnation: int | None = None,
-    conventions: int = CURRENT,
     report: Callable[[str], object] = log.info,
     should_stop: Callable[[], bool] = lambda: False,
     times: LeaseTimes | None = None,
@@ -240,7 +236,6 @@ def acquire(
         writer: the same for all processes that may write at the same time, and for their replacements.
         member: distinguishes those processes, such as `learner-3`.
         incarnation: orders the processes of one member, in milliseconds since the epoch. Default: the newest.
-        conventions: those of the run, in case it is new to the storage.
 
     Raises:
         StorageRefusedError: wrong credentials, a missing bucket, a different or finished run, or a live writer.
@@ -267,7 +262,7 @@ def acquire(
             generation=generation + 1,
             writer=writer,
             uids=(*(each for each in (earlier.uids if earlier else ()) if each != uid), uid),
-            conventions=earlier.conventions if earlier else conventions,
+            conventions=(earlier or spec.environment).conventions,
             spec=spec,
         )
         created = store.create(claim_path(following.generation), following.to_json())

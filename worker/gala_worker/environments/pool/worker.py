@@ -71,8 +71,7 @@ class Description(NamedTuple):
     def make_adapter(self, environment: Environment, *, raw: bool) -> SpaceAdapter:
         """Return an adapter like that of the process, which converts the observations and actions itself."""
         spaces = self.environment_observation_space, self.environment_action_space
-        options: dict[str, Any] = {"conventions": environment.conventions, "environment_id": environment.id}
-        return SpaceAdapter(*spaces, masked=self.has_masks, raw=raw, order=environment.key_order, **options)
+        return SpaceAdapter.for_run(environment, *spaces, masked=self.has_masks, raw=raw)
 
 
 class ResetResult(NamedTuple):

@@ -12,7 +12,8 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
-from gala.formats.conventions import OWN_ORDER, KeyOrder
+from gala.formats.conventions import CURRENT, OWN_ORDER, KeyOrder, is_original
+from gala.spec import Environment
 from gala_worker.environments.base import Flags, Observations
 from gala_worker.environments.spaces.actions import adapt_actions
 from gala_worker.environments.spaces.layout import reorder
@@ -36,7 +37,7 @@ class SpaceAdapter:
         observation_space: gymnasium.Space[Any],
         action_space: gymnasium.Space[Any],
         *,
-        conventions: int = 2,
+        conventions: int = CURRENT,
         masked: bool = False,
         raw: bool = False,
         environment_id: str = "the environment",
@@ -68,7 +69,7 @@ class SpaceAdapter:
         self._checker = MaskChecker(environment_id, self.environment_action_space, action_space)
         self.has_choices = bool(self._checker.sizes)
         """Without any, a mask may be missing at times, and a mask entry is also an observation."""
-        self.can_mask = conventions >= 2 and self._checker.size > 0
+        self.can_mask = not is_original(conventions) and self._checker.size > 0
         """Whether masks apply, should the environment give any."""
         self.has_mask_entry = False
         """Whether the observations are a Dict with the entry `action_mask`."""
@@ -84,6 +85,12 @@ class SpaceAdapter:
         self.observation_space: spaces.Box = MaskedSpace(inner, self._checker.size) if self.masked else inner
         """The policy's observation space; see `Simulators.observation_space`."""
         self.action_space, self._act = adapt_actions(environment_id, action_space)
+
+    @classmethod
+    def for_run(cls, environment: Environment, *own_spaces: gymnasium.Space[Any], **options: Any) -> SpaceAdapter:
+        """Return the adapter for the observation and action spaces of a run's environment."""
+        run = {"conventions": environment.conventions, "order": environment.key_order, "environment_id": environment.id}
+        return cls(*own_spaces, **run | options)
 
     def copy(self) -> SpaceAdapter:
         """Return an equal adapter that does not share the memory of the last batch."""

@@ -21,6 +21,7 @@ import numpy.typing as npt
 from gymnasium import spaces
 
 from gala.errors import SimulatorError
+from gala.formats.conventions import is_original
 from gala_worker.environments.base import Flags
 from gala_worker.environments.spaces.packing import Entry, Keys, PackedSpace, Position, RawSpace, join_entries
 
@@ -202,7 +203,7 @@ def _is_image(space: spaces.Box, conventions: int) -> bool:
     shape = space.shape
     if space.dtype == np.uint8 and len(shape) in (2, 3):
         return True
-    if conventions < 2 or len(shape) < 2:
+    if is_original(conventions) or len(shape) < 2:
         return False
     axis = _find_height_axis(shape)
     height, width = shape[axis : axis + 2]

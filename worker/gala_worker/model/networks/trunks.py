@@ -10,6 +10,7 @@ import numpy as np
 from gymnasium import spaces
 
 from gala.errors import Problem, SimulatorError, SpecError
+from gala.formats.conventions import is_original
 from gala_worker.environments.spaces.packing import EntrySpace, PackedSpace, RawSpace, list_entries
 from gala_worker.model.networks.custom import CustomTrunk, make_custom_trunk
 from gala_worker.model.networks.inputs import Feed, hide_entries
@@ -132,7 +133,7 @@ def _choose_network(images: Sequence[spaces.Box], conventions: int) -> str:
     side = max((min(image.shape[1:]) for image in images), default=0)
     if side >= MIN_IMAGE_SIZE:
         return "nature-32"
-    return "small-cnn" if side >= MIN_SMALL_IMAGE_SIZE and conventions >= 2 else "mlp"
+    return "small-cnn" if side >= MIN_SMALL_IMAGE_SIZE and not is_original(conventions) else "mlp"
 
 
 def _check_plans(plans: Sequence[TrunkPlan], policy: Policy) -> None:
