@@ -3,6 +3,7 @@
 import json
 import secrets
 import threading
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -10,6 +11,8 @@ import pytest
 from bare_api_server import wait_until
 from fake_shared_pod import FakeSharedPod
 from gala.formats.pod_status import LearnerState
+from gala.remote.summary import summarise_run
+from gala.remote.view import RunView, format_details, format_list
 
 KUEUE = {"kueue.x-k8s.io/queue-name": "team-a", "kueue.x-k8s.io/priority-class": "low"}
 MISSPELT = {"nodeAffinity": {"requiredDuringScheduling": {"nodeSelectorTerms": []}}}
@@ -140,3 +143,43 @@ def test_a_run_with_storage_and_a_shared_pod_reports_a_crash_an_outage_and_its_s
         status = api_namespace.get("galaruns", "pole")["status"]
         assert (status["state"], status["finalModel"]["uri"]) == ("Succeeded", model)
         wait_until("both releases", lambda: set(pod.posts) == {(7071, "/release"), (7073, "/release")})
+
+
+def test_the_verdict_and_the_limits_reach_the_status_and_kubectl_get(api_namespace, log, learner):
+    limit = {"key": "peak", "atMost": 0.95}
+    environment = {"id": "CartPole-v1", "controller": {"id": "zero"}}
+    evaluation = {"limits": [limit], "failIfWorse": True}
+    create_run(api_namespace, environment=environment, evaluation=evaluation, storage={"uri": "s3://runs/lab"})
+    uid = api_namespace.get("galaruns", "pole")["metadata"]["uid"]
+    broken, kept = (
+        {"worst": worst, "broken": n, "unmeasured": 0, "episodes": 20} for worst, n in ((0.984, 8), (0.9, 0))
+    )
+    compared = {
+        "id": "zero",
+        "meanReturn": 5.5,
+        "verdict": "breaks limits",
+        "brokenLimits": ["peak"],
+        "delivered": True,
+    }
+    compared |= {"difference": 4.0, "differenceLow": 1.25, "differenceHigh": 6.5, "pairedEpisodes": 20}
+    card = {"controller": compared, "limits": [limit | {"model": broken, "controller": kept}]}
+    ip, answer = learner
+    answer |= {"uid": uid, "state": "finished"}
+    api_namespace.start_pod("pole-0", ip=ip)
+    api_namespace.wait("pods", "pole-results", bool)
+    answer |= {"state": "ready", "uri": "s3://runs/lab/pole/final/model.safetensors"}
+    answer["card"] = card | {"evaluation": {"greedy": {"meanReturn": 9.5}}}
+    api_namespace.start_pod("pole-results", ip=ip)
+    message = wait_condition(api_namespace, "Failed", "ScoreTooLow")["message"]
+    assert "failIfWorse: the trained correction breaks limits more often than the controller (peak)" in message
+    summary = "breaks limits +4.00 (+1.25 to +6.50), controller delivered"
+    model = api_namespace.get("galaruns", "pole")["status"]["finalModel"]
+    assert (model["controller"], model["limits"]) == (compared | {"summary": summary}, card["limits"])
+    header, row = api_namespace.kubectl("get", "galaruns").stdout.splitlines()
+    assert row[header.index("VERDICT") :].startswith(summary)
+    view, now = RunView.from_document(api_namespace.get("galaruns", "pole")), datetime.now(UTC)
+    assert summary in format_list([view], now)
+    for shown in (format_details(view, now), summarise_run(view, now).to_markdown()):
+        assert "peak at most 0.95: model worst 0.984, broken in 8 of 20 episodes; controller worst 0.9" in shown
+        assert "difference +4.00, 95 % interval +1.25 to +6.50" in shown
+        assert "the run's model is the controller itself" in shown

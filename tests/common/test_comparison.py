@@ -67,3 +67,8 @@ def test_limits_are_shown_and_gated_without_a_controller(tally, words, is_kept):
     assert gate.describe_unmet(card) == ("" if is_kept else unmet)
     assert "not measured" in gate.describe_unmet({})
     assert Evaluation(limits=[limit]).describe_unmet(card) == ""
+
+
+def test_a_key_has_one_limit():
+    with pytest.raises(ValueError, match="must not repeat"):
+        Evaluation(limits=[{"key": "peak", "atMost": 1}, {"key": "peak", "atLeast": 0}])

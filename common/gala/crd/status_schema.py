@@ -335,7 +335,7 @@ class ControllerComparison(Record):
     verdict: str | None = field("better, worse, not distinguishable, breaks limits, or incomplete.", maxLength=64)
     summary: str | None = field("The verdict, the difference and its interval, for kubectl get.", maxLength=253)
     broken_limits: list[str] | None = field("Limits that the model breaks more often than it.", maxItems=MAX_INFO_KEYS)
-    delivered: Switch | None = field("Whether the run's model is the controller, since the correction is behind it.")
+    delivered: Switch | None = field("Whether the run's model is the controller, since the correction has not passed.")
     difference: Number | None = field("Mean of the model's return minus the controller's, over pairedEpisodes.")
     difference_low: Number | None = field("Lower end of its 95 % interval; absent with fewer than six episodes.")
     difference_high: Number | None = field("Upper end of that interval.")

@@ -248,6 +248,8 @@ class _Runner:
         )
         self._show_remarks(run, remarks.list_remarks(card))
         self._display.log(f"{run.name} {_describe_end(run.entry)}")
+        for label, words in summaries.describe_judgement(card):
+            self._display.log(f"{run.name}: {label}: {words}")
 
     def _start_queued(self) -> None:
         for _ in range(len(self._queue)):

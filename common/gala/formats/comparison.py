@@ -20,7 +20,8 @@ DIFFERENT_STARTS: Final = "differentStarts"
 BROKEN_LIMITS: Final = "brokenLimits"
 """The keys of the `gala.formats.limits` that the model breaks more often than the controller; absent if none."""
 DELIVERED: Final = "delivered"
-"""True if the run's model is the controller itself, because the trained correction `is_behind`; absent otherwise."""
+"""True if the run's model is the controller itself, because the trained correction has not passed; absent otherwise."""
+DELIVERY: Final = "the run's model is the controller itself; the scores are those of the trained correction"
 PAIRS: Final = "pairs"
 BETTER: Final = "better"
 WORSE: Final = "worse"
@@ -92,7 +93,9 @@ def describe(found: Mapping[str, Any]) -> str:
     return f"{'; '.join(parts)}{separator}difference {difference}, {interval}, over {episodes}"
 
 
-def describe_in_sentence(found: Mapping[str, Any], model: str = "the final model") -> str:
+def describe_in_sentence(found: Mapping[str, Any]) -> str:
     """Return `describe` with a subject, for a message."""
+    model = "the trained correction" if found.get(DELIVERED) is True else "the final model"
     subjects = {INCOMPLETE: "the comparison with the controller is", BREAKS_LIMITS: model}
-    return f"{subjects.get(get_verdict(found), f'{model} is')} {describe(found)}"
+    delivery = "; the run's model is therefore the controller itself" * (found.get(DELIVERED) is True)
+    return f"{subjects.get(get_verdict(found), f'{model} is')} {describe(found)}{delivery}"

@@ -14,7 +14,7 @@ from pydantic.alias_generators import to_camel
 from gala.crd.status_schema import Condition, FinalModel
 from gala.display.table import format_duration, format_score
 from gala.remote.view import RunView, build_snapshot
-from gala.run_folder.summaries import describe_controller, format_info
+from gala.run_folder.summaries import describe_judgement, format_info
 from gala.support.safe_json import count, number, text
 
 FORMAT: Final = 1
@@ -64,6 +64,8 @@ class RunSummary:
     """With a controller, the means of the final model's recorded `info` values."""
     controller: dict[str, Any] | None = dataclasses.field(default=None, hash=False)
     """status.finalModel.controller: its score, the difference to it, and the verdict."""
+    limits: list[dict[str, Any]] | None = dataclasses.field(default=None, hash=False)
+    """status.finalModel.limits: how the model and the controller have kept each."""
 
     def to_json(self) -> str:
         """Return one JSON object with the fields in camelCase."""
@@ -72,7 +74,7 @@ class RunSummary:
 
     def to_markdown(self) -> str:
         """Return a heading and a table in GitHub's Markdown. Text from the cluster is quoted as code."""
-        score = self.score
+        score, judged = self.score, describe_judgement({"controller": self.controller, "limits": self.limits})
         rows = {
             "Reason": _quote(self.reason),
             "Message": _quote(self.message),
@@ -82,7 +84,10 @@ class RunSummary:
             "Score with sampled actions": None if self.sampled_score is None else f"{self.sampled_score:g}",
             "Success rate": None if self.success_rate is None else f"{self.success_rate:.0%}",
             "Recorded values": _quote(format_info({"info": self.info}).removeprefix(", ")),
-            **{label.capitalize(): _quote(words) for label, words in describe_controller(self.controller or {})},
+            **{
+                label.capitalize(): "<br>".join(_quote(words) or "" for each, words in judged if each == label)
+                for label, _ in judged
+            },
             "Training return": None if self.training_return is None else format_score(self.training_return),
             "Environment": _quote(self.environment),
             "Algorithm": _quote(self.algorithm),
@@ -135,6 +140,7 @@ def summarise_run(run: RunView, now: datetime) -> RunSummary:
         warnings=(*no_score, *run.warnings.values()),
         info=model.info,
         controller=model.controller.to_json() if model.controller else None,
+        limits=model.to_json().get("limits"),
     )
 
 

@@ -27,10 +27,11 @@ from gala.display.table import (
     format_traffic,
 )
 from gala.errors import SpecError
+from gala.formats import comparison
 from gala.formats.notices import read_notices
 from gala.formats.ring_split import SPLIT
 from gala.formats.worker_status import TimeShares, read_fraction
-from gala.run_folder.summaries import describe_controller, format_info
+from gala.run_folder.summaries import describe_judgement, format_info
 from gala.spec import GalaRun, parse
 from gala.spec.defaults import choose_algorithm
 from gala.support.safe_json import count as integer
@@ -311,7 +312,7 @@ def last_failures(run: RunView) -> dict[int, tuple[str, str]]:
 
 def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = False) -> str:
     """Format a table with one line per run, like `kubectl get`."""
-    rows = [("NAMESPACE", "NAME", "STATE", "READY", "STEPS", "STEPS/S", "RETURN", "ENVIRONMENT", "AGE")]
+    rows = [("NAMESPACE", "NAME", "STATE", "READY", "STEPS", "STEPS/S", "RETURN", "ENVIRONMENT", "VERDICT", "AGE")]
     rows += [
         (
             run.namespace,
@@ -322,10 +323,13 @@ def format_list(runs: Sequence[RunView], now: datetime, *, namespaces: bool = Fa
             format_count(run.recorded.steps_per_second),
             format_score(run.recorded.mean_return),
             run.task_id,
+            comparison.summarise(run.controller) if run.controller else "-",
             format_duration(max(0.0, (now - run.created).total_seconds())) if run.created else "-",
         )
         for run in sorted(runs, key=lambda run: (run.namespace, run.name))
     ]
+    if not any(run.controller for run in runs):
+        rows = [(*row[:-2], row[-1]) for row in rows]
     return "\n".join(format_columns([row if namespaces else row[1:] for row in rows])) + "\n"
 
 
@@ -362,7 +366,7 @@ def format_details(run: RunView, now: datetime, cli_flags: str = "", availabilit
     if run.final_model:
         advice = availability or f"gala fetch {run.name}{cli_flags}"
         lines.append(f"  final model  {_format_scores(run)}; {advice}")
-        lines += (f"  {label:<12} {_one_line(words)}" for label, words in describe_controller(run.controller))
+        lines += (f"  {label:<12} {_one_line(words)}" for label, words in describe_judgement(run.final_model))
     if run.recorded.crash_logs:
         lines.append(f"  crash logs   gala logs {run.name} --previous{cli_flags}")
     lines += [f"  warning      {warning}" for warning in run.list_warnings(now).values()]

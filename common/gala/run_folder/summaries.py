@@ -166,14 +166,11 @@ def format_models(directory: RunDirectory) -> list[str]:
 
 def describe_judgement(results: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return the labelled lines of the controller's score, the limits and the verdict, from a card or a final model."""
-    lines = describe_controller(mapping(results, comparison.KEY))
-    return [*lines[:-1], *(("limit", limits.describe(row)) for row in items(results, limits.KEY)), *lines[-1:]]
-
-
-def describe_controller(found: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """Return the labelled lines of the controller's score and the verdict, from a card's or a status's comparison."""
-    score = [("controller", f"{format_evaluation(found)} ({text(found, 'id')})")] if "meanReturn" in found else []
-    return [*score, ("verdict", comparison.describe(found))] if found else []
+    found = mapping(results, comparison.KEY)
+    lines = [("controller", f"{format_evaluation(found)} ({text(found, 'id')})")] if "meanReturn" in found else []
+    lines += (("limit", limits.describe(row)) for row in items(results, limits.KEY))
+    lines += [("verdict", comparison.describe(found))] if found else []
+    return lines + [("delivered", comparison.DELIVERY)] * (found.get(comparison.DELIVERED) is True)
 
 
 def describe_missing_score(card: Mapping[str, Any]) -> str:
@@ -277,10 +274,12 @@ def check_gates(directory: RunDirectory, evaluation: Evaluation, resume_command:
     """Return an error message if the final model does not meet `failIfWorse` or `failIfLimitBroken`, else None."""
     if not (unmet := evaluation.describe_unmet(card := json_file(directory.card_file))):
         return None
-    is_incomplete = comparison.get_verdict(mapping(card, comparison.KEY)) == comparison.INCOMPLETE
-    is_open = evaluation.fail_if_worse and is_incomplete
-    remedy = "evaluates it again" if is_open else "with a larger spec.totalSteps continues training"
-    return f"spec.{unmet}; {resume_command} {remedy}"
+    found, remedy = mapping(card, comparison.KEY), f"{resume_command} with a larger spec.totalSteps continues training"
+    if evaluation.fail_if_worse and comparison.get_verdict(found) == comparison.INCOMPLETE:
+        remedy = f"{resume_command} evaluates it again"
+    elif comparison.BROKEN_LIMITS in found or not evaluation.fail_if_worse or comparison.passes(found):
+        remedy = limits.REMEDY
+    return f"spec.{unmet}; {remedy}"
 
 
 def _is_trainer_score(result: Mapping[str, Any]) -> bool:

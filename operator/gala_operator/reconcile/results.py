@@ -490,7 +490,7 @@ def judge_model(model: FinalModel, evaluation: Evaluation) -> RunOutcome:
     if unmet := evaluation.describe_unmet(model.to_json()):
         message += f" It does not meet {unmet}."
     elif model.controller:
-        message += f" Verdict: {comparison.describe(model.controller.to_json())}."
+        message += f" T{comparison.describe_in_sentence(model.controller.to_json())[1:]}."
     succeeded = not unmet and (least is None or greedy >= least)
     reason = "Completed" if succeeded else "ScoreTooLow"
     return RunOutcome(succeeded=succeeded, reason=reason, message=message, final_model=model.to_json())

@@ -327,7 +327,6 @@ CASES = {
     "a gate without limits": {"evaluation": {"failIfLimitBroken": True, "limits": []}},
     "a limit without a bound": {"evaluation": {"limits": [{"key": "peak"}]}},
     "a limit that nothing keeps": {"evaluation": {"limits": [{"key": "peak", "atLeast": 2, "atMost": 1.5}]}},
-    "a limit twice": {"evaluation": {"limits": [{"key": "peak", "atMost": 1}, {"key": "peak", "atLeast": 0}]}},
     "hindsight with a correction": {
         "algorithm": "GALA-SAC",
         "hyperparameters": {"hindsight": True},

@@ -55,6 +55,9 @@ class Server:
         self.rows += rows
         self.stored |= copy.deepcopy(sent)
 
+    def annotate(self, texts):
+        self.texts = texts
+
     def upload(self, files):
         self.files += (file.name for file in files)
 
@@ -161,6 +164,20 @@ def test_a_learner_keeps_the_run_running_and_leaves_it_in_its_own_state(tmp_path
     append(tmp_path, 0, 2, ["ours"], *lines)
     report(tmp_path, list, rank=0, incarnation=2, is_in_cluster=True)
     assert server.states[:2] + server.states[-1:] == ["running", "still running", closed]
+
+
+def test_the_result_has_the_verdict_and_the_limits(tmp_path, server):
+    (tmp_path / "run.json").write_text(json.dumps({"uid": "ours", "state": "finished"}))
+    (tmp_path / "final").mkdir()
+    limit = {"key": "peak", "atMost": 1, "model": {"worst": 2, "broken": 3, "episodes": 4}}
+    card = {"uid": "ours", "globalSteps": 9, "controller": {"verdict": "better", "error": "it raised"}}
+    (tmp_path / "final/card.json").write_text(json.dumps(card | {"limits": [limit]}))
+    report(tmp_path)
+    assert server.texts == {
+        "final/verdict": "incomplete",
+        "final/comparison": "the comparison with the controller is incomplete: it raised",
+        "final/limits": "peak at most 1: model worst 2, broken in 3 of 4 episodes",
+    }
 
 
 def test_a_run_whose_model_cannot_be_uploaded_still_ends(tmp_path, server):

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final
 
 from gala import names
 from gala.errors import GalaError, RunError
-from gala.formats import comparison, conventions, model_card, worker_status
+from gala.formats import comparison, conventions, limits, model_card, worker_status
 from gala.formats.model_card import hash_model
 from gala.formats.notices import Kind, Notice
 from gala.formats.ring_split import name_learners
@@ -190,12 +190,12 @@ def _make_model(
 
 
 def _has_same_comparison(card: dict[str, Any], plan: RunPlan) -> bool:
-    """Return whether the card's controller, if it or the run has one, was scored with the run's settings and code."""
-    if plan.spec.environment.controller is None:
-        return comparison.KEY not in card
+    """Return whether the card's or the run's controller and limits were measured with the run's settings and code."""
+    if plan.spec.environment.controller is None and not plan.spec.evaluation.limits:
+        return comparison.KEY not in card and limits.KEY not in card
     present = model_file.without_secrets(plan.spec)
     paths = ["seed", "environment", "supervision", "code", "worker.image"]
-    paths += (f"evaluation.{key}" for key in ("episodes", "kwargs", "parallel"))
+    paths += (f"evaluation.{key}" for key in ("episodes", "kwargs", "parallel", "limits"))
     is_same = all(at(card, "spec", *path.split(".")) == at(present, *path.split(".")) for path in paths)
     return is_same and not at(card, comparison.KEY, comparison.ERROR)
 

@@ -60,6 +60,9 @@ class TrackerRun(Protocol):
     def send(self, rows: Sequence[Row], sent: Sent) -> None:
         """Add points to the curves, and then record `sent` for the ranks in it."""
 
+    def annotate(self, texts: Mapping[str, str]) -> None:
+        """Show these results beside the run's name, in place of earlier ones."""
+
     def upload(self, files: Sequence[Path]) -> None:
         """Store the final model's files."""
 

@@ -110,6 +110,10 @@ class MlflowRun:
         ]
         self._client.log_batch(self._id, metrics=metrics, tags=tags)
 
+    def annotate(self, texts: Mapping[str, str]) -> None:
+        for key, text in texts.items():
+            self._client.set_tag(self._id, key, text)
+
     def upload(self, files: Sequence[Path]) -> None:
         for file in files:
             self._client.log_artifact(self._id, os.fspath(file), file.parent.name)

@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from gala import names
+from gala.formats import comparison, limits
 from gala.plan import RunPlan
 from gala.spec.credentials import hide_credentials
-from gala.support.safe_json import count, json_file, json_object, mapping, number, text
+from gala.support.safe_json import count, items, json_file, json_object, mapping, number, text
 from gala_worker.observability.tensorboard import scalars
 from gala_worker.tracking.base import Row, Source, TrackerRun
 from gala_worker.tracking.thinning import Thinner
@@ -80,6 +81,7 @@ class Reporter:
                     for tag, value in scalars({"kind": "evaluation", **result})
                 }
                 self._run.send([Row(card["globalSteps"], (final / names.CARD_FILE).stat().st_mtime, scores)], {})
+                self._run.annotate(_describe_results(card))
                 self._run.upload([final / names.MODEL_FILE, final / names.CARD_FILE])
         finally:  # artifacts may go to a bucket, which can fail while the tracker works
             self._run.close(state if state in ("finished", "failed", "stopped") else None)
@@ -159,3 +161,14 @@ def _flatten(value: Any, path: str) -> Iterator[tuple[str, Any]]:
             yield from _flatten(item, f"{path}.{key}" if path else key)
     elif value != {}:
         yield path, value
+
+
+def _describe_results(card: Mapping[str, Any]) -> dict[str, str]:
+    """Return the verdict and the limits as text: a curve of the difference would not show that it is incomplete."""
+    texts = {"final/limits": " | ".join(map(limits.describe, items(card, limits.KEY)))}
+    if found := mapping(card, comparison.KEY):
+        texts |= {
+            "final/verdict": comparison.get_verdict(found),
+            "final/comparison": comparison.describe_in_sentence(found),
+        }
+    return {key: words for key, words in texts.items() if words}

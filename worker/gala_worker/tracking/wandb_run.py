@@ -76,6 +76,9 @@ class WandbRun:
             self._run.log({STEPS: row.steps, **row.values})
         self._sent |= sent
 
+    def annotate(self, texts: Mapping[str, str]) -> None:
+        self._run.summary.update(dict(texts))
+
     def upload(self, files: Sequence[Path]) -> None:
         artifact = wandb.Artifact(self._name, type="model")
         for file in files:

@@ -4859,7 +4859,7 @@ spec:
                           type: string
                         maxItems: 16
                       delivered:
-                        description: Whether the run's model is the controller, since the correction is behind it.
+                        description: Whether the run's model is the controller, since the correction has not passed.
                         type: boolean
                       difference:
                         description: Mean of the model's return minus the controller's, over pairedEpisodes.
