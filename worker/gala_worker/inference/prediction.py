@@ -42,10 +42,11 @@ from gala_worker.evaluation.evaluators import CPU, Evaluator
 from gala_worker.evaluation.spaces_probe import EnvironmentSpaces, get_spaces, read_spaces
 from gala_worker.inference.corrected import CorrectedPredictor
 from gala_worker.inference.errors import PredictionInputError as PredictionInputError
-from gala_worker.model import actor, make_policy
+from gala_worker.model import actor
 from gala_worker.model.flat import FlatState, ModelDescription
 from gala_worker.model.guard import UNRECORDED, find_missing
 from gala_worker.model.networks.inputs import list_dict_paths
+from gala_worker.model.policy import make_run_policy
 from gala_worker.observability import correction_record
 from gala_worker.text import NoSuchText, Tokenize
 from gala_worker.trainer import Task, make_trainer
@@ -76,25 +77,16 @@ class Predictor(_PickledWithCode):
         """Build the policy with its initial parameters. Raises: GalaError if it does not suit the spaces."""
         self.observation_space, self.action_space, self._expects_masks = spaces
         self.spaces, self.corrected = spaces, spec.environment.corrected
-        self._id, conventions = spec.environment.id, spec.environment.conventions
+        self._id = spec.environment.id
         # Masks add no parameters, so any policy with discrete actions can take them.
-        adapter = self._adapter = SpaceAdapter(
+        adapter = self._adapter = SpaceAdapter.for_run(
+            spec.environment,
             *spaces[:2],
-            conventions=conventions,
             masked=True,
             raw=spec.policy.needs_raw_rows,
-            environment_id=self._id,
             order=trained.key_order if trained else spec.environment.key_order,
         )
-        self.policy = make_policy(
-            adapter.observation_space,
-            adapter.action_space,
-            spec.policy,
-            seed=spec.seed,
-            conventions=conventions,
-            rollout_length=spec.hyperparameters.rollout_length,
-            algorithm=spec.algorithm,
-        ).eval()
+        self.policy = make_run_policy(spec, adapter.observation_space, adapter.action_space).eval()
         self._has_copied_code = code_file.is_needed(spec.policy.model_dump(mode="json"))
         wrap_functions(self.policy.modules() if self._has_copied_code else ())
 

@@ -18,6 +18,7 @@ from torch import Generator, Tensor
 from torch.nn import functional
 
 from gala.errors import SimulatorError
+from gala.formats.conventions import CURRENT, ORIGINAL
 from gala_worker.environments.spaces.actions import MixedSpace
 from gala_worker.environments.spaces.tensors import upload
 from gala_worker.model.scaling import compute_action_scaling
@@ -191,7 +192,7 @@ class DiagonalGaussian(ActionDistribution):
 
     action_dtype = torch.float32
 
-    def __init__(self, space: gymnasium.spaces.Box, conventions: int = 2) -> None:
+    def __init__(self, space: gymnasium.spaces.Box, conventions: int = CURRENT) -> None:
         self.num_outputs = int(np.prod(space.shape))
         self.num_parameters = 2 * self.num_outputs
         self.event_shape = (self.num_outputs,)
@@ -263,7 +264,7 @@ class SquashedGaussian(DiagonalGaussian):
     """
 
     def __init__(self, space: gymnasium.spaces.Box) -> None:
-        super().__init__(space, conventions=1)  # every finite range is scaled
+        super().__init__(space, conventions=ORIGINAL)  # every finite range is scaled
 
     @staticmethod
     def encode_log_std(log_std: float) -> float:
@@ -456,7 +457,7 @@ def _require_bounded_box(space: gymnasium.Space[Any]) -> gymnasium.spaces.Box:
 
 
 def make_distribution(
-    space: gymnasium.Space[Any], conventions: int = 2, *, squashed: bool = False
+    space: gymnasium.Space[Any], conventions: int = CURRENT, *, squashed: bool = False
 ) -> ActionDistribution:
     """Return the distribution for an action space. `conventions` selects the scaling of Box actions.
 

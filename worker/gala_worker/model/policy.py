@@ -21,7 +21,8 @@ from torch import Tensor, nn
 
 from gala.algorithms import ALGORITHMS, GALA_A2C, UNKNOWN
 from gala.errors import Problem, SimulatorError, SpecError
-from gala.formats.conventions import unwraps
+from gala.formats.conventions import CURRENT, unwraps
+from gala.spec import RunSpec
 from gala.spec.policy import GRU, MIN_CRITIC_WIDTH, Critic
 from gala.spec.policy import Memory as MemorySettings
 from gala_worker.environments.spaces.actions import count_mask_flags
@@ -121,7 +122,7 @@ class ActorCritic(nn.Module):
         noise_steps: int | None = None,
         normalisation: RunningNormalisation | None = None,
         masked_space: MaskedSpace | None = None,
-        conventions: int = 2,
+        conventions: int = CURRENT,
         encoders: Encoders | None = None,
     ) -> None:
         """Assemble the policy.
@@ -472,13 +473,20 @@ class SoftActorCritic(ActorCritic):
         return features.to(torch.float32)
 
 
+def make_run_policy(spec: RunSpec, *spaces: gymnasium.Space[Any], **options: Any) -> ActorCritic:
+    """Call `make_policy` with a run's settings, unless `options` replace them."""
+    own: dict[str, Any] = {"policy": spec.policy, "seed": spec.seed, "algorithm": spec.algorithm}
+    own |= {"conventions": spec.environment.conventions, "rollout_length": spec.hyperparameters.rollout_length}
+    return make_policy(*spaces, **own | options)
+
+
 def make_policy(
     observation_space: gymnasium.Space[Any],
     action_space: gymnasium.Space[Any],
     policy: Policy,
     *,
     seed: int,
-    conventions: int = 2,
+    conventions: int = CURRENT,
     rollout_length: int = 1,
     algorithm: str = GALA_A2C,
     adjust: Callable[[ActorCritic], None] = lambda policy: None,

@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 
 from gala import code, names
 from gala.errors import CheckpointError, RunError, UsageError, translate_read_errors
-from gala.formats import conventions
 from gala.pickled import code_file
 from gala.plan import SEEDS_PER_LEARNER, RunPlan
 from gala.run_folder.rundir import read_last_train_record
@@ -52,10 +51,7 @@ def open_plan(run_dir: Path) -> RunPlan:
     plan = RunPlan.from_json(text)
     code_file.select(run_dir, plan.spec.model_dump(mode="json"))
     code.select(run_dir, plan.spec)
-    final = f"{names.FINAL_DIRECTORY}/{names.MODEL_FILE}"
-    orders = map(model_file.read_key_order, (*sorted(run_dir.glob(f"learner-*/{final}")), run_dir / final))
-    plan = plan_file.with_key_order(plan, next(filter(None, orders), None) or conventions.read_order(run_dir))
-    return plan.with_conventions(plan_file.find_conventions(plan, run_dir, run_dir))
+    return plan_file.migrate(plan, run_dir)
 
 
 def enter_code_folder() -> None:

@@ -22,8 +22,9 @@ from gala.errors import describe_exception
 from gala.processes.child import receive_from_parent, send_to_parent
 from gala.spec import RunSpec
 from gala_worker.environments.creation.control.correction import LOG_STD_SHIFT
-from gala_worker.model import ActorCritic, make_policy
+from gala_worker.model import ActorCritic
 from gala_worker.model.flat import FlatState
+from gala_worker.model.policy import make_run_policy
 from gala_worker.system.processes.child_process import UserCodeChild
 
 log = logging.getLogger(__name__)
@@ -48,15 +49,8 @@ class Blueprint(NamedTuple):
         """Build the policy on the CPU; see `make_policy`."""
         spec, spaces = self.spec, (self.observation_space, self.action_space)
         log_std = spec.policy.initial_log_std + (LOG_STD_SHIFT if spec.environment.corrected else 0.0)
-        return make_policy(
-            *spaces,
-            spec.policy.model_copy(update={"initial_log_std": log_std}),
-            seed=self.seed,
-            conventions=spec.environment.conventions,
-            rollout_length=spec.hyperparameters.rollout_length,
-            algorithm=spec.algorithm,
-            adjust=adjust,
-        )
+        policy = spec.policy.model_copy(update={"initial_log_std": log_std})
+        return make_run_policy(spec, *spaces, policy=policy, seed=self.seed, adjust=adjust)
 
     @property
     def custom_networks(self) -> list[str]:
