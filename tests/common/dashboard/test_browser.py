@@ -22,7 +22,9 @@ from bare_environment import create_environment
 from dashboard_page import find_learner, open_page, require_chromium, serve_dashboard, wait_for_edges
 from gala import report
 from gala.formats import comparison
+from gala.plan import plan
 from gala.report.experiment import read_experiment
+from gala.run_folder.rundir import RunDirectory
 from local_run import a_run
 from remote_cluster import SPEC, FakeCluster
 from synthetic_run import SyntheticRun
@@ -206,6 +208,7 @@ def test_pages_fit_the_screen_and_keep_the_filter_and_the_theme(tmp_path: Path) 
         run = SyntheticRun(tmp_path / "runs", f"pong-{index}", learners=2, seconds=20).judge("worse", -5.6)
         fields = ("learningRate", "entropyCoefficient", "maxGradientNorm", "valueLossCoefficient")
         run.respecify(hyperparameters=dict.fromkeys(fields, 0.00025 * (index + 1)))
+        RunDirectory(run.directory).write_plan(plan(a_run(learners=2), uid="uid"))
         shares = {"simulators": 0.7, "acting": 0.1, "learning": 0.1, "gossip": 0.1}
         run.append(0, json.dumps({"kind": "train", "timeShares": shares}) + "\n")
     report.write([run.directory], run.directory / "report.html")
@@ -218,7 +221,8 @@ def test_pages_fit_the_screen_and_keep_the_filter_and_the_theme(tmp_path: Path) 
             assert list_cut_off(page, "#differences :is(a, .verdict, td.number)") == []
             expect(page.locator("#differences td.number").first).to_be_in_viewport()
         page.get_by_role("link", name="pong-1").click()
-        assert list_cut_off(page, "#time p, .switch button, #verdict td, #learners td") == []
+        for part in ("#time p", ".switch button", "#verdict td", "#learners td"):
+            assert list_cut_off(page, part) == []
         assert page.evaluate("document.documentElement.scrollWidth") == 360
 
         page.locator("#report").scroll_into_view_if_needed()

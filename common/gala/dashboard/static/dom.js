@@ -100,7 +100,7 @@ export const showVerdict = (verdict) =>
     " ",
     html("b", null, verdict.difference),
     " ",
-    html("small", null, [verdict.interval, verdict.pairs].filter(Boolean).join(", ")),
+    html("small", null, verdict.interval, html("span", { class: "pairs" }, verdict.interval && ", ", verdict.pairs)),
     verdict.caveat && html("small", { class: "caveat" }, verdict.caveat),
   );
 export const banner = (level, title, message) =>

@@ -27,8 +27,7 @@ import {
 import { describe, drawRing } from "./ring.js";
 import { showError } from "./runs.js";
 
-const LEARNER_FIGURES = ["Steps", "Steps/s", "Sent", "Own return"];
-const LEARNER_COLUMNS = [["Learner"], ["Condition"], ...LEARNER_FIGURES.map((heading) => [heading, "number"])];
+const LEARNER_COLUMNS = [["Learner"], ["Condition"], ...["Steps", "Steps/s", "Sent", "Own return"].map((it) => [it, "number"])];
 const EDGE_NAMES = { used: "edge in use", bypass: "bypass", planned: "planned edge" };
 
 function showFigures(run, history) {
@@ -174,8 +173,8 @@ function showLearners(ring, selected) {
         chip(learner.condition, describe(learner)),
         learner.detail && html("small", null, learner.detail),
       ),
-      numbers(whole(learner.steps), whole(learner.steps_per_second)),
-      numbers(traffic(learner.sent_bytes_per_second), score(learner.mean_return)),
+      labelled({ Steps: whole(learner.steps), "Steps/s": whole(learner.steps_per_second) }),
+      labelled({ Sent: traffic(learner.sent_bytes_per_second), Return: score(learner.mean_return) }),
     );
   const byNode = Map.groupBy(ring?.learners ?? [], (learner) => learner.node);
   const hasNodes = [...byNode.keys()].some(Boolean);
@@ -191,7 +190,7 @@ function showLearners(ring, selected) {
       ),
     );
   const nodes = hasNodes && html("small", null, `on ${plural([...byNode.keys()].filter(Boolean).length, "node")}`);
-  return card("learners", "Learners", nodes, html("div", { class: "scroll" }, table(LEARNER_COLUMNS, groups)));
+  return card("learners", "Learners", nodes, html("div", { class: "scroll stacked" }, table(LEARNER_COLUMNS, groups)));
 }
 
 function showLog(reading, rank, isAlone) {
