@@ -79,7 +79,7 @@ def test_an_episode_has_both_players_the_limit_and_every_spike(
     monkeypatch.setattr(Figure, "savefig", lambda figure, file, **_: (figures.append(figure), file.write("<svg>")))
     peak = [0.5] * 5000
     peak[1234] = 1.25
-    record(run.judge("worse", -5), info={"peak": peak}, actions={"0": [None, 0.25, None, 1, 1]})
+    record(run.judge("worse", -5), info={"max(peak)": peak}, actions={"0": [None, 0.25, None, 1, 1]})
     with use_report_style():
         episodes.render_episodes(read_latest(run.directory))
     model, _, controller, _, limit = figures[0].axes[0].lines

@@ -55,6 +55,7 @@ from gala_worker.system.lifecycle.succession import FolderClaim, exit_on_replace
 from gala_worker.system.network.loop_thread import LoopThread
 from gala_worker.system.notices import Channel, notify
 from gala_worker.system.user_code import debugging, packages
+from gala_worker.system.user_code.source_hashes import SourceHashes
 from gala_worker.training.agent import Agent
 from gala_worker.training.custom import CustomAgent
 from gala_worker.training.simulator_watch import SimulatorWatch, choose_limits
@@ -132,6 +133,7 @@ class Worker:
             own_thread.enter_context(allow_waiting(choose_limits(plan.spec).start_seconds, watch.on_wait))
             services.enter_context(self._calls.watching(partial(self._end_process, services)))
             has_close_failed = self._clear_marks() and config.is_in_cluster
+            sources = SourceHashes(plan.spec) if config.rank == 0 else None  # before the files are imported
             try:
                 with watch.before_learner():
                     agent = self._calls.call(self._make_agent, watch)
@@ -157,6 +159,7 @@ class Worker:
                 )
                 watch.attach(learner.monitor)
                 services.enter_context(learner.monitor.running(loop))
+                learner.monitor.new_code = sources.identify_all() if sources else ""
                 tracking = self._start_trackers()
                 services.callback(tracking.close, trackers.STOP_SECONDS)
                 self._finish = partial(self._hand_over, learner, storage, tracking)

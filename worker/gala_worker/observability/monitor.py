@@ -15,6 +15,7 @@ from gala import names
 from gala.formats import host_records, worker_status
 from gala.formats.complaints import METRICS_NOT_SAVED
 from gala.formats.notices import Kind, Notice, select_notices
+from gala.formats.run_events import CODE_EVENT
 from gala.formats.simulator_restarts import RestartTally
 from gala.plan import RunPlan
 from gala.run_folder.rundir import read_last_train_record
@@ -58,6 +59,8 @@ class Monitor:
             num_simulators=plan.spec.environment.simulators if plan.spec.trainer is None else 1,
         )
         self.telemetry.tally = RestartTally.read(read_last_train_record(config.learner_dir / names.METRICS_FILE))
+        self.new_code = ""
+        """The hash of the user's code, until it is recorded."""
         self._servers: set[str] = set()
         self._host: dict[str, Any] = {}
         """See `host_records.KEY`; empty unless the run is on several machines."""
@@ -92,7 +95,10 @@ class Monitor:
         self.telemetry.notices = tuple(reversed(select_notices((notice, *reversed(self.telemetry.notices)))))
 
     def check_simulators(self, log_odds: float = 0.0) -> None:
-        """Record their servers, their packages and `RestartTally.log_odds`, and give the notice on shared servers."""
+        """Record their code, servers, packages and `RestartTally.log_odds`, and give the notice on shared servers."""
+        if self.new_code:
+            self.metrics.event(CODE_EVENT, code=self.new_code)
+            self.new_code = ""
         if ranks := os.environ.get(names.ENV_HOST_RANKS):
             host = {"name": socket.gethostname(), "firstRank": int(ranks.partition(",")[0])}
             if (latest := host | {host_records.PACKAGES: packages.list_versions()}) != self._host:

@@ -40,7 +40,8 @@ def _render_episode(episode: Record, declared: Sequence[Record]) -> str:
     shown, folded = [], []
     for group, noun in _GROUPS.items():
         for index, name in enumerate(dict.fromkeys(key for trace in players.values() for key in mapping(trace, group))):
-            rows = [row for row in declared if group == "info" and text(row, "key") == name]
+            key = name[4:-1] if limits.is_extreme(name) else name  # of a value with several numbers
+            rows = [{**row, "key": name} for row in declared if group == "info" and text(row, "key") == key]
             title = "; ".join(map(limits.describe_bounds, rows)) or f"{noun} {name}".strip()
             bounds = [get_number(row, side) for row in rows for side in ("atLeast", "atMost")]
             curves = {player: _read_curve(trace, group, name) for player, trace in players.items()}

@@ -32,8 +32,8 @@ from gala.support.safe_json import mapping, text
 
 MAX_EVENTS = 200
 MAX_EDGES = 256
-QUIET_EVENTS = frozenset({"checkpoint", "ring"})
-"""Events that are too frequent for the event table."""
+QUIET_EVENTS = frozenset({"checkpoint", "ring", "correction"})
+"""Events that are too frequent or too technical for the event table."""
 
 
 def render_learners(run: Run, facts: Sequence[LearnerFacts]) -> str:

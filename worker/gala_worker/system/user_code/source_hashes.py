@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import functools
 import json
+import re
 import sys
 import sysconfig
 import tempfile
@@ -73,7 +74,7 @@ class SourceHashes:
     def __init__(self, spec: RunSpec) -> None:
         extend_import_path()
         self._roots = [Path(it).absolute() for it in (*sys.path, "") if not any(each in it for each in _INSTALLED)]
-        self._earlier, self._callbacks = set(sys.modules), spec.callbacks or ()
+        self._spec, self._earlier, self._callbacks = spec, set(sys.modules), spec.callbacks or ()
         environment = spec.environment
         parts = environment, *(environment.wrappers or ()), environment.corrected, *(spec.policy.encoders or ())
         self._ids = [each.id for each in parts if each is not None]
@@ -143,6 +144,13 @@ class SourceHashes:
     def read_callbacks(self) -> dict[str, tuple[str, list[str]]]:
         """Return by each callback's id the hash of its code and kwargs, and its `roles`."""
         return {id_: (text, sorted(self.roles.get(id_, ()))) for id_, text in self._of_callbacks.items()}
+
+    def identify_all(self) -> str:
+        """Return one hash of all code that the spec names, with its networks, trainer and callbacks; "" for none."""
+        found = self._follow(modules.list_named_modules(self._spec))
+        for id_ in re.findall(rf"{re.escape(code_file.MODULE)}:\w+", self._spec.model_dump_json()):
+            found |= self._pickled(id_)
+        return hash_bytes(json.dumps(found, sort_keys=True).encode())[:8] if found else ""
 
     def list_changes(self, recorded: Mapping[str, str]) -> set[str]:
         """Return the names in an earlier result of `read` that now have another hash, or none. Call `read` first."""
