@@ -145,7 +145,7 @@ def read_text(path: str | Path) -> str:
     if len(raw) > MAX_BYTES:
         _refuse(name, f"is larger than {MAX_BYTES // 1024} KiB", "is it the right file?")
     try:
-        return Reader(raw).prefix(len(raw)).strip("\ufeff\0")  # it keeps the mark, and appends a zero
+        return str(Reader(raw).prefix(len(raw))).strip("\ufeff\0")  # it keeps the mark, and appends a zero
     except ReaderError as error:
         _refuse(name, f"is not UTF-8 text (position {error.position}: {error.reason})", "save it as UTF-8", cause=error)
 
