@@ -78,9 +78,11 @@ class Selection:
         return _looks_secret(file) and not _is_vouched_for(self._find_rule(file))
 
     def holds_secret(self, name: str, content: bytes) -> bool:
-        """Like `is_secret`, for pickled code. That may also have the value of a variable of `os.environ`."""
+        """Like `is_secret`, for pickled code. That may also have a URL's password, or a value from `os.environ`."""
         own = (value for key, value in os.environ.items() if len(value) >= 12 and credentials.is_credential(key, value))
         has_one = credentials.TOKENS.search(content) or any(os.fsencode(value) in content for value in own)
+        urls = (url.decode() for url in re.findall(rb"://[!#-&(-;=?-z~]+", content))  # a template ends at its { or <
+        has_one = has_one or any(credentials.is_credential("url", url) for url in urls if "%s" not in url)
         return bool(has_one) and not _is_vouched_for(self._find_rule(self.root / name))
 
     def is_disowned(self, file: Path) -> bool:

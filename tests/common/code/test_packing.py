@@ -141,11 +141,12 @@ def pack_script(environment):
 
 
 @pytest.mark.parametrize("how", ["global", "closure", "default", "attribute", "partial", "kwargs"])
-@pytest.mark.parametrize("secret", ["hf_" + "x" * 34, "of no known format"])
+@pytest.mark.parametrize("secret", ["hf_" + "x" * 34, "of no known format", "postgres://me:hunter2@db/maze"])
 def test_a_token_that_a_script_has_captured_is_refused_until_it_is_allowed(project, monkeypatch, how, secret):
     monkeypatch.setenv("MAZE_API_KEY", "of no known format")
     monkeypatch.setenv("MAZE_LEVEL", "an ordinary value")
-    assert pack_script(capture(how, "an ordinary value")).files == ("code.pkl",)
+    for harmless in ("an ordinary value", "postgres://me:{}@db/maze", "http://me:%s@db", "http://db:80/a?b=c"):
+        assert pack_script(capture(how, harmless)).files == ("code.pkl",)
     with pytest.raises(UsageError, match=r"code\.pkl, which looks like a secret.*os\.environ.*!code\.pkl") as refusal:
         pack_script(capture(how, secret))
     assert secret not in str(refusal.value)
