@@ -15,7 +15,7 @@ from gala import plan
 from gala.crd.status_schema import FinalModel
 from gala.dashboard.history import MAX_EVENTS, build_history
 from gala.dashboard.mirror import Answer, RunMirror
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, is_report_old, list_results
+from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import LOST_STATES, LearnerRow, RunSnapshot
 from gala.errors import ForbiddenError, GalaError, NotFoundError
@@ -95,7 +95,7 @@ class ClusterSource:
             history,
             events=sorted(events, key=lambda event: -event.time)[:MAX_EVENTS],
             results=list_results(mirror.folder),
-            is_report_old=not run.ended or (records is not None and is_report_old(records)),
+            is_report_old=not run.final_model,
             video_command=command if run.final_model and not run.has_trainer else "",
             problem=mirror.problem,
         )

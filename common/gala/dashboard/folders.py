@@ -12,7 +12,7 @@ from typing import Final
 
 from gala import names
 from gala.dashboard.history import build_history
-from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, is_report_old, list_results
+from gala.dashboard.model import LOG_LINES, History, RunDetail, RunRow, list_results
 from gala.dashboard.ring import build_ring
 from gala.display.table import FAULTY_STATES, LOST_STATES, RunSnapshot
 from gala.errors import GalaError, NotFoundError
@@ -23,6 +23,7 @@ from gala.report.comparison import flatten
 from gala.report.facts import get_final_card, get_final_evaluation
 from gala.report.metrics import RETURN, STEPS
 from gala.report.read import Run, read_latest
+from gala.report.stamp import is_report_old
 from gala.report.thinning import iter_lines_backwards
 from gala.report.verdict import read_verdict
 from gala.run_folder.rundir import RunDirectory
@@ -35,6 +36,7 @@ MAX_DEPTH: Final = 3
 MAX_LINE_BYTES: Final = 4000
 MAX_WARNINGS: Final = 3
 """Above the ring. The table has every learner's latest complaint."""
+_ENDED: Final = ("Succeeded", "Failed", "Stopped")
 _MESSAGES: Final = {
     "Interrupted": "its launcher ended without stopping it; the same gala run command resumes it",
     "Fetched": "a copy that gala fetch made while the run was active",
@@ -62,7 +64,7 @@ class FolderSource:
                 cached, row = self._ended.get(folder, (None, None))
                 if row is None or cached != written:
                     row = _read(run_id, folder)[2]
-                    if row.state in ("Succeeded", "Failed", "Stopped"):
+                    if row.state in _ENDED:
                         self._ended[folder] = (written, row)
                 rows.append(row)
         return rows
@@ -138,7 +140,7 @@ def _name_faults(snapshot: RunSnapshot) -> str:
 def _read(run_id: str, folder: Path) -> tuple[Run, RunSnapshot, RunRow]:
     run = read_latest(folder)
     snapshot = read_snapshot(run)
-    card = get_final_card(run) if snapshot.state in ("Succeeded", "Failed") else {}
+    card = get_final_card(run) if snapshot.state in (*_ENDED, "Interrupted") else {}
     scores = get_final_evaluation(run) if card else {}
     row = RunRow.from_snapshot(
         snapshot,

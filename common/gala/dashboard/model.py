@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import re
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +11,6 @@ from typing import Any, Final, Literal, NamedTuple, Protocol
 from gala import names
 from gala.display.table import RunSnapshot, format_duration
 from gala.report.events import Event
-from gala.report.facts import get_final_card
 from gala.report.metrics import RETURN, STEPS, Point
 from gala.report.read import Run
 from gala.report.verdict import Verdict
@@ -185,15 +182,6 @@ class Source(Protocol):
 
     def find_folder(self, run_id: str) -> Path:
         """Return the folder that has the run's `History.results`."""
-
-
-def is_report_old(run: Run) -> bool:
-    """Return whether the run has trained since its report was written. One of 0.8.0 does not say when that was."""
-    with contextlib.suppress(OSError), (run.directory / names.REPORT_FILE).open("rb") as file:
-        if stamp := re.search(rb'name="trained-until" content="(\d+\.\d+)"', file.read(1024)):
-            return run.trained_until > float(stamp[1]) + 1e-3
-        return bool(run.card) and not get_final_card(run)
-    return False
 
 
 def list_results(folder: Path) -> dict[str, str]:

@@ -3,6 +3,7 @@
     read, thinning, clock, experiment  run and experiment directories -> records on a shared wall-clock
     metrics, events, comparison, facts records -> the account that the dashboard shares; no numpy
     verdict                            a card -> the verdict and the limits in words, for the dashboard too
+    stamp                              tells the dashboard that a report is out of date
     series, energy, hardware           records -> drawable curves and further numbers
     disagreement_bound                 the epsilon-ball's bound from a run's metrics
     render/                            building blocks for SVG, HTML and formatted numbers

@@ -36,6 +36,7 @@ from gala.report.render.formats import (
 )
 from gala.report.render.markup import escape, render_badge, render_figure, render_note, render_swatch, render_tile
 from gala.report.run_figures import compare, controller, episodes, plots, tables, time_shares, timeline
+from gala.report.stamp import render_stamp
 from gala.support.plural import format_plural
 from gala.support.safe_json import text
 
@@ -61,11 +62,11 @@ def render_runs(runs: Sequence[Run], snapshots: Sequence[RunSnapshot]) -> str:
             for i, (run, fact, label) in enumerate(zip(runs, facts, labels, strict=True)):
                 summary = f"<summary>{render_swatch(get_swatch_class(i))}{escape(label)}</summary>"
                 body += f'<details class="run">{summary}{_render_header(run, fact)}{_render_body(run, fact)}</details>'
-    return render_document(title, body, runs[0].trained_until)
+    return render_document(title, body, render_stamp(runs[0]))
 
 
-def render_document(title: str, body: str, trained_until: float = 0.0) -> str:
-    """Wrap the markup `body` in a self-contained page. `trained_until` tells the dashboard when it is out of date.
+def render_document(title: str, body: str, stamp: str = "") -> str:
+    """Wrap the markup `body` in a self-contained page. `stamp` is markup for its head.
 
     Each SVG's ids get a numbered prefix, so that they are unique within the page.
     """
@@ -82,8 +83,7 @@ def render_document(title: str, body: str, trained_until: float = 0.0) -> str:
         f'<meta http-equiv="Content-Security-Policy" content="{CONTENT_SECURITY_POLICY}">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         '<meta name="color-scheme" content="light dark">\n'
-        f'<meta name="trained-until" content="{trained_until:f}">\n'
-        f"<title>{escape(title)} · GALA report</title>\n<style>\n{css}</style>\n</head>\n"
+        f"{stamp}<title>{escape(title)} · GALA report</title>\n<style>\n{css}</style>\n</head>\n"
         f"<body>\n<main>\n{body}\n{_GLOSSARY}\n</main>\n</body>\n</html>\n"
     )
 

@@ -74,7 +74,6 @@ def test_an_extended_run_shows_no_earlier_result_as_its_own(tmp_path: Path, rele
     (row,) = source.list_runs()
     assert (row.verdict.look, source.read_history(row.id).is_report_old) == ("worse", False)
     run.respecify(totalSteps=10**6)
-    run.append(0, json.dumps({"kind": "train", "time": STARTED + 99, "globalSteps": 9000}) + "\n")
     for state in ("stopped", "failed"):
         run.update("run.json", state=state)
         detail, history = source.read_run(row.id), source.read_history(row.id)
@@ -82,6 +81,14 @@ def test_an_extended_run_shows_no_earlier_result_as_its_own(tmp_path: Path, rele
         assert detail.notices == ["from before the run was extended, at 6,000 steps: the final model is worse"]
     report.write([run.directory], run.directory / "report.html")
     assert not source.read_history(row.id).is_report_old
+    run.append(0, json.dumps({"kind": "train", "time": STARTED + 99, "globalSteps": 9000}) + "\n")
+    assert source.read_history(row.id).is_report_old
+
+
+def test_a_run_that_was_stopped_in_its_comparison_shows_it_as_incomplete(tmp_path: Path) -> None:
+    run = SyntheticRun(tmp_path, learners=1, seconds=10).judge("incomplete", 1, error="it was interrupted")
+    run.update("run.json", state="stopped")
+    assert FolderSource([tmp_path]).list_runs()[0].verdict.look == "incomplete"
 
 
 def test_a_cluster_run_has_the_verdict_of_its_status(source: ClusterSource, cluster: Any) -> None:

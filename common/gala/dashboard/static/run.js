@@ -237,7 +237,7 @@ function showResults(history, route) {
         history.is_report_old ? "Earlier report" : "Report",
         html("a", { href: report, target: "_blank" }, "Open in a new tab"),
         history.is_report_old
-          ? banner("warning", "Out of date.", "The run has trained since this report was written. It gets a new one at its end.")
+          ? banner("warning", "Out of date.", "The run has changed since this report was written. Its end, or gala report, writes a new one.")
           : html("iframe", { src: report, sandbox: "", title: "The run's report", loading: "lazy" }),
       ),
   ];
