@@ -91,7 +91,7 @@ def read_verdict(card: Record) -> Verdict | None:
         interval=interval,
         pairs=format_plural(count(found, "pairedEpisodes") or 0, "pair"),
         value=value,
-        reason="" if is_plain else comparison.describe_in_sentence(found, "the trained model"),
+        reason="" if is_plain else comparison.describe_in_sentence(found),
         caveat="the run's model is the controller" if is_replaced else "breaks a limit" * is_broken,
         fallback=FALLBACK * is_replaced,
         limits=rows,
